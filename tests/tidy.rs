@@ -20,6 +20,7 @@ const MODULES: &[&str] = &[
     "plan::schedule",
     "util::diagnostic",
     "util::report",
+    "tree::keys",
     "plan",
     "tree",
     "units",

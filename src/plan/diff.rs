@@ -1,15 +1,6 @@
 //! Compares two plans of a child, and lists the tree file keys that differ and when each change takes effect.
 //!
-//! * **After a restart:** `command`, `kind`, `user`, `group`, `supplementary_groups`, `umask`, `nice`,
-//!   `oom_score_adjust`, `limits`, `working_directory`, `stdin`, `console`, `listen`, `lazy`, `output`, `stderr`,
-//!   `log_rate_limit`, `stop.kill`, the variables that result from `environment`, `environment_file` and
-//!   `pass_environment`, and the sandbox keys.
-//! * **At the next start:** `command_on_restart`, `directories`, `before_start`, `after_ready`, `runtime_max`
-//!   and `ready`. A service that is not ready yet is started again.
-//! * **Immediately:** `health` (but a watchdog needs a restart), `stop.command`, `stop.input`, `stop.signal`, `before_kill`, `after_stop`,
-//!   `reload`, `description`, and the cgroup limits where the host allows it. The same applies to everything
-//!   that the supervisor uses: `restart`, `significant`, `shutdown`, `backoff`, `limit`, `after`, the exit
-//!   statuses, every key of a supervisor, and the order of children.
+//! The row of each key in `tree/keys` says when its change takes effect. Every key of a supervisor takes effect at once.
 //!
 //! `apply` and `apply --dry-run` use the same comparison.
 
@@ -23,6 +14,7 @@ use super::container::differ_in_limits;
 use super::external::External;
 use super::resources::{Home, LIMITS, Resources};
 use super::{Check, Health, Identity, Plan, Sandbox, WorkerPlan};
+use crate::tree::keys::{self, Apply};
 
 /// A key whose value differs between two plans.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,18 +39,19 @@ pub enum Effect {
 
 /// Returns the differences between two plans of a service.
 pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
-    // Every field is listed, so that the compiler reports a new one that is not compared.
+    // Every field is listed, so that the compiler reports a new one. The methods of `ChangeList` compare
+    // the fields that depend on each other.
     let WorkerPlan {
         path: _,
         description,
-        oneshot,
+        oneshot: _,
         apply_first: _,
-        schedule,
-        task,
-        unit,
-        container,
-        command,
-        command_on_restart,
+        schedule: _,
+        task: _,
+        unit: _,
+        container: _,
+        command: _,
+        command_on_restart: _,
         identity,
         working_directory,
         directories,
@@ -81,113 +74,63 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         lazy,
         calm_ends,
         stop,
-        health,
+        health: _,
         probe_options: _,
         reload,
-        resources,
+        resources: _,
         sandbox,
         secret_names: _,
         environment_files: _,
         passes: _,
         bound,
     } = old;
-    let mut changes = Vec::new();
-    let mut record = |differs: bool, key: &str, effect: Effect| {
-        if differs {
-            changes.push(Change { key: key.to_owned(), effect });
-        }
-    };
-    use Effect::{NextStart, Now, Restart};
-    let externals = (External::of(old), External::of(new));
-    record(
-        (*oneshot, *task, externals.0.is_some()) != (new.oneshot, new.task, externals.1.is_some()),
-        "kind",
-        Restart,
-    );
-    if let (Some(old), Some(new)) = &externals {
-        record(old.provider != new.provider, "ready.service", Restart);
-        record(old.lost_timeout != new.lost_timeout, "lost_timeout", Now);
-    }
-    let has_command = unit.is_none() && externals == (None, None);
-    record(
-        *schedule != new.schedule,
-        "schedule",
-        if schedule.is_some() == new.schedule.is_some() { Now } else { Restart },
-    );
-    record(*unit != new.unit, "unit", Restart);
-    let stands = if container.is_some() || new.container.is_some() { "container" } else { "command" };
-    let other = |old: &[String], new: &[String]| old != new && !differ_in_limits(old, new);
-    record((other(command, &new.command) || *container != new.container) && has_command, stands, Restart);
-    let on_restart = |command: &Option<Vec<String>>| command.clone().unwrap_or_default();
-    let differs = other(&on_restart(command_on_restart), &on_restart(&new.command_on_restart));
-    record(differs, "command_on_restart", NextStart);
-    let Identity { user, group, supplementary_groups, umask, nice, oom_score_adjust, limits } = identity;
-    record(*user != new.identity.user, "user", Restart);
-    record(*group != new.identity.group, "group", Restart);
-    let groups = *supplementary_groups != new.identity.supplementary_groups;
-    record(groups, "supplementary_groups", Restart);
-    record(*umask != new.identity.umask, "umask", Restart);
-    record(*nice != new.identity.nice, "nice", Restart);
-    record(*oom_score_adjust != new.identity.oom_score_adjust, "oom_score_adjust", Restart);
-    record(*limits != new.identity.limits, "limits", Restart);
-    record(*working_directory != new.working_directory, "working_directory", Restart);
-    record(*directories != new.directories, "directories", NextStart);
-    record(*stdin != new.stdin, "stdin", Restart);
-    record(console.is_some() != new.console.is_some(), "console", Restart);
-    record(old.stop_input() != new.stop_input(), "stop.input", Now);
+    let mut keys = ChangeList::default();
+    keys.program(old, new);
+    keys.identity(identity, &new.identity);
+    keys.service(*working_directory != new.working_directory, "working_directory");
+    keys.service(*directories != new.directories, "directories");
+    keys.service(*stdin != new.stdin, "stdin");
+    keys.service(console.is_some() != new.console.is_some(), "console");
+    keys.service(old.stop_input() != new.stop_input(), "stop.input");
     for name in differing_names(old, new) {
-        record(true, &format!("environment.{name}"), Restart);
+        keys.push(true, &format!("environment.{name}"), effect_of("environment"));
     }
-    record(*before_start != new.before_start, "before_start", NextStart);
-    record(*after_ready != new.after_ready, "after_ready", NextStart);
-    record(*after_stop != new.after_stop, "after_stop", Now);
-    record(*before_kill != new.before_kill, "before_kill", Now);
-    record(
+    keys.service(*before_start != new.before_start, "before_start");
+    keys.service(*after_ready != new.after_ready, "after_ready");
+    keys.service(*after_stop != new.after_stop, "after_stop");
+    keys.service(*before_kill != new.before_kill, "before_kill");
+    keys.service(
         *output != new.output || *log_file != new.log_file || *raw_output != new.raw_output,
         "output",
-        Restart,
     );
-    record(*separate_errors != new.separate_errors || *error_output != new.error_output, "stderr", Restart);
-    record(*credentials != new.credentials, "credentials", Restart);
-    record(*log_rate_limit != new.log_rate_limit, "log_rate_limit", Restart);
-    record(*ready != new.ready || old.probing().ready != new.probing().ready, "ready", NextStart);
-    record(*bound != new.bound, "failover.isolate", Restart);
-    record(*listen != new.listen, "listen", Restart);
-    record(*lazy != new.lazy, "lazy", Restart);
-    record(*calm_ends != new.calm_ends && *lazy, "success_exit_status", Restart);
-    record(stop.command != new.stop.command, "stop.command", Now);
-    record(stop.signal != new.stop.signal, "stop.signal", Now);
-    record(stop.kill != new.stop.kill, "stop.kill", Restart);
-    // A service learns about its watchdog from its environment, when it starts.
-    let watchdog = |health: &Option<Health>| {
-        health.as_ref().is_some_and(|health| matches!(health.check, Check::Watchdog(_)))
-    };
-    let told = watchdog(health) || watchdog(&new.health);
-    let differs = *health != new.health || !old.probing().has_same_health(new.probing());
-    record(differs, "health", if told { Restart } else { Now });
-    record(*reload != new.reload, "reload", Now);
-    for limit in LIMITS.iter() {
-        let differs = resources.text(limit.key) != new.resources.text(limit.key);
-        let by_engine = [container, &new.container]
-            .into_iter()
-            .flatten()
-            .any(|container| container.engine.enforces(limit.controller));
-        record(
-            differs,
-            limit.key,
-            if by_engine { Restart } else { limit_change_effect(resources, &new.resources) },
-        );
+    keys.service(*separate_errors != new.separate_errors || *error_output != new.error_output, "stderr");
+    keys.service(*credentials != new.credentials, "credentials");
+    keys.service(*log_rate_limit != new.log_rate_limit, "log_rate_limit");
+    keys.service(*ready != new.ready || old.probing().ready != new.probing().ready, "ready");
+    keys.push(*bound != new.bound, "failover.isolate", Effect::Restart);
+    keys.service(*listen != new.listen, "listen");
+    keys.push(*lazy != new.lazy, "lazy", Effect::Restart);
+    keys.push(*calm_ends != new.calm_ends && *lazy, "success_exit_status", Effect::Restart);
+    keys.service(stop.command != new.stop.command, "stop.command");
+    keys.service(stop.signal != new.stop.signal, "stop.signal");
+    keys.service(stop.kill != new.stop.kill, "stop.kill");
+    keys.health(old, new);
+    keys.service(*reload != new.reload, "reload");
+    keys.limits(old, new);
+    keys.sandbox(sandbox, &new.sandbox);
+    keys.service(*description != new.description, "description");
+    keys.0
+}
+
+/// Returns when a change of a service's key takes effect, according to its row.
+fn effect_of(key: &str) -> Effect {
+    let apply = keys::find_of_service(key).map(|found| found.meaning.apply);
+    debug_assert!(apply.is_some(), "`{key}` has no row");
+    match apply {
+        Some(Apply::Now) => Effect::Now,
+        Some(Apply::NextStart) => Effect::NextStart,
+        Some(Apply::Restart | Apply::Limit | Apply::Children) | None => Effect::Restart,
     }
-    let Sandbox { no_new_privileges, capabilities, private_tmp, read_only_paths, strict } = sandbox;
-    record(*strict != new.sandbox.strict, "harden", Restart);
-    // `harden` sets the following keys too, so they are not listed when it is turned on or off.
-    let alone = strict.is_some() == new.sandbox.strict.is_some();
-    record(alone && *no_new_privileges != new.sandbox.no_new_privileges, "no_new_privileges", Restart);
-    record(alone && *capabilities != new.sandbox.capabilities, "capabilities", Restart);
-    record(alone && *private_tmp != new.sandbox.private_tmp, "private_tmp", Restart);
-    record(*read_only_paths != new.sandbox.read_only_paths, "read_only_paths", Restart);
-    record(*description != new.description, "description", Now);
-    changes
 }
 
 /// Returns when a change of resource limits takes effect. The limits of a cgroup can change at any time, but
@@ -222,16 +165,16 @@ fn differing_names<'p>(old: &'p WorkerPlan, new: &'p WorkerPlan) -> Vec<&'p str>
 pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
     let spec::Child { id: _, restart, significant, shutdown, after, backoff, kind } = old;
     let mut keys = ChangeList::default();
-    keys.record(*restart != new.restart, "restart");
-    keys.record(*significant != new.significant, "significant");
-    keys.record(*shutdown != new.shutdown, "shutdown");
-    keys.record(*after != new.after, "after");
-    keys.record(*backoff != new.backoff, "backoff");
+    keys.service(*restart != new.restart, "restart");
+    keys.service(*significant != new.significant, "significant");
+    keys.service(*shutdown != new.shutdown, "shutdown");
+    keys.service(*after != new.after, "after");
+    keys.service(*backoff != new.backoff, "backoff");
     match (kind, &new.kind) {
         (spec::Kind::Worker(old), spec::Kind::Worker(new)) => keys.worker(old, new),
         (spec::Kind::Supervisor(old), spec::Kind::Supervisor(new)) => keys.supervisor(old, new),
         (spec::Kind::Worker(_), _) | (spec::Kind::Supervisor(_), _) => {
-            keys.0.push(Change { key: "kind".to_owned(), effect: Effect::Restart });
+            keys.service(true, "kind");
         }
     }
     keys.0
@@ -262,10 +205,93 @@ pub fn supervisor(old: &spec::Supervisor, new: &spec::Supervisor) -> Vec<Change>
 struct ChangeList(Vec<Change>);
 
 impl ChangeList {
-    fn record(&mut self, differs: bool, key: &str) {
+    fn push(&mut self, differs: bool, key: &str, effect: Effect) {
         if differs {
-            self.0.push(Change { key: key.to_owned(), effect: Effect::Now });
+            self.0.push(Change { key: key.to_owned(), effect });
         }
+    }
+
+    /// Records a key of a supervisor.
+    fn record(&mut self, differs: bool, key: &str) {
+        self.push(differs, key, Effect::Now);
+    }
+
+    /// Records a key that has a row among the keys of a service.
+    fn service(&mut self, differs: bool, key: &str) {
+        if differs {
+            self.push(true, key, effect_of(key));
+        }
+    }
+
+    /// Compares the keys that define what runs.
+    fn program(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
+        let externals = (External::of(old), External::of(new));
+        let kinds =
+            [(old.oneshot, old.task, externals.0.is_some()), (new.oneshot, new.task, externals.1.is_some())];
+        self.service(kinds[0] != kinds[1], "kind");
+        if let (Some(old), Some(new)) = &externals {
+            self.service(old.provider != new.provider, "ready.service");
+            self.service(old.lost_timeout != new.lost_timeout, "lost_timeout");
+        }
+        if old.schedule.is_some() == new.schedule.is_some() {
+            self.service(old.schedule != new.schedule, "schedule");
+        } else {
+            self.push(true, "schedule", Effect::Restart);
+        }
+        self.service(old.unit != new.unit, "unit");
+        let has_command = old.unit.is_none() && externals == (None, None);
+        let key = if old.container.is_some() || new.container.is_some() { "container" } else { "command" };
+        let differ = |old: &[String], new: &[String]| old != new && !differ_in_limits(old, new);
+        self.service(
+            (differ(&old.command, &new.command) || old.container != new.container) && has_command,
+            key,
+        );
+        let [old, new] = [old, new].map(|plan| plan.command_on_restart.as_deref().unwrap_or_default());
+        self.service(differ(old, new), "command_on_restart");
+    }
+
+    fn identity(&mut self, old: &Identity, new: &Identity) {
+        let Identity { user, group, supplementary_groups, umask, nice, oom_score_adjust, limits } = old;
+        self.service(*user != new.user, "user");
+        self.service(*group != new.group, "group");
+        self.service(*supplementary_groups != new.supplementary_groups, "supplementary_groups");
+        self.service(*umask != new.umask, "umask");
+        self.service(*nice != new.nice, "nice");
+        self.service(*oom_score_adjust != new.oom_score_adjust, "oom_score_adjust");
+        self.service(*limits != new.limits, "limits");
+    }
+
+    fn health(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
+        if old.health != new.health || !old.probing().has_same_health(new.probing()) {
+            // A service learns about its watchdog from its environment, when it starts.
+            let is_watchdog = |health: &Health| matches!(health.check, Check::Watchdog(_));
+            let has_watchdog = old.health.iter().chain(&new.health).any(is_watchdog);
+            self.push(true, "health", effect_of(if has_watchdog { "health.watchdog" } else { "health" }));
+        }
+    }
+
+    fn limits(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
+        for limit in
+            LIMITS.iter().filter(|limit| old.resources.text(limit.key) != new.resources.text(limit.key))
+        {
+            let mut containers = old.container.iter().chain(&new.container);
+            let effect = match containers.any(|container| container.engine.enforces(limit.controller)) {
+                true => Effect::Restart,
+                false => limit_change_effect(&old.resources, &new.resources),
+            };
+            self.push(true, limit.key, effect);
+        }
+    }
+
+    fn sandbox(&mut self, old: &Sandbox, new: &Sandbox) {
+        let Sandbox { no_new_privileges, capabilities, private_tmp, read_only_paths, strict } = old;
+        self.service(*strict != new.strict, "harden");
+        // `harden` sets the following keys too, so they are not listed when it is turned on or off.
+        let alone = strict.is_some() == new.strict.is_some();
+        self.service(alone && *no_new_privileges != new.no_new_privileges, "no_new_privileges");
+        self.service(alone && *capabilities != new.capabilities, "capabilities");
+        self.service(alone && *private_tmp != new.private_tmp, "private_tmp");
+        self.service(*read_only_paths != new.read_only_paths, "read_only_paths");
     }
 
     fn worker(&mut self, old: &spec::Worker, new: &spec::Worker) {
@@ -282,21 +308,16 @@ impl ChangeList {
             job: _,
             pool: _,
         } = old;
-        self.record(*manual != new.manual, "autostart");
-        self.record(*limit != new.limit, "limit");
-        self.record(ends.success != new.ends.success, "success_exit_status");
-        self.record(ends.prevent != new.ends.prevent, "restart_prevent_exit_status");
-        self.record(ends.force != new.ends.force, "restart_force_exit_status");
-        self.record(*essential != new.essential, "essential");
-        self.record(*shutdown_if_sick != new.shutdown_if_sick, "health.shutdown");
-        let mut next = |differs: bool, key: &str| {
-            if differs {
-                self.0.push(Change { key: key.to_owned(), effect: Effect::NextStart });
-            }
-        };
-        next(ready.within != new.ready.within, "ready.within");
-        next(ready.settle != new.ready.settle, "ready.settle");
-        next(*runtime_max != new.runtime_max, "runtime_max");
+        self.service(*manual != new.manual, "autostart");
+        self.service(*limit != new.limit, "limit");
+        self.service(ends.success != new.ends.success, "success_exit_status");
+        self.service(ends.prevent != new.ends.prevent, "restart_prevent_exit_status");
+        self.service(ends.force != new.ends.force, "restart_force_exit_status");
+        self.service(*essential != new.essential, "essential");
+        self.service(*shutdown_if_sick != new.shutdown_if_sick, "health.shutdown");
+        self.service(ready.within != new.ready.within, "ready.within");
+        self.service(ready.settle != new.ready.settle, "ready.settle");
+        self.service(*runtime_max != new.runtime_max, "runtime_max");
     }
 
     fn supervisor(&mut self, old: &spec::Supervisor, new: &spec::Supervisor) {

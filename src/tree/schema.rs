@@ -104,7 +104,7 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::Account => any(vec![text(), json!({ "type": "integer", "minimum": 0 })]),
         Kind::Rlimit => any(vec![json!({ "type": "integer", "minimum": 0 }), text()]),
         Kind::Choice(words) => any(vec![json!({ "enum": words }), variable()]),
-        Kind::Strings => any(vec![strings(), variable()]),
+        Kind::Strings | Kind::PathList => any(vec![strings(), variable()]),
         Kind::Paths => any(vec![text(), strings()]),
         Kind::Command => any(vec![text(), strings(), split()]),
         Kind::Commands => {

@@ -16,28 +16,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Deviates, Deviation, Line, Rendering, Unit};
 use crate::plan::{WorkerPlan, argument_names, instantiate};
+use crate::tree::keys::{self, Kind};
 
 /// The placeholder for a template's argument while its unit is written. It is a private-use character, which
 /// normal text does not contain.
 const ARGUMENT_PLACEHOLDER: char = '\u{f8ff}';
 /// The parent of the anchors' state directories, relative to the runtime directory.
 const STATE_DIR_PREFIX: &str = "woodward-units/";
-/// The tree keys whose values are the user's own text, in which unit names are not rewritten.
-const USER_TEXT_KEYS: &[&str] = &[
-    "command",
-    "before_start",
-    "after_ready",
-    "after_stop",
-    "stop.command",
-    "before_kill.command",
-    "reload.command",
-    "environment",
-    "ready.exec",
-    "health.exec",
-    "ready.headers",
-    "health.headers",
-    "description",
-];
 /// The systemd keys in which `%i` is expanded.
 const KEYS_WITH_SPECIFIERS: &[&str] = &[
     "After",
@@ -242,12 +227,21 @@ fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> 
         let mut new = unit.clone();
         new.name = instance_name(&unit.name, value);
         for line in &mut new.lines {
-            let own = USER_TEXT_KEYS.contains(&line.why.key);
-            line.value = add_instance_to_names(&line.value, value, if own { None } else { Some(&names) });
+            let names = (!is_user_text(line)).then_some(&names);
+            line.value = add_instance_to_names(&line.value, value, names);
         }
         (unit.name.clone(), new)
     };
     rendering.units.iter().map(convert).collect()
+}
+
+/// Returns whether a line has the user's own text, in which unit names are not rewritten. `ExecStart=` has the
+/// service's command even if another key made it a shell script.
+fn is_user_text(line: &Line) -> bool {
+    let kind = keys::find_of_service(line.why.key).map(|found| found.key.kind);
+    line.key == "ExecStart"
+        || line.why.key == "description"
+        || kind.is_some_and(|kind| kind.is_command() || matches!(kind, Kind::Environment))
 }
 
 /// Turns `a.service` into `a@VALUE.service`. Slices and names that already contain `@` are unchanged.
@@ -424,6 +418,21 @@ mod tests {
             "[Unit]\nAfter=t@%i.service t-b\\x2dc@%i.service\n\n[Service]\nExecStart=a -p 3%i01 %%i t.service\n\
              RuntimeDirectory=woodward-units/t-a@%i\n"
         );
+    }
+
+    #[test]
+    fn unit_names_in_commands_are_not_rewritten() {
+        let mut rendering = rendering(1, 3000);
+        let unit = &mut rendering.units[1];
+        for key in ["command_on_restart", "stdin", "output.file"] {
+            unit.set(Section::Service, "ExecStart", "tell t.service", key, "");
+        }
+        for key in ["command_on_restart", "after_stop", "stop.command", "environment"] {
+            unit.set(Section::Service, "ExecStopPost", "tell t.service", key, "");
+        }
+        let text = instance_units("1", &rendering)["t-a.service"].to_string();
+        assert_eq!(text.matches("=tell t.service\n").count(), 7, "{text}");
+        assert!(text.contains("After=t@1.service"), "{text}");
     }
 
     #[test]

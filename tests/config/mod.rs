@@ -6,6 +6,10 @@ mod empty_variables;
 mod hints;
 mod import;
 mod import_lines;
+#[path = "../../src/tree/keys/mod.rs"]
+#[allow(dead_code, unused_imports, reason = "the table is private, and the tests need only a part of it")]
+mod key_table;
+mod keys;
 mod limits;
 mod manual;
 mod moving_in;

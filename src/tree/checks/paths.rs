@@ -9,61 +9,25 @@
 use crate::plan::WorkerPlan;
 use crate::plan::accounts;
 use crate::tree::expansion::variables::Variables;
+use crate::tree::keys::{self, Container, Kind, ServiceKey};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Data, Table, Value};
 use crate::util::diagnostic::source::Span;
 
-/// The keys whose values are paths. A key inside a table is written with a dot.
-const PATHS: &[&str] = &[
-    "working_directory",
-    "directories",
-    "output.file",
-    "stderr.file",
-    "ready.unix",
-    "ready.file",
-    "ready.ca_file",
-    "health.ca_file",
-    "health.unix",
-    "health.file",
-    "listen.unix",
-];
-
-/// The keys whose values are commands, where the program may be a path.
-const COMMANDS: &[&str] = &[
-    "command",
-    "command_on_restart",
-    "before_start",
-    "after_ready",
-    "after_stop",
-    "stop.command",
-    "before_kill.command",
-    "reload.command",
-    "ready.exec",
-    "health.exec",
-];
-
-/// The keys whose paths refer to the inside of a container rather than to this host.
-const INSIDE_CONTAINER: &[&str] = &[
-    "working_directory",
-    "command",
-    "command_on_restart",
-    "stop.command",
-    "before_kill.command",
-    "reload.command",
-    "ready.exec",
-    "health.exec",
-];
-
 /// Warns about the paths and the environment values of a service.
 pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: &WorkerPlan) {
     let floating = plan.working_directory.as_ref().is_none_or(|dir| dir.is_relative());
-    for key in PATHS.iter().chain(COMMANDS) {
-        let is_command = COMMANDS.contains(key);
-        let inside = plan.container.is_some() && INSIDE_CONTAINER.contains(key);
+    // `contained::advise` checks the paths of the container itself.
+    for key in keys::of_service().filter(|key| key.meaning.container != Container::Configures) {
+        let is_command = key.key.kind.is_command();
+        if !is_command && !matches!(key.key.kind, Kind::Path | Kind::PathList) {
+            continue;
+        }
+        let inside = plan.container.is_some() && key.meaning.container == Container::Inside;
         for (span, path) in paths_in_key(settings, key, is_command) {
             warn_unexpanded(vars, plan, span, &path, is_command);
             let relative = !path.is_empty() && !path.starts_with(['/', '~', '$', '@']);
-            let first = plan.working_directory.is_none() || *key == "working_directory";
+            let first = plan.working_directory.is_none() || key.key.name == "working_directory";
             if floating && !inside && relative && first && (!is_command || path.contains('/')) {
                 let begins = path.strip_prefix("./").unwrap_or(&path);
                 let hint = if begins == "." {
@@ -89,17 +53,10 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: 
 }
 
 /// Returns the paths or programs in a key, each with the position of its value.
-fn paths_in_key(settings: &DecodedTable, key: &str, is_command: bool) -> Vec<(Span, String)> {
-    let (outer, inner) = key.split_once('.').map_or((key, None), |(outer, inner)| (outer, Some(inner)));
-    let tables: Vec<&DecodedTable> = match (inner, settings.get(outer)) {
-        (None, _) => vec![settings],
-        (Some(_), Some(TypedValue::Table(table))) => vec![table],
-        (Some(_), Some(TypedValue::Tables(tables))) => tables.iter().collect(),
-        (Some(_), _) => Vec::new(),
-    };
+fn paths_in_key(settings: &DecodedTable, key: ServiceKey, is_command: bool) -> Vec<(Span, String)> {
+    let name = key.key.name;
     let mut all = Vec::new();
-    for table in tables {
-        let name = inner.unwrap_or(outer);
+    for table in settings.tables_for(key) {
         let Some(span) = table.span(name) else { continue };
         match table.get(name) {
             Some(TypedValue::Text(text)) => all.push((span, text.clone())),

@@ -14,14 +14,13 @@ use crate::plan::programs::{self, DEFAULT_PATH};
 use crate::tree::checks::advice::{lacks, lacks_program};
 use crate::tree::expansion::expand::Reader;
 use crate::tree::expansion::variables::Variables;
+use crate::tree::keys::{self, ServiceKey};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Table, Value};
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
 use crate::util::input::hang;
 
-/// The service keys that Docker does not support.
-const NOT_FOR_DOCKER: &[&str] = &["umask", "nice", "listen"];
 /// The `container` keys that crun and runc do not support.
 const NOT_FOR_OCI_RUNTIMES: &[&str] = &["ports", "options"];
 
@@ -93,15 +92,20 @@ fn choose_runtime(settings: &DecodedTable, table: &DecodedTable, own: &BTreeMap<
     let here = |engine: &Engine| programs::search(engine.name(), path, Path::new(""), None).is_ok();
     let fits = |engine: &Engine| match engine {
         Engine::Podman => true,
-        Engine::Docker => {
-            table.get("rootfs").is_none() && NOT_FOR_DOCKER.iter().all(|key| settings.get(key).is_none())
-        }
+        Engine::Docker => table.get("rootfs").is_none() && not_for_docker(settings).next().is_none(),
         Engine::Crun | Engine::Runc => {
             table.get("image").is_none() && NOT_FOR_OCI_RUNTIMES.iter().all(|key| table.get(key).is_none())
         }
     };
     let written = table.keyword("engine").and_then(Engine::of);
     written.or_else(|| Engine::ALL.into_iter().filter(fits).find(here)).unwrap_or(Engine::Podman)
+}
+
+/// Returns the keys that are set and that docker does not support, with the positions of their values.
+fn not_for_docker(settings: &DecodedTable) -> impl Iterator<Item = (ServiceKey, Span)> {
+    keys::column(|meaning| meaning.container)
+        .filter(|(_, meaning)| *meaning == keys::Container::NotDocker)
+        .filter_map(|(key, _)| Some((key, settings.span_of(key)?)))
 }
 
 /// Checks the keys of a service that runs in a container. `own` is the service's table without inherited
@@ -171,26 +175,18 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
                 let hint = "create an image with `tar -C DIRECTORY -c . | docker import - NAME`, or set engine = \"podman\"";
                 refuse(at("rootfs"), "docker does not support `rootfs`; it runs only images", hint);
             }
-            for key in NOT_FOR_DOCKER {
-                if let Some(span) = settings.span(key) {
-                    refuse(span, &format!("docker does not support `{key}`"), "set engine = \"podman\"");
-                }
+            for (key, span) in not_for_docker(settings) {
+                refuse(span, &format!("docker does not support `{key}`"), "set engine = \"podman\"");
             }
         }
         _ => {}
     }
-    if let Some(span) = settings.span("read_only_paths") {
-        let hint = "use mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
-        refuse(span, "`read_only_paths` does not apply to a container", hint);
+    for (key, meaning) in keys::column(|meaning| meaning.container) {
+        if let (keys::Container::Refused(hint), Some(span)) = (meaning, settings.span_of(key)) {
+            refuse(span, &format!("`{key}` does not apply to a container"), hint);
+        }
     }
     let inner = |outer: &str, key: &str| settings.table(outer).and_then(|table| table.span(key));
-    if let Some(span) = inner("ready", "fd") {
-        refuse(
-            span,
-            "`ready.fd` does not apply to a container",
-            "use ready = { notify = true }, or another probe",
-        );
-    }
     let kill = settings.table("stop").and_then(|table| table.keyword("kill"));
     if let (Some(span), Some("group" | "process")) = (inner("stop", "kill"), kill) {
         let hint = "leave it out: the signal goes to the container's first process, and the others are killed when it exits";

@@ -8,7 +8,7 @@ use super::health;
 use crate::plan::external::External;
 use crate::plan::{Check, Health, Output, Probe, WorkerPlan};
 use crate::tree::expansion::variables::{Mode, Variables};
-use crate::tree::keys;
+use crate::tree::keys::{self, Role};
 use crate::tree::syntax::decoded::DecodedTable;
 use crate::tree::syntax::value::Table;
 
@@ -34,10 +34,6 @@ const KEYS: &[&str] = &[
     "pass_environment",
 ];
 
-/// The keys of `ready` and `health` that need a process.
-const PROCESS_KEYS: &[(&str, &str)] =
-    &[("ready", "notify"), ("ready", "fd"), ("ready", "log"), ("health", "watchdog"), ("health", "shutdown")];
-
 /// Checks the keys of an external child. `own` is its table without inherited keys.
 pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str, mode: Mode) {
     let inner = |table: &str, key: &str| own.get(table).and_then(|value| value.table()?.entry(key));
@@ -52,10 +48,11 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
                 .hint("remove it: an external child has no process on this host");
         }
     }
-    for (table, key) in PROCESS_KEYS {
-        if let Some(entry) = inner(table, key) {
+    let probes = keys::of_service().filter(|key| key.key.role == Role::NeedsProcess);
+    for key in probes.chain(keys::find_of_service("health.shutdown")) {
+        if let Some(entry) = own.entry_of(key) {
             vars.report
-                .error(entry.key_span, format!("{path}: `{table}.{key}` does not apply to an external child"))
+                .error(entry.key_span, format!("{path}: `{key}` does not apply to an external child"))
                 .hint("remove it: an external child has no process on this host");
         }
     }
@@ -64,7 +61,8 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
             .error(entry.key_span, format!("{path}: `ready.within` does not apply to an external child"))
             .hint("remove it: an external child is waited for without a time limit");
     }
-    if !keys::PROBES.iter().any(|key| inner("ready", key).is_some()) {
+    let ready = own.get("ready").and_then(|value| value.table());
+    if !ready.is_some_and(|ready| ready.entries.iter().any(|entry| keys::is_probe(&entry.key))) {
         vars.report
             .error(kind, format!("{path} is external, but has no probe in `ready`"))
             .hint("add ready = { service = \"TREE/CHILD\" } or ready = { tcp = \"HOST:PORT\" }");

@@ -155,10 +155,9 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
         return;
     }
     let Some(table) = settings.table("health") else { return };
-    let asked = |key: &&str| table.get(key).is_some();
     let ready = settings.table("ready");
-    let again = ready.is_some_and(|ready| keys::REPEATABLE_PROBES.iter().any(|key| ready.get(key).is_some()));
-    if !again && !keys::PROBES.iter().any(asked) {
+    let again = ready.is_some_and(|ready| keys::repeatable_probes().any(|key| ready.get(key).is_some()));
+    if !again && !table.entries.iter().any(|entry| keys::is_probe(entry.key)) {
         vars.report
             .error(
                 entry.key_span,
@@ -166,7 +165,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
             )
             .hint(format!(
                 "add a probe to `health`: {}, file with max_age, or watchdog",
-                keys::REPEATABLE_PROBES.join(", ")
+                keys::repeatable_probes().collect::<Vec<_>>().join(", ")
             ));
     }
     if let (Some(_), Some(written)) = (table.get("watchdog"), entry.value.table()) {

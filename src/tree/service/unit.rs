@@ -6,6 +6,7 @@
 //! and directory are set in its unit file.
 
 use crate::tree::expansion::variables::Variables;
+use crate::tree::keys::{self, Unit};
 use crate::tree::syntax::decoded::DecodedTable;
 use crate::tree::syntax::value::Table;
 
@@ -24,42 +25,6 @@ pub fn end(unit: &str) -> Vec<String> {
     [OWN, VERB, "--end", unit].map(str::to_owned).to_vec()
 }
 
-/// The keys that control how a process is started. For a unit, they belong in the unit file.
-const UNIT_FILE_KEYS: &[&str] = &[
-    "command_on_restart",
-    "user",
-    "group",
-    "supplementary_groups",
-    "umask",
-    "nice",
-    "oom_score_adjust",
-    "limits",
-    "working_directory",
-    "directories",
-    "stdin",
-    "environment",
-    "environment_file",
-    "pass_environment",
-    "output",
-    "stderr",
-    "credentials",
-    "log_rate_limit",
-    "listen",
-    "memory_max",
-    "memory_high",
-    "cpu_weight",
-    "cpu_quota",
-    "tasks_max",
-    "io_weight",
-    "no_new_privileges",
-    "capabilities",
-    "private_tmp",
-    "read_only_paths",
-    "harden",
-    "stop",
-    "before_kill",
-];
-
 /// Checks the keys of a service that is a unit. `own` is the service's table without inherited keys.
 pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let Some(entry) = own.entry("unit") else { return };
@@ -71,18 +36,15 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         let hint = "use the full name of a service, such as \"nginx.service\" or \"getty@tty1.service\"";
         vars.report.error(entry.value.span, format!("{path}: {why}")).hint(hint);
     }
-    for key in UNIT_FILE_KEYS {
-        if let Some(entry) = own.entry(key) {
+    for (key, meaning) in keys::column(|meaning| meaning.unit) {
+        let hint = match meaning {
+            Unit::InFile => "set it in the unit file instead",
+            Unit::NoDescriptors => "remove it: systemd owns the file descriptors of the unit's process",
+            Unit::Allowed | Unit::Conflicts => continue,
+        };
+        if let Some(entry) = own.entry_of(key) {
             let message = format!("{path}: `{key}` does not apply to a child that sets `unit`");
-            vars.report.error(entry.key_span, message).hint("set it in the unit file instead");
-        }
-    }
-    for (table, key) in [("ready", "fd"), ("ready", "log"), ("health", "watchdog")] {
-        if let Some(entry) = own.get(table).and_then(|value| value.table()?.entry(key)) {
-            let message = format!("{path}: `{table}.{key}` does not apply to a child that sets `unit`");
-            vars.report
-                .error(entry.key_span, message)
-                .hint("remove it: systemd owns the file descriptors of the unit's process");
+            vars.report.error(entry.key_span, message).hint(hint);
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use woodward_engine::event::Key;
 use woodward_engine::spec::{self, Restart, Shutdown, Status};
 
 use super::console;
@@ -104,7 +105,6 @@ pub fn worker(
         };
     }
     plan.schedule = schedule::read(&mut reader.vars, own, &settings, &path, mode);
-    let job = plan.schedule.is_some();
     let own_says = EnvironmentKeys::from_table(own);
     let says = level.environments.iter().chain([&own_says]);
     plan.environment_files =
@@ -118,18 +118,31 @@ pub fn worker(
         paths::advise(&mut reader.vars, own, &settings, &plan);
     }
     let after = read_after(&mut reader.vars, own, &context);
-    let stop_signal = plan.stop.signal;
+    let key = reader.add_worker(plan);
+
+    let child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
+    (if is_external { external::specification(child) } else { child }, after)
+}
+
+/// Returns the engine's specification of a service, without its `after`. `own` is its table without inherited keys.
+fn specification(
+    id: &str,
+    own: &Table,
+    settings: &DecodedTable,
+    otp: bool,
+    key: Key,
+    plan: &WorkerPlan,
+) -> spec::Child {
+    let (oneshot, job) = (plan.oneshot, plan.schedule.is_some());
     // The `after_ready` hooks are part of readiness, so the engine must wait until the worker reports that
     // they are done.
     let probe = plan.ready.is_some() || !plan.after_ready.is_empty();
-    let key = reader.add_worker(plan);
-
     let restart = match (oneshot, own.has("restart")) {
         _ if job => Restart::Transient,
         (true, false) => Restart::Transient,
         _ => supervisor::restart(settings.keyword("restart"), Restart::Permanent),
     };
-    let child = spec::Child {
+    spec::Child {
         id: id.into(),
         restart,
         significant: settings.boolean("significant") && !job,
@@ -138,28 +151,27 @@ pub fn worker(
         backoff: match settings.get("backoff") {
             Some(TypedValue::Table(table)) => Some(supervisor::backoff(table)),
             Some(_) => None,
-            None => (!level.otp).then(|| supervisor::backoff(&DecodedTable::default())),
+            None => (!otp).then(|| supervisor::backoff(&DecodedTable::default())),
         },
         kind: spec::Kind::Worker(spec::Worker {
             key,
             oneshot,
             job,
-            ready: if oneshot { spec::Ready::default() } else { ready(&settings, probe) },
-            limit: settings.table("limit").filter(|_| !job).map(|table| limit(table, level.otp)),
+            ready: if oneshot { spec::Ready::default() } else { ready(settings, probe) },
+            limit: settings.table("limit").filter(|_| !job).map(|table| limit(table, otp)),
             ends: spec::Ends {
-                success: statuses(&settings, "success_exit_status"),
-                prevent: statuses(&settings, "restart_prevent_exit_status"),
-                force: statuses(&settings, "restart_force_exit_status"),
-                stop_signal,
+                success: statuses(settings, "success_exit_status"),
+                prevent: statuses(settings, "restart_prevent_exit_status"),
+                force: statuses(settings, "restart_force_exit_status"),
+                stop_signal: plan.stop.signal,
             },
             essential: settings.boolean("essential") && !job,
             runtime_max: settings.duration("runtime_max").filter(|_| oneshot),
-            shutdown_if_sick: health::shutdown(&settings),
+            shutdown_if_sick: health::shutdown(settings),
             manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
             pool: 0,
         }),
-    };
-    (if is_external { external::specification(child) } else { child }, after)
+    }
 }
 
 /// Returns the names in a child's `after`, with their positions.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use woodward_engine::spec::Status;
 
 use crate::tree::expansion::variables::quoted;
+use crate::tree::keys::ServiceKey;
 use crate::util::diagnostic::source::Span;
 use crate::util::values::durations;
 use crate::util::values::quantities;
@@ -145,6 +146,17 @@ impl DecodedTable {
             Some(TypedValue::Tables(tables)) => tables,
             _ => &[],
         }
+    }
+
+    /// Returns the tables of this service in which `key` can be set.
+    pub(crate) fn tables_for(&self, key: ServiceKey) -> &[DecodedTable] {
+        let Some(table) = key.table else { return std::slice::from_ref(self) };
+        self.table(table.name).map_or_else(|| self.tables(table.name), std::slice::from_ref)
+    }
+
+    /// Returns the position of the value that this service has for `key`.
+    pub(crate) fn span_of(&self, key: ServiceKey) -> Option<Span> {
+        self.tables_for(key).iter().find_map(|table| table.span(key.key.name))
     }
 
     /// Returns the value of a key if it is a table.

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use super::value::{self, Data, Table, Value};
 use crate::tree::expansion::variables::Variables;
-use crate::tree::keys;
+use crate::tree::keys::{self, Role};
 use crate::util::diagnostic::Severity;
 use crate::util::diagnostic::source::{self, Source, Span};
 use crate::util::values::encoding;
@@ -140,11 +140,9 @@ fn merge_children(base: &mut Table, over: Vec<Table>) {
 /// Removes the base table's probe and its related keys if `over` has a probe. `class` and `every` replace
 /// each other in the same way.
 fn replace_probe(below: &mut Table, over: &Table) {
-    let is_probe = |key: &str| keys::PROBES.contains(&key);
     replace_alternative(below, over, ["every", "class"]);
-    if over.entries.iter().any(|entry| is_probe(&entry.key)) {
-        let detail = |key: &str| keys::PROBE_DETAILS.iter().any(|(detail, _)| *detail == key);
-        below.entries.retain(|entry| !is_probe(&entry.key) && !detail(&entry.key));
+    if over.entries.iter().any(|entry| keys::is_probe(&entry.key)) {
+        below.entries.retain(|entry| keys::role(&entry.key) == Role::Setting);
     }
 }
 

@@ -7,6 +7,7 @@
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use crate::tree::keys::ServiceKey;
 use crate::util::diagnostic::source::{FileId, Span};
 use crate::util::diagnostic::{self, Report};
 use crate::util::values::encoding;
@@ -77,6 +78,14 @@ impl Table {
     /// Returns the entry for a key.
     pub fn entry(&self, key: &str) -> Option<&TableEntry> {
         self.entries.iter().find(|entry| entry.key == key)
+    }
+
+    /// Returns the entry that the table of a service has for `key`, which may be inside another table.
+    pub(crate) fn entry_of(&self, key: ServiceKey) -> Option<&TableEntry> {
+        match key.table {
+            Some(table) => self.get(table.name)?.table()?.entry(key.key.name),
+            None => self.entry(key.key.name),
+        }
     }
 
     /// Returns the value of a key.

@@ -1,5 +1,7 @@
 //! Converts the timers of a service to its `schedule` key, and reports the other units that would start it.
 
+use std::time::Duration;
+
 use super::super::graph::UnitGraph;
 use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
@@ -142,7 +144,23 @@ impl Timers {
             timers.left.append(&mut ledger.left);
             timers.remarks.append(&mut ledger.remarks);
         }
-        let mut times = (!calendars.is_empty()).then(|| match &calendars[..] {
+        let times = timers.choose_times(&calendars, intervals, delays);
+        pairs.sort();
+        pairs.dedup_by_key(|(key, _)| *key);
+        pairs.extend(overlap.map(|overlap| ("overlap", string(overlap))));
+        timers.schedule = times.map(|times| table([times].into_iter().chain(pairs)));
+        timers
+    }
+
+    /// Returns the key of `schedule` that has the due times, with its value, and reports the triggers that it cannot
+    /// express. Each interval and delay comes with the name of its timer.
+    fn choose_times(
+        &mut self,
+        calendars: &[String],
+        intervals: Vec<(&str, &Assignment, Option<Duration>)>,
+        delays: Vec<(&str, &Assignment)>,
+    ) -> Option<(&'static str, String)> {
+        let mut times = (!calendars.is_empty()).then(|| match calendars {
             [one] => ("at", string(one)),
             several => ("at", list(several)),
         });
@@ -150,39 +168,35 @@ impl Timers {
             match span.filter(|span| times.is_none() && span.as_secs() > 0 && span.subsec_nanos() == 0) {
                 Some(span) => {
                     times = Some(("every", string(&show(span))));
-                    timers.remarks.push(format!(
+                    self.remarks.push(format!(
                         "{}= was converted to `every`, which runs the job at fixed multiples of the interval",
                         a.key
                     ));
                 }
                 None => {
-                    timers.left.push(Left::new(
+                    self.left.push(Left::new(
                         name,
                         a,
                         "a `schedule` takes either calendar times or a single interval in whole seconds",
                     ));
-                    timers.has_lost_trigger = true;
+                    self.has_lost_trigger = true;
                 }
             }
         }
         for (name, a) in delays {
             match times {
-                Some(("every", _)) => timers.remarks.push(format!(
+                Some(("every", _)) => self.remarks.push(format!(
                     "{}={} is not needed: a schedule with `every` triggers the first run by itself",
                     a.key, a.value
                 )),
-                _ => timers.left.push(Left::new(
+                _ => self.left.push(Left::new(
                     name,
                     a,
                     "a `schedule` cannot be relative to the boot or to the start of systemd or the timer",
                 )),
             }
         }
-        pairs.sort();
-        pairs.dedup_by_key(|(key, _)| *key);
-        pairs.extend(overlap.map(|overlap| ("overlap", string(overlap))));
-        timers.schedule = times.map(|times| table([times].into_iter().chain(pairs)));
-        timers
+        times
     }
 
     /// Turns the tree keys of a service into those of a job. A service that has lost its only triggers is left to an

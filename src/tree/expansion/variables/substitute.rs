@@ -1,148 +1,17 @@
-//! Substitutes `${...}` in strings, and manages the scopes of variables.
-//!
-//! * Each file has its own scope, which holds its `[vars]`. A flag, an environment variable, a layer or the
-//!   including file may override them.
-//! * A value sees the scope of the file in which it is written, wherever it is used.
-//! * Variables are computed on first use, so their order does not matter. A variable that is needed while it
-//!   is being computed is a cycle.
+//! Substitutes `${...}` in strings.
 
-use crate::util::values::{encoding, nearest};
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::ops::Range;
-use std::path::{Path, PathBuf};
-use std::rc::Rc;
 
-use super::expression::{self, Expression};
+use super::{Context, Datum, Item, Mode, Variables};
 use crate::plan::command_line;
-use crate::tree::files::Files;
+use crate::tree::expansion::expression::{self, Expression};
 use crate::tree::service::environment::is_secret_name;
-use crate::tree::syntax::layers::describe_io_error;
-use crate::tree::syntax::value::{Data, Value};
-use crate::util::diagnostic::Report;
-use crate::util::diagnostic::source::{Relocation, Span};
+use crate::util::diagnostic::source::Span;
 use crate::util::input::limits::{self, Exceeded};
-
-/// The value of a variable.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Datum {
-    /// A string.
-    Text(String),
-    /// An integer.
-    Integer(i64),
-    /// A boolean.
-    Boolean(bool),
-    /// A list of strings.
-    List(Vec<String>),
-}
-
-/// The current item of an enclosing `each`.
-#[derive(Clone, Debug)]
-pub struct Item {
-    /// The name of the item's variable: the `x` in `each.x`.
-    pub name: String,
-    /// The scope in which the item is visible.
-    pub scope: usize,
-    /// The value of `${x}`, or `None` if the item is a table.
-    pub datum: Option<Datum>,
-    /// The values of `${x.field}`.
-    pub fields: BTreeMap<String, Datum>,
-    /// The value of `${x.index}`.
-    pub index: usize,
-}
-
-/// The context in which a value is expanded.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Context<'a> {
-    /// The items of the enclosing `each` keys, with the innermost last.
-    pub items: &'a [Item],
-    /// The values of `${id}` and `${path}`, if the value belongs to a child.
-    pub id_and_path: Option<(&'a str, &'a str)>,
-    /// How variables are treated.
-    pub mode: Mode,
-}
-
-/// How the variables in a value are treated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// All variables are substituted.
-    #[default]
-    Replace,
-    /// Variables are substituted, except that `${arg.name}` is kept until an instance of the template starts.
-    Template,
-    /// Values with variables are skipped, so that only literal values are checked.
-    Literal,
-}
-
-/// The value of a variable and its origin.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Variable {
-    /// The value.
-    pub datum: Datum,
-    /// Where the value comes from.
-    pub origin: Origin,
-}
-
-/// Where the value of a variable comes from.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Origin {
-    /// A position in a file.
-    File(Span),
-    /// A `--var` flag.
-    Flag,
-    /// A `WOODWARD_VAR_NAME` environment variable.
-    Environment,
-}
-
-/// Everything that a `${...}` can refer to, together with the files and diagnostics of the tree that is being
-/// read.
-#[derive(Clone, Debug, Default)]
-pub struct Variables {
-    /// The diagnostics so far.
-    pub report: Report,
-    /// The value of `${tree}`, once the root's ID is known.
-    pub tree: Option<String>,
-    /// The value of `${host}`.
-    pub host: String,
-    /// The source of the files.
-    pub files: Files,
-    /// Whether the tree may have tasks, because it is embedded or is only described.
-    pub has_tasks: bool,
-    /// Whether the tree is read by a program that embeds woodward.
-    pub is_embedded: bool,
-    /// The mapping of paths, if the tree will run from another directory.
-    pub relocation: Option<Relocation>,
-    /// The values of `${env.NAME}`.
-    pub environment: BTreeMap<String, String>,
-    /// The names in `environment` that come from an environment file. Their values are never shown.
-    pub secrets: BTreeSet<String>,
-    used_secrets: BTreeSet<String>,
-    scopes: Vec<BTreeMap<String, VariableState>>,
-    /// The variables that are being computed, outermost first.
-    computing: Vec<String>,
-    /// How many `${env.NAME:-...}` enclose the text that is being expanded.
-    default_depth: usize,
-    /// The bytes that the expansion has produced so far.
-    pub expanded: usize,
-    /// The bytes of the files that were used so far; a file that is included twice counts twice.
-    file_bytes: usize,
-    /// The files that were read. Clones share them, because a pipe can be read only once.
-    contents: Rc<RefCell<Contents>>,
-}
-
-type Contents = BTreeMap<PathBuf, Result<Rc<[u8]>, (io::ErrorKind, String)>>;
-
-#[derive(Clone, Debug)]
-enum VariableState {
-    Unevaluated(Value),
-    Evaluating,
-    Evaluated(Variable),
-    Failed,
-}
+use crate::util::values::{encoding, nearest};
 
 /// The reason why a `${...}` has no value.
-enum ExpandError {
+pub(super) enum ExpandError {
     /// An error to report at this range of the string.
     At { range: Range<usize>, message: String, hint: Option<String> },
     /// The error has already been reported, or the value is skipped in this mode.
@@ -150,71 +19,6 @@ enum ExpandError {
 }
 
 impl Variables {
-    /// Returns the contents of a file of this tree.
-    pub fn read(&mut self, path: &Path) -> io::Result<Rc<[u8]>> {
-        limits::TOTAL_FILE_SIZE.check(self.file_bytes)?;
-        let read =
-            || self.files.read(path).map(Rc::from).map_err(|error| (error.kind(), describe_io_error(&error)));
-        let contents = self.contents.borrow_mut().entry(path.to_owned()).or_insert_with(read).clone();
-        let bytes = contents.map_err(|(kind, message)| io::Error::new(kind, message))?;
-        limits::TOTAL_FILE_SIZE.add(&mut self.file_bytes, bytes.len())?;
-        Ok(bytes)
-    }
-
-    /// Counts bytes that the expansion produces. Returns false if the reading has to stop.
-    pub fn count_expanded(&mut self, span: Span, bytes: usize) -> bool {
-        if let Err(exceeded) = limits::EXPANDED_SIZE.add(&mut self.expanded, bytes) {
-            self.report.exceeded(Some(span), exceeded);
-        }
-        !self.report.is_stopped()
-    }
-
-    fn exceeded(&mut self, span: Span, exceeded: Exceeded) -> ExpandError {
-        self.report.exceeded(Some(span), exceeded);
-        ExpandError::Silent
-    }
-
-    /// Creates an empty scope and returns its index.
-    pub fn new_scope(&mut self) -> usize {
-        self.scopes.push(BTreeMap::new());
-        self.scopes.len() - 1
-    }
-
-    /// Declares a variable with its unevaluated value from a file.
-    pub fn declare(&mut self, scope: usize, name: &str, value: Value) {
-        self.scopes[scope].insert(name.to_owned(), VariableState::Unevaluated(value));
-    }
-
-    /// Overrides a variable with a value from outside its file.
-    pub fn set(&mut self, scope: usize, name: &str, variable: Variable) {
-        self.scopes[scope].insert(name.to_owned(), VariableState::Evaluated(variable));
-    }
-
-    /// Returns the names that are declared in a scope.
-    pub fn names(&self, scope: usize) -> Vec<String> {
-        self.scopes[scope].keys().cloned().collect()
-    }
-
-    /// Returns a variable's value as it is written, if it has not been evaluated yet.
-    pub fn unevaluated(&self, scope: usize, name: &str) -> Option<&Value> {
-        match self.scopes[scope].get(name) {
-            Some(VariableState::Unevaluated(value)) => Some(value),
-            _ => None,
-        }
-    }
-
-    /// Evaluates all variables of a scope and returns the valid ones. A variable that was declared again is
-    /// evaluated again.
-    pub fn evaluate_scope(&mut self, scope: usize) -> Vec<(String, Variable)> {
-        let mut all = Vec::new();
-        for name in self.names(scope) {
-            if let Ok(Some(variable)) = self.variable(scope, &name) {
-                all.push((name, variable));
-            }
-        }
-        all
-    }
-
     /// Substitutes the variables in a string. Returns `None` if an error was reported, or if the value is
     /// skipped in this mode.
     pub fn expand(&mut self, span: Span, text: &str, context: &Context<'_>) -> Option<Datum> {
@@ -479,193 +283,13 @@ impl Variables {
         ExpandError::At { range, message: format!("unknown variable `{name}`"), hint: hint.or(environment) }
     }
 
-    /// Returns a variable of `[vars]`, evaluating it if necessary, or `None` if it is not declared.
-    fn variable(&mut self, scope: usize, name: &str) -> Result<Option<Variable>, ExpandError> {
-        let Some(state) = self.scopes[scope].get_mut(name) else { return Ok(None) };
-        let value = match std::mem::replace(state, VariableState::Evaluating) {
-            VariableState::Evaluated(variable) => {
-                *state = VariableState::Evaluated(variable.clone());
-                return Ok(Some(variable));
-            }
-            VariableState::Failed => {
-                *state = VariableState::Failed;
-                return Err(ExpandError::Silent);
-            }
-            VariableState::Evaluating => {
-                let from = self.computing.iter().position(|link| link == name).unwrap_or(0);
-                let chain = self.computing[from..].join(" -> ");
-                return Err(error_at(
-                    0..name.len(),
-                    format!("variable `{name}` refers to itself: {chain} -> {name}"),
-                ));
-            }
-            VariableState::Unevaluated(value) => value,
-        };
-        self.computing.push(name.to_owned());
-        let datum = if let Err(exceeded) = limits::NESTING.check(self.computing.len()) {
-            self.report.exceeded(Some(value.span), exceeded);
-            None
-        } else {
-            self.evaluate(&value)
-        };
-        self.computing.pop();
-        let variable = datum.map(|datum| Variable { datum, origin: Origin::File(value.span) });
-        let state = variable.clone().map_or(VariableState::Failed, VariableState::Evaluated);
-        self.scopes[scope].insert(name.to_owned(), state);
-        variable.map(Some).ok_or(ExpandError::Silent)
+    fn exceeded(&mut self, span: Span, exceeded: Exceeded) -> ExpandError {
+        self.report.exceeded(Some(span), exceeded);
+        ExpandError::Silent
     }
-
-    /// Evaluates the value of a variable outside any child or `each`.
-    pub fn evaluate(&mut self, value: &Value) -> Option<Datum> {
-        self.evaluate_in(value, &Context::default())
-    }
-
-    /// Evaluates a string, integer, boolean or list of strings, substituting its variables.
-    pub fn evaluate_in(&mut self, value: &Value, context: &Context<'_>) -> Option<Datum> {
-        match &value.data {
-            Data::Text(text) => self.expand(value.span, text, context),
-            Data::Integer(number) => Some(Datum::Integer(*number)),
-            Data::Boolean(boolean) => Some(Datum::Boolean(*boolean)),
-            Data::List(list) => self.expand_list(list, context).map(Datum::List),
-            _ => {
-                let kind = value.type_name();
-                self.report
-                    .error(value.span, format!("{kind} cannot be the value of a variable"))
-                    .allowed("a string, an integer, a boolean, a list of strings");
-                None
-            }
-        }
-    }
-
-    /// Expands a list of strings. An element that expands to a list is spliced in.
-    pub fn expand_list(&mut self, list: &[Value], context: &Context<'_>) -> Option<Vec<String>> {
-        let mut all = Some(Vec::new());
-        let mut spliced = 0;
-        for element in list {
-            let datum = match &element.data {
-                Data::Text(text) => self.expand(element.span, text, context),
-                _ => {
-                    let kind = element.type_name();
-                    self.report.error(element.span, format!("expected a string in this list, found {kind}"));
-                    None
-                }
-            };
-            if let Some(Datum::List(list)) = &datum
-                && let Err(exceeded) =
-                    limits::VALUE_SIZE.add(&mut spliced, list.iter().map(|text| text.len() + 1).sum())
-            {
-                self.report.exceeded(Some(element.span), exceeded);
-                return None;
-            }
-            all = match (all, datum) {
-                (Some(mut all), Some(datum)) => {
-                    all.extend(datum.elements());
-                    Some(all)
-                }
-                _ => None,
-            };
-        }
-        all
-    }
-}
-
-impl Datum {
-    /// Returns roughly how many bytes a copy takes.
-    fn size(&self) -> usize {
-        match self {
-            Datum::Text(text) => text.len(),
-            Datum::List(list) => list.iter().map(|text| size_of::<String>() + text.len()).sum(),
-            Datum::Integer(_) | Datum::Boolean(_) => 0,
-        }
-    }
-
-    /// Returns the elements of a list. Any other value becomes a single element.
-    pub fn elements(self) -> Vec<String> {
-        match self {
-            Datum::List(list) => list,
-            datum => vec![datum.to_string()],
-        }
-    }
-
-    /// Returns the value as an integer, parsing it if it is a string.
-    pub fn integer(&self) -> Option<i64> {
-        match self {
-            Datum::Integer(number) => Some(*number),
-            Datum::Text(text) => text.parse().ok(),
-            _ => None,
-        }
-    }
-
-    /// Returns the value as a boolean, parsing it if it is a string.
-    pub fn boolean(&self) -> Option<bool> {
-        match self {
-            Datum::Boolean(boolean) => Some(*boolean),
-            Datum::Text(text) => match &*text.to_ascii_lowercase() {
-                "true" | "yes" | "on" | "1" => Some(true),
-                "false" | "no" | "off" | "0" => Some(false),
-                _ => None,
-            },
-            _ => None,
-        }
-    }
-
-    /// Parses `text` as a value of the same type as this one.
-    pub fn parse_same_type(&self, text: &str) -> Option<Datum> {
-        match self {
-            Datum::Text(_) => Some(Datum::Text(text.to_owned())),
-            Datum::Integer(_) => text.parse().ok().map(Datum::Integer),
-            Datum::Boolean(_) => text.parse().ok().map(Datum::Boolean),
-            Datum::List(_) => Some(Datum::List(text.split_whitespace().map(str::to_owned).collect())),
-        }
-    }
-}
-
-/// The plain form is the text that is substituted into strings. The alternate form (`{:#}`) is TOML syntax.
-impl std::fmt::Display for Datum {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Datum::Text(text) if f.alternate() => write!(f, "{}", quoted(text)),
-            Datum::Text(text) => f.write_str(text),
-            Datum::Integer(number) => write!(f, "{number}"),
-            Datum::Boolean(boolean) => write!(f, "{boolean}"),
-            Datum::List(list) => {
-                write!(f, "[{}]", list.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", "))
-            }
-        }
-    }
-}
-
-/// Returns `text` as a TOML string literal.
-pub fn quoted(text: &str) -> String {
-    let mut out = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => out.extend(['\\', c]),
-            '\n' => out.push_str("\\n"),
-            '\t' => out.push_str("\\t"),
-            c if c.is_control() => out.push_str(&format!("\\u{:04X}", c as u32)),
-            c => out.push(c),
-        }
-    }
-    out.push('"');
-    out
 }
 
 impl Item {
-    /// Returns roughly how many bytes a copy takes.
-    pub fn size(&self) -> usize {
-        let fields = self.fields.iter().map(|(name, datum)| size_of::<Datum>() + name.len() + datum.size());
-        size_of::<Item>() + self.name.len() + self.datum.iter().map(Datum::size).chain(fields).sum::<usize>()
-    }
-
-    fn get(&self, field: Option<&str>) -> Option<Datum> {
-        match field {
-            None => self.datum.clone(),
-            Some("index") => i64::try_from(self.index).ok().map(Datum::Integer),
-            Some(field) => self.fields.get(field).cloned(),
-        }
-    }
-
     fn unknown_field(&self, field: Option<&str>, range: Range<usize>) -> ExpandError {
         let name = &self.name;
         let fields = || self.fields.keys().map(String::as_str).chain(["index"]);
@@ -694,7 +318,7 @@ fn shell_syntax_hint(inner: &str) -> Option<String> {
     (begins && !inner.contains(' ')).then(|| format!("write $${{{inner}}} for a shell to expand it"))
 }
 
-fn error_at(range: Range<usize>, message: impl Into<String>) -> ExpandError {
+pub(super) fn error_at(range: Range<usize>, message: impl Into<String>) -> ExpandError {
     ExpandError::At { range, message: message.into(), hint: None }
 }
 

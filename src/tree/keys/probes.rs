@@ -1,0 +1,227 @@
+//! The keys of `ready` and `health`. A key without [`Key::means`] has the meaning of its table.
+
+use super::{Apply, Container, Key, Kind, Unit, key};
+
+/// What a key of `ready` or `health` has to do with probes. A table may have at most one probe, which replaces
+/// any inherited probe and its options.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The key is not tied to one probe.
+    Setting,
+    /// The key selects a probe that `health` cannot take over from `ready`.
+    Probe,
+    /// The key selects a probe that gives the same result until something changes, so `health` can repeat it.
+    Repeatable,
+    /// The key selects a probe that listens to the service's own process, which an external child lacks.
+    NeedsProcess,
+    /// The key is an option of the probe with this key.
+    OptionOf(&'static str),
+}
+
+const USE_NOTIFY: &str = "use ready = { notify = true }, or another probe";
+
+const STATUS: Key = key("status", Kind::Integer(100, 599), "", "With http: the required status code.")
+    .role(Role::OptionOf("http"))
+    .sample("204")
+    .beside("http = 'http://127.0.0.1:7/'");
+const HEADERS: Key = key(
+    "headers",
+    Kind::Environment,
+    "",
+    "With http: request headers, as names and values. Host also sets the name that the certificate must \
+     have.",
+)
+.role(Role::OptionOf("http"))
+.sample("{ Accept = 'x' }")
+.beside("http = 'https://127.0.0.1:7/'");
+const CA_FILE: Key = key(
+    "ca_file",
+    Kind::Path,
+    "",
+    "With an https URL: a PEM file with the CA certificates to trust. Default: those of the system.",
+)
+.role(Role::OptionOf("http"))
+.sample("'/x'")
+.beside("http = 'https://127.0.0.1:7/'");
+const INSECURE_SKIP_VERIFY: Key =
+    key("insecure_skip_verify", Kind::Boolean, "", "With an https URL: accept any server certificate.")
+        .role(Role::OptionOf("http"))
+        .sample("true")
+        .beside("http = 'https://127.0.0.1:7/'");
+
+/// Keys of `ready`.
+pub const READY: &[Key] = &[
+    key("notify", Kind::OnlyTrue, "", "Ready when the service sends READY=1 to NOTIFY_SOCKET.")
+        .role(Role::NeedsProcess)
+        .sample("true"),
+    key("fd", Kind::Integer(3, 1023), "", "Ready when the service writes a newline to this file descriptor.")
+        .role(Role::NeedsProcess)
+        .means(Apply::NextStart, Unit::NoDescriptors, Container::Refused(USE_NOTIFY))
+        .sample("3"),
+    key("tcp", Kind::TcpAddress, "", "Ready when host:port accepts a connection.")
+        .role(Role::Repeatable)
+        .sample("'127.0.0.1:7'"),
+    key("unix", Kind::Path, "", "Ready when this Unix socket accepts a connection.")
+        .role(Role::Repeatable)
+        .sample("'/x'"),
+    key(
+        "http",
+        Kind::HttpAddress,
+        "",
+        "Ready when a GET request returns 2xx or 3xx, or the code given in status.",
+    )
+    .role(Role::Repeatable)
+    .sample("'http://127.0.0.1:7/'"),
+    STATUS,
+    HEADERS,
+    CA_FILE,
+    INSECURE_SKIP_VERIFY,
+    key("exec", Kind::Command, "", "Ready when this command exits with 0.")
+        .role(Role::Repeatable)
+        .means(Apply::NextStart, Unit::Allowed, Container::Inside)
+        .sample("'true'"),
+    key("log", Kind::Text, "", "Ready when a line of output contains this text.")
+        .role(Role::NeedsProcess)
+        .means(Apply::NextStart, Unit::NoDescriptors, Container::OnHost)
+        .sample("'words'"),
+    key("file", Kind::Path, "", "Ready when this file is written after the start.")
+        .role(Role::Probe)
+        .sample("'/x'"),
+    key("contains", Kind::Text, "", "With file: text that the file must contain.")
+        .role(Role::OptionOf("file"))
+        .sample("'words'")
+        .beside("file = '/x'"),
+    key("corbaloc", Kind::Corbaloc, "", "Ready when this CORBA object exists.")
+        .role(Role::Repeatable)
+        .sample("'corbaloc::127.0.0.1:7/X'"),
+    key(
+        "service",
+        Kind::Text,
+        "",
+        "For an external child: ready when the service with this path is ready on another host, as reported \
+         through etcd.",
+    )
+    .role(Role::Probe)
+    .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
+    .sample("'other/b'")
+    .was("'other/a'")
+    .needs("kind = 'external'"),
+    key(
+        "within",
+        Kind::DurationOrInfinity,
+        "1m",
+        "Start timeout: the start fails if the service is not ready within this time.",
+    )
+    .sample("'7s'"),
+    key(
+        "settle",
+        Kind::Duration,
+        "0ms",
+        "How long the probe must keep succeeding before the service is ready. Without a probe, how long the \
+         service must run.",
+    )
+    .sample("'7s'"),
+];
+
+/// Keys of `health`.
+pub const HEALTH: &[Key] = &[
+    key("tcp", Kind::TcpAddress, "", "Healthy if host:port accepts a connection.")
+        .role(Role::Repeatable)
+        .sample("'127.0.0.1:7'"),
+    key("unix", Kind::Path, "", "Healthy if this Unix socket accepts a connection.")
+        .role(Role::Repeatable)
+        .sample("'/x'"),
+    key(
+        "http",
+        Kind::HttpAddress,
+        "",
+        "Healthy if a GET request returns 2xx or 3xx, or the code given in status.",
+    )
+    .role(Role::Repeatable)
+    .sample("'http://127.0.0.1:7/'"),
+    STATUS,
+    HEADERS,
+    CA_FILE,
+    INSECURE_SKIP_VERIFY,
+    key("exec", Kind::Command, "", "Healthy if this command exits with 0.")
+        .role(Role::Repeatable)
+        .means(Apply::Now, Unit::Allowed, Container::Inside)
+        .sample("'true'"),
+    key("corbaloc", Kind::Corbaloc, "", "Healthy if this CORBA object exists.")
+        .role(Role::Repeatable)
+        .sample("'corbaloc::127.0.0.1:7/X'"),
+    key("file", Kind::Path, "", "Healthy if this file is no older than max_age.")
+        .role(Role::Probe)
+        .sample("'/x'")
+        .was("'/y'")
+        .beside("max_age = '1h'"),
+    key("max_age", Kind::Duration, "", "With file: the maximum age of the file.")
+        .role(Role::OptionOf("file"))
+        .sample("'7h'")
+        .was("'1h'")
+        .beside("file = '/x'"),
+    key(
+        "watchdog",
+        Kind::Duration,
+        "",
+        "Healthy if the service sends WATCHDOG=1 to NOTIFY_SOCKET at least this often.",
+    )
+    .role(Role::NeedsProcess)
+    .means(Apply::Restart, Unit::NoDescriptors, Container::OnHost)
+    .sample("'7s'"),
+    key(
+        "class",
+        Kind::Choice(&["critical", "not_so_critical", "not_critical"]),
+        "",
+        "A preset for the check interval (`every`): critical is 20s, not_so_critical is 40s and \
+         not_critical is 60s.",
+    )
+    .sample("'critical'")
+    .beside("exec = 'true'"),
+    key("every", Kind::Duration, "10s", "The interval between checks.")
+        .sample("'7s'")
+        .beside("exec = 'true'"),
+    key(
+        "retry_every",
+        Kind::Duration,
+        "",
+        "A shorter interval between checks that applies after a failed check. Default: the same as every.",
+    )
+    .sample("'7s'")
+    .beside("exec = 'true'"),
+    key("timeout", Kind::Duration, "3s", "The timeout for one check.").sample("'7s'").beside("exec = 'true'"),
+    key(
+        "misses",
+        Kind::Integer(1, 1000),
+        "3",
+        "The number of consecutive failed checks that make the service unhealthy.",
+    )
+    .sample("7")
+    .beside("exec = 'true'"),
+    key("start_after", Kind::Duration, "0ms", "The delay before the first check.")
+        .sample("'7s'")
+        .beside("exec = 'true'"),
+    key(
+        "shutdown",
+        Kind::Shutdown,
+        "",
+        "The stop timeout for an unhealthy service. Default: the service's `shutdown` timeout.",
+    )
+    .sample("'7s'")
+    .beside("exec = 'true'"),
+];
+
+/// Returns the role of a key of `ready` or `health`.
+pub fn role(name: &str) -> Role {
+    READY.iter().chain(HEALTH).find(|key| key.name == name).map_or(Role::Setting, |key| key.role)
+}
+
+/// Returns whether a key of `ready` or `health` selects a probe.
+pub fn is_probe(name: &str) -> bool {
+    matches!(role(name), Role::Probe | Role::Repeatable | Role::NeedsProcess)
+}
+
+/// Returns the keys of the probes in `ready` that `health` can repeat.
+pub fn repeatable_probes() -> impl Iterator<Item = &'static str> {
+    READY.iter().filter(|key| key.role == Role::Repeatable).map(|key| key.name)
+}

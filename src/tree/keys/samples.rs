@@ -1,0 +1,65 @@
+//! Turns the sample in each row into trees for the tests.
+
+use super::{Kind, ServiceKey, of_service};
+
+/// Two versions of a service that differ in one key. Each is the lines of its table.
+pub struct Change {
+    /// The key that differs.
+    pub key: ServiceKey,
+    /// The service without the key, or with its earlier value.
+    pub before: String,
+    /// The service with the sample value.
+    pub after: String,
+}
+
+/// Returns a change for every key of a service, apart from the tables, which are covered by the keys inside them.
+pub fn changes() -> Vec<Change> {
+    let is_table = |kind| matches!(kind, Kind::Table(_) | Kind::Tables(_) | Kind::TextOrTable(_));
+    let change = |key: ServiceKey| {
+        let sample = key.key.sample;
+        assert!(!sample.value.is_empty(), "the row of `{key}` needs a sample");
+        Change { key, before: lines(key, sample.was), after: lines(key, value(key)) }
+    };
+    of_service().filter(|key| !is_table(key.key.kind)).map(change).collect()
+}
+
+/// Returns the sample value of a key.
+pub fn value(key: ServiceKey) -> &'static str {
+    key.key.sample.value
+}
+
+/// Returns the lines that give `key` this value, or leave it out if the value is empty.
+pub fn lines(key: ServiceKey, value: &str) -> String {
+    let sample = key.key.sample;
+    let own = if value.is_empty() { String::new() } else { format!("{} = {value}", key.key.name) };
+    let pieces: Vec<&str> = [sample.beside, &own].into_iter().filter(|piece| !piece.is_empty()).collect();
+    let line = match (key.table, pieces.join(", ")) {
+        (Some(table), inner) if !inner.is_empty() => match table.kind {
+            Kind::Tables(_) => format!("{} = [{{ {inner} }}]", table.name),
+            _ => format!("{} = {{ {inner} }}", table.name),
+        },
+        (_, line) => line,
+    };
+    let table_needs = key.table.map_or("", |table| table.sample.needs);
+    let all = table_needs.split("; ").chain(sample.needs.split("; ")).chain([line.as_str()]);
+    all.filter(|line| !line.is_empty()).map(|line| format!("{line}\n")).collect()
+}
+
+/// Adds an `id` and a `command` to the lines of a service if it needs them.
+pub fn service(lines: &str) -> String {
+    let has = |start: &&str| lines.lines().any(|line| line.starts_with(start));
+    let id = if has(&"id =") { "" } else { "id = 'w'\n" };
+    let has_program = ["command =", "unit =", "kind = 'external'"].iter().any(has);
+    let command = if has_program { "" } else { "command = 'sleep 1000'\n" };
+    format!("{id}{command}{lines}")
+}
+
+/// Returns a tree whose second child has these lines. It reads a file `env` next to it for `environment_file`.
+pub fn tree(lines: &str) -> String {
+    let order = if lines.starts_with("after =") { "dependencies" } else { "listed" };
+    format!(
+        "id = 't'\norder = '{order}'\nauto_shutdown = 'any_significant'\n\
+         [[child]]\nid = 'first'\ncommand = 'sleep 1000'\n[[child]]\n{}",
+        service(lines)
+    )
+}

@@ -1,0 +1,422 @@
+//! The keys of a service. [`super::meaning`] explains the columns that follow each description.
+
+use super::probes::{HEALTH, READY};
+use super::tables::{
+    BACKOFF, BEFORE_KILL, CONTAINER, LIMIT, LIMITS, LISTEN, OUTPUT, RATE, RELOAD, SCHEDULE, STOP,
+};
+use super::{Apply, Container, Key, Kind, Unit, key};
+
+const RESTART: &[&str] = &["permanent", "transient", "temporary"];
+const USE_MOUNTS: &str = "use mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
+
+const RESTART_TYPE: Key =
+    key("restart", Kind::Choice(RESTART), "permanent", "Restart type: which exits cause a restart.")
+        .means(Apply::Now, Unit::Allowed, Container::OnHost)
+        .sample("'transient'");
+const SIGNIFICANT: Key = key(
+    "significant",
+    Kind::Boolean,
+    "false",
+    "Whether a normal exit of this child can shut down its supervisor; see auto_shutdown.",
+)
+.means(Apply::Now, Unit::Allowed, Container::OnHost)
+.sample("true")
+.needs("restart = 'transient'");
+
+/// The keys of every child, whether it is a supervisor or a service.
+pub const CHILD: &[Key] = &[
+    RESTART_TYPE,
+    SIGNIFICANT,
+    key(
+        "after",
+        Kind::Strings,
+        "",
+        "Siblings that must be ready before this child starts. Applies when the supervisor has order = \
+         \"dependencies\".",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("['first']")
+    .was("[]"),
+    key("each", Kind::Each, "", "Repeat this child: create one copy for each item in a list or range.")
+        .means(Apply::Children, Unit::Allowed, Container::OnHost)
+        .sample("{ n = 2 }")
+        .was("{ n = 1 }")
+        .needs("id = 'w${n}'"),
+    key("only", Kind::Only, "", "Include this child only if these variables have these values.")
+        .means(Apply::Children, Unit::Allowed, Container::OnHost)
+        .sample("{ host = 'elsewhere' }"),
+    key("enabled", Kind::Boolean, "true", "If false, the child is left out of the tree.")
+        .means(Apply::Children, Unit::Allowed, Container::OnHost)
+        .sample("false"),
+    key("autostart", Kind::Boolean, "true", "If false, the child stays down until an operator starts it.")
+        .means(Apply::Now, Unit::Allowed, Container::OnHost)
+        .sample("false"),
+];
+
+/// The keys that define a worker, which is any child that is not a supervisor. They are not inherited.
+pub const WORKER: &[Key] = &[
+    key(
+        "id",
+        Kind::Id,
+        "",
+        "The name used in paths such as shop/backend/api. May contain letters, digits and _ . : @ -",
+    )
+    .means(Apply::Children, Unit::Allowed, Container::OnHost)
+    .sample("'other'"),
+    key("description", Kind::Text, "", "A description in free text.")
+        .means(Apply::Now, Unit::Allowed, Container::OnHost)
+        .sample("'words'"),
+    key(
+        "kind",
+        Kind::Choice(&["service", "oneshot", "task", "external"]),
+        "service",
+        "A service keeps running, a one-shot does a job and exits, a task runs inside the program that \
+         embeds the tree, and an external child runs elsewhere and is only waited for and watched.",
+    )
+    .means(Apply::Restart, Unit::Allowed, Container::OnHost)
+    .sample("'oneshot'"),
+    key(
+        "lost_timeout",
+        Kind::DurationOrInfinity,
+        "infinity",
+        "With ready.service: how long the state of the remote service may be unknown before that service \
+         counts as down.",
+    )
+    .means(Apply::Now, Unit::Conflicts, Container::Conflicts)
+    .sample("'7s'")
+    .needs("kind = 'external'; ready.service = 'other/a'"),
+    key(
+        "command",
+        Kind::Command,
+        "",
+        "The program and its arguments: a list, or a string that is split into words with shell quoting. No \
+         shell is run. { split = \"...\" } splits the string after its variables are substituted.",
+    )
+    .means(Apply::Restart, Unit::Conflicts, Container::Inside)
+    .sample("'sleep 2000'"),
+    key(
+        "apply_first",
+        Kind::Boolean,
+        "",
+        "Run this one-shot before an apply stops anything. A failure cancels the apply.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("true")
+    .needs("kind = 'oneshot'"),
+    key(
+        "command_on_restart",
+        Kind::Command,
+        "",
+        "The command to use for restarts. Only the first start since the tree was started uses `command`.",
+    )
+    .means(Apply::NextStart, Unit::InFile, Container::Inside)
+    .sample("'sleep 2000'"),
+    key(
+        "unit",
+        Kind::Text,
+        "",
+        "An existing systemd service to supervise instead of a command. The unit must have Restart=no.",
+    )
+    .means(Apply::Restart, Unit::Allowed, Container::Conflicts)
+    .sample("'woodward-test-absent.service'"),
+    key("environment", Kind::Environment, "", "Environment variables of the service.")
+        .means(Apply::Restart, Unit::InFile, Container::Inside)
+        .sample("{ A = 'b' }"),
+    key(
+        "environment_file",
+        Kind::Paths,
+        "",
+        "Files of environment variables. A leading - marks a file as optional.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("'${dir}/env'"),
+    key("console", Kind::Boolean, "false", "Run the service on a pseudo-terminal, for woodward attach.")
+        .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
+        .sample("true"),
+    key(
+        "schedule",
+        Kind::TextOrTable(&[SCHEDULE]),
+        "",
+        "Run this one-shot on a schedule: a cron or systemd calendar expression, or a table.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .needs("kind = 'oneshot'"),
+    key(
+        "credentials",
+        Kind::Environment,
+        "",
+        "Secrets that the service receives as files in $CREDENTIALS_DIRECTORY. Maps each name to the \
+         absolute path of the file that contains the secret.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Conflicts)
+    .sample("{ key = '/etc/passwd' }"),
+];
+
+/// The keys that control how a service runs. `[defaults]` allows exactly these.
+pub const INHERITED: &[Key] = &[
+    key(
+        "container",
+        Kind::Table(&[CONTAINER]),
+        "",
+        "Run the service in a container. The command, if given, runs inside it.",
+    )
+    .means(Apply::Restart, Unit::Conflicts, Container::Configures),
+    RESTART_TYPE,
+    key(
+        "shutdown",
+        Kind::Shutdown,
+        "5s",
+        "Stop timeout: how long to wait after the stop signal before killing the service.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("'7s'"),
+    SIGNIFICANT,
+    key("runtime_max", Kind::Duration, "", "The longest time a one-shot may run.")
+        .means(Apply::NextStart, Unit::Allowed, Container::OnHost)
+        .sample("'7h'")
+        .needs("kind = 'oneshot'"),
+    key("backoff", Kind::Table(&[BACKOFF]), "", "Delays between restarts. false disables backoff.").means(
+        Apply::Now,
+        Unit::Allowed,
+        Container::OnHost,
+    ),
+    key(
+        "limit",
+        Kind::Table(&[LIMIT]),
+        "",
+        "A restart limit for this service alone, used instead of the supervisor's.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost),
+    key(
+        "success_exit_status",
+        Kind::Statuses,
+        "",
+        "Exit codes and signals that count as a normal exit, in addition to 0.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("[7]"),
+    key(
+        "restart_prevent_exit_status",
+        Kind::Statuses,
+        "",
+        "Exit codes and signals that park the service immediately: it stays down and is not restarted.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("[7]"),
+    key(
+        "restart_force_exit_status",
+        Kind::Statuses,
+        "",
+        "Exit codes and signals that cause a restart regardless of the restart type.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("[7]"),
+    key(
+        "essential",
+        Kind::Boolean,
+        "false",
+        "When this service exits and will not be restarted, the tree stops and woodward exits with the \
+         service's exit status.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("true"),
+    key("user", Kind::Account, "", "The user to run as.")
+        .means(Apply::Restart, Unit::InFile, Container::Inside)
+        .sample("'nobody'"),
+    key("group", Kind::Account, "", "The group to run as. Default: the user's primary group.")
+        .means(Apply::Restart, Unit::InFile, Container::Inside)
+        .sample("'daemon'"),
+    key("supplementary_groups", Kind::Strings, "", "Additional groups.")
+        .means(Apply::Restart, Unit::InFile, Container::Inside)
+        .sample("['adm']"),
+    key("umask", Kind::Octal, "", "File mode creation mask.")
+        .means(Apply::Restart, Unit::InFile, Container::NotDocker)
+        .sample("'0027'"),
+    key("nice", Kind::Integer(-20, 19), "", "Scheduling priority.")
+        .means(Apply::Restart, Unit::InFile, Container::NotDocker)
+        .sample("7"),
+    key(
+        "oom_score_adjust",
+        Kind::Integer(-1000, 1000),
+        "",
+        "OOM score adjustment: a higher value makes the kernel more likely to kill the service when memory \
+         runs out.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("7"),
+    key("limits", Kind::Table(&[LIMITS]), "", "Per-process resource limits, as in setrlimit(2).").means(
+        Apply::Restart,
+        Unit::InFile,
+        Container::OnHost,
+    ),
+    key(
+        "working_directory",
+        Kind::Path,
+        "",
+        "The working directory of the service. Default: woodward's working directory.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("'/usr'"),
+    key(
+        "directories",
+        Kind::PathList,
+        "",
+        "Directories to create before each start, owned by the service's user.",
+    )
+    .means(Apply::NextStart, Unit::InFile, Container::OnHost)
+    .sample("['${dir}/made']"),
+    key(
+        "stdin",
+        Kind::Choice(&["null", "open", "inherit"]),
+        "null",
+        "Standard input: null is /dev/null, open is an input that never reaches end of file, and inherit is \
+         woodward's own standard input.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("'open'"),
+    key(
+        "pass_environment",
+        Kind::BooleanOrNames,
+        "true",
+        "Whether to pass woodward's own environment to the service, or a list of the variables to pass.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("['PATH']"),
+    key("before_start", Kind::Commands, "", "Commands to run before the service starts. Each must succeed.")
+        .means(Apply::NextStart, Unit::Allowed, Container::OnHost)
+        .sample("'true'"),
+    key("after_ready", Kind::Commands, "", "Commands to run after the service is ready. Each must succeed.")
+        .means(Apply::NextStart, Unit::Allowed, Container::OnHost)
+        .sample("'true'"),
+    key(
+        "before_kill",
+        Kind::Table(&[BEFORE_KILL]),
+        "",
+        "A command that collects evidence from a hung service before it is stopped or killed.",
+    )
+    .means(Apply::Now, Unit::InFile, Container::Inside),
+    key(
+        "after_stop",
+        Kind::Commands,
+        "",
+        "Commands to run after the service has stopped. Failures are reported.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("'true'"),
+    key(
+        "output",
+        Kind::ChoiceOrTable(&["auto", "journal", "inherit", "raw", "null"], &[OUTPUT]),
+        "auto",
+        "Where the service's output goes.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::OnHost)
+    .sample("'null'"),
+    key(
+        "stderr",
+        Kind::ChoiceOrTable(&["joined", "separate", "auto", "journal", "inherit", "raw", "null"], &[OUTPUT]),
+        "joined",
+        "Merge standard error with standard output in the order written, keep it as a separate stream, or \
+         give it its own destination.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::OnHost)
+    .sample("'separate'"),
+    key("log_rate_limit", Kind::Table(&[RATE]), "", "Output lines beyond this rate are dropped and counted.")
+        .means(Apply::Restart, Unit::InFile, Container::OnHost),
+    key(
+        "ready",
+        Kind::Table(&[READY]),
+        "",
+        "Readiness probe. Without a probe, the service is ready once its program has been executed.",
+    )
+    .means(Apply::NextStart, Unit::Allowed, Container::OnHost),
+    key(
+        "health",
+        Kind::Table(&[HEALTH]),
+        "",
+        "Health check (liveness probe). If it specifies no probe, the probe in `ready` is repeated.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost),
+    key("stop", Kind::Table(&[STOP]), "", "How to stop the service.").means(
+        Apply::Now,
+        Unit::InFile,
+        Container::Inside,
+    ),
+    key(
+        "reload",
+        Kind::Table(&[RELOAD]),
+        "",
+        "How to make the service reload its configuration: a signal or a command.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost),
+    key(
+        "listen",
+        Kind::Tables(LISTEN),
+        "",
+        "Socket activation: listening sockets that stay open across restarts.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::NotDocker),
+    key(
+        "memory_max",
+        Kind::SizeOrInfinity,
+        "",
+        "Memory limit for all processes of the service. Above it, the kernel kills processes.",
+    )
+    .means(Apply::Limit, Unit::InFile, Container::OnHost)
+    .sample("'7G'"),
+    key("memory_high", Kind::SizeOrInfinity, "", "Memory use above which the service is throttled.")
+        .means(Apply::Limit, Unit::InFile, Container::OnHost)
+        .sample("'7G'"),
+    key(
+        "cpu_weight",
+        Kind::Integer(1, 10_000),
+        "",
+        "Relative share of CPU time under load. Other services have 100 by default.",
+    )
+    .means(Apply::Limit, Unit::InFile, Container::OnHost)
+    .sample("7"),
+    key("cpu_quota", Kind::Percent, "", "CPU limit, in percent of one CPU: \"150%\".")
+        .means(Apply::Limit, Unit::InFile, Container::OnHost)
+        .sample("'70%'"),
+    key("tasks_max", Kind::CountOrInfinity, "", "The maximum number of processes and threads.")
+        .means(Apply::Limit, Unit::InFile, Container::OnHost)
+        .sample("700"),
+    key(
+        "io_weight",
+        Kind::Integer(1, 10_000),
+        "",
+        "Relative share of disk I/O under load. Other services have 100 by default.",
+    )
+    .means(Apply::Limit, Unit::InFile, Container::OnHost)
+    .sample("7"),
+    key(
+        "no_new_privileges",
+        Kind::Boolean,
+        "",
+        "Prevent the service from gaining privileges by executing a program.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("true"),
+    key(
+        "capabilities",
+        Kind::Strings,
+        "",
+        "The only capabilities the service has, such as \"CAP_NET_BIND_SERVICE\". [] means none.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("['CAP_CHOWN']"),
+    key("private_tmp", Kind::Boolean, "", "Give the service its own /tmp and /var/tmp, empty at each start.")
+        .means(Apply::Restart, Unit::InFile, Container::Inside)
+        .sample("true"),
+    key("read_only_paths", Kind::Strings, "", "Paths below which the service cannot write.")
+        .means(Apply::Restart, Unit::InFile, Container::Refused(USE_MOUNTS))
+        .sample("['/usr']"),
+    key(
+        "harden",
+        Kind::Choice(&["strict"]),
+        "",
+        "A sandbox preset that includes a read-only system and few devices. See \
+         docs/reference/tree-files.md.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Inside)
+    .sample("'strict'"),
+];

@@ -1,0 +1,120 @@
+//! The keys of a supervisor.
+
+use super::failover::FAILOVER;
+use super::tables::BACKOFF;
+use super::{Key, Kind, key};
+
+const STRATEGY: &[&str] = &["one_for_one", "one_for_all", "rest_for_one", "simple_one_for_one"];
+
+/// The keys of every supervisor, including the root.
+pub const SUPERVISOR: &[Key] = &[
+    key(
+        "id",
+        Kind::Id,
+        "",
+        "The name used in paths such as shop/backend/api. May contain letters, digits and _ . : @ -",
+    ),
+    key("description", Kind::Text, "", "A description in free text."),
+    key("strategy", Kind::Choice(STRATEGY), "one_for_one", "Which siblings also restart when a child exits."),
+    key(
+        "intensity",
+        Kind::Integer(0, 1_000_000),
+        "5",
+        "Restart limit: the supervisor gives up after more than this many restarts within period.",
+    ),
+    key("period", Kind::Seconds, "10m", "The time window in which restarts are counted, in whole seconds."),
+    key(
+        "semantics",
+        Kind::Choice(&["services", "otp"]),
+        "services",
+        "Which set of defaults applies. With otp, the limit is 1 restart in 5s, there is no backoff, and a failed first start is not retried.",
+    ),
+    key(
+        "order",
+        Kind::Choice(&["listed", "dependencies"]),
+        "listed",
+        "Start the children one by one as listed, or in parallel as far as `after` allows.",
+    ),
+    key(
+        "initial_start",
+        Kind::Choice(&["retry", "fail"]),
+        "retry",
+        "What happens when a child's first start fails: retry restarts the child as after a crash, and fail makes the supervisor fail.",
+    ),
+    key(
+        "auto_shutdown",
+        Kind::Choice(&["never", "any_significant", "all_significant"]),
+        "never",
+        "Whether the supervisor shuts down when any or all of its children with significant = true have exited normally.",
+    ),
+    key(
+        "retry_after",
+        Kind::Duration,
+        "",
+        "How long to wait before starting this supervisor again once it is parked (down and no longer restarted).",
+    ),
+    key(
+        "environment",
+        Kind::Environment,
+        "",
+        "Environment variables for every service below this supervisor.",
+    ),
+    key(
+        "environment_file",
+        Kind::Paths,
+        "",
+        "Files of environment variables for every service below this supervisor. A leading - marks a file as optional.",
+    ),
+    key("defaults", Kind::Defaults, "", "Default keys for every service below this supervisor."),
+    key("child", Kind::Children, "", "The children, in start order."),
+    key(
+        "template",
+        Kind::Template,
+        "",
+        "The service definition from which a simple_one_for_one supervisor creates its instances.",
+    ),
+];
+
+/// The keys that only the root has.
+pub const ROOT: &[Key] = &[
+    key(
+        "exhausted",
+        Kind::Choice(&["exit", "park", "failover", "reboot"]),
+        "exit",
+        "What happens when the tree exceeds its restart limit. With [failover], the default is failover.",
+    ),
+    key("shutdown", Kind::DurationOrInfinity, "infinity", "Timeout for stopping the whole tree."),
+    key("vars", Kind::Vars, "", "Variables that can be used as ${name} in every string below."),
+    key(
+        "before_apply",
+        Kind::Commands,
+        "",
+        "Commands to run before an apply changes the running tree. A failure cancels the apply.",
+    ),
+    key(
+        "before_move",
+        Kind::Commands,
+        "",
+        "Commands to run on the current node before the tree moves to another. A failure cancels the move.",
+    ),
+    key(
+        "failover",
+        Kind::Table(&[FAILOVER]),
+        "",
+        "Which nodes may run the tree, and the rules for failover.",
+    ),
+];
+
+/// The keys that only a nested supervisor has.
+pub const INNER: &[Key] = &[
+    key(
+        "exhausted",
+        Kind::Choice(&["escalate", "park"]),
+        "escalate",
+        "What happens when the supervisor exceeds its restart limit.",
+    ),
+    key("shutdown", Kind::Shutdown, "infinity", "Timeout for stopping the whole subtree."),
+    key("include", Kind::Path, "", "Another tree file that defines this supervisor."),
+    key("vars", Kind::Vars, "", "With include: values for the variables of the included file."),
+    key("backoff", Kind::Table(&[BACKOFF]), "", "Backoff between restarts of the whole supervisor."),
+];

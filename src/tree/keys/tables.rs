@@ -1,0 +1,309 @@
+//! The keys inside the tables of a service, apart from `ready` and `health`. A key without [`Key::means`] has the
+//! meaning of its table.
+
+use super::{Apply, Container, Key, Keys, Kind, Unit, key};
+
+/// Keys of `container`.
+pub const CONTAINER: &[Key] = &[
+    key("image", Kind::Text, "", "The name of the image.")
+        .sample("'absent'")
+        .was("'other'")
+        .beside("engine = 'podman'"),
+    key("rootfs", Kind::Path, "", "A directory with a root file system, used instead of an image.")
+        .sample("'/usr'")
+        .was("'/var'")
+        .beside("engine = 'podman'"),
+    key(
+        "engine",
+        Kind::Choice(&["podman", "docker", "crun", "runc"]),
+        "",
+        "The container runtime. Default: the first one installed of podman, docker, crun and runc. crun and \
+         runc support only rootfs.",
+    )
+    .sample("'docker'")
+    .was("'podman'")
+    .beside("image = 'absent'"),
+    key(
+        "name",
+        Kind::Text,
+        "",
+        "The container's name. Default: the service's path with dots instead of slashes, such as \
+         site.analysis.",
+    )
+    .sample("'n'")
+    .beside("image = 'absent', engine = 'podman'"),
+    key(
+        "mounts",
+        Kind::Strings,
+        "",
+        "Mounts, such as \"/srv/data:/data\". Append :ro for a read-only mount.",
+    )
+    .sample("['/usr:/x']")
+    .beside("image = 'absent', engine = 'podman'"),
+    key(
+        "ports",
+        Kind::Strings,
+        "",
+        "Published ports. \"8080:80\" maps port 8080 of the host to port 80 of the container.",
+    )
+    .sample("['7:7']")
+    .beside("image = 'absent', engine = 'podman'"),
+    key(
+        "network",
+        Kind::Text,
+        "",
+        "host, none, or a network of the container runtime. Default: host, or the runtime's default if \
+         ports is set.",
+    )
+    .sample("'none'")
+    .beside("image = 'absent', engine = 'podman'"),
+    key("read_only", Kind::Boolean, "false", "Make the container's root file system read-only.")
+        .sample("true")
+        .beside("image = 'absent', engine = 'podman'"),
+    key(
+        "options",
+        Kind::Strings,
+        "",
+        "Additional options for podman run or docker run, such as \"--device=/dev/fuse\".",
+    )
+    .sample("['--init']")
+    .beside("image = 'absent', engine = 'podman'"),
+];
+
+/// Keys of `schedule`.
+pub const SCHEDULE: &[Key] = &[
+    key("at", Kind::Paths, "", "A cron or systemd calendar expression, or a list of them.")
+        .sample("'2191-01-01'")
+        .was("'2190-01-01'"),
+    key("every", Kind::Duration, "", "A fixed interval between runs, used instead of `at`.")
+        .sample("'901d'")
+        .was("'900d'"),
+    key(
+        "zone",
+        Kind::Text,
+        "",
+        "The time zone for `at`, such as \"America/Santiago\". Default: the host's time zone.",
+    )
+    .sample("'UTC'")
+    .beside("at = '2190-01-01'"),
+    key("late", Kind::DurationOrInfinity, "1m", "How late a run may still start after its scheduled time.")
+        .sample("'7h'")
+        .beside("at = '2190-01-01'"),
+    key(
+        "overlap",
+        Kind::Choice(&["skip", "wait", "replace"]),
+        "skip",
+        "What happens when the job is due while its previous run is still going.",
+    )
+    .sample("'replace'")
+    .beside("at = '2190-01-01'"),
+    key(
+        "spread",
+        Kind::Duration,
+        "",
+        "Spread runs across hosts: each host delays every run by its own fixed offset, which is less than \
+         this duration.",
+    )
+    .sample("'7m'")
+    .beside("at = '2190-01-01'"),
+];
+
+/// Keys of `backoff`.
+pub const BACKOFF: &[Key] = &[
+    key(
+        "immediate",
+        Kind::Integer(0, 1_000_000),
+        "1",
+        "The number of immediate restarts before the backoff delay applies.",
+    )
+    .sample("7"),
+    key("first", Kind::Duration, "2s", "The first delay.").sample("'7s'"),
+    key(
+        "factor",
+        Kind::Number(1.0, 1000.0),
+        "2",
+        "The factor by which each delay is longer than the previous one.",
+    )
+    .sample("7"),
+    key("max", Kind::Duration, "30s", "The longest delay.").sample("'7s'"),
+    key("jitter", Kind::Share, "10%", "The random variation of each delay, in either direction.")
+        .sample("'7%'"),
+    key(
+        "reset_after",
+        Kind::Duration,
+        "",
+        "Reset the backoff once the service has been ready for this long. Default: max.",
+    )
+    .sample("'7s'"),
+];
+
+/// Keys of `limit`.
+pub const LIMIT: &[Key] = &[
+    key("intensity", Kind::Integer(0, 1_000_000), "5", "The most restarts allowed within period.")
+        .sample("7")
+        .was("5"),
+    key("period", Kind::Seconds, "10m", "The time window in which restarts are counted, in whole seconds.")
+        .sample("'7s'")
+        .beside("intensity = 5"),
+    key(
+        "exhausted",
+        Kind::Choice(&["park", "escalate"]),
+        "park",
+        "What happens when the service exceeds this limit.",
+    )
+    .sample("'escalate'")
+    .beside("intensity = 5"),
+    key("retry_after", Kind::Duration, "", "How long to wait before retrying the parked service.")
+        .sample("'7s'")
+        .beside("intensity = 5"),
+    key(
+        "min_uptime",
+        Kind::Duration,
+        "",
+        "Count only failed starts, and treat a run shorter than this as one. Failed starts are retried \
+         whatever the restart type. A longer run clears the count.",
+    )
+    .sample("'7s'")
+    .beside("intensity = 5"),
+];
+
+/// The keys of one element of `listen`.
+pub const LISTEN: Keys = &[&[
+    key("name", Kind::Text, "", "The socket's name in LISTEN_FDNAMES. Default: the service's id.")
+        .sample("'words'")
+        .beside("unix = '${dir}/socket'"),
+    key("stream", Kind::Text, "", "A TCP socket, as \"host:port\". The host is an address, localhost or *.")
+        .sample("'127.0.0.1:7'"),
+    key("datagram", Kind::Text, "", "A UDP socket, as \"host:port\".").sample("'127.0.0.1:7'"),
+    key("unix", Kind::Path, "", "The path of a Unix stream socket.").sample("'${dir}/socket'"),
+    key("mode", Kind::Octal, "0666", "With unix: the mode of the socket file.")
+        .sample("'0600'")
+        .beside("unix = '${dir}/socket'"),
+    key("user", Kind::Account, "", "With unix: the owner of the socket file. Default: woodward's user.")
+        .sample("'nobody'")
+        .beside("unix = '${dir}/socket'"),
+    key("group", Kind::Account, "", "With unix: the group of the socket file.")
+        .sample("'adm'")
+        .beside("unix = '${dir}/socket'"),
+    key(
+        "backlog",
+        Kind::Integer(1, 65_535),
+        "4096",
+        "The maximum number of connections waiting to be accepted.",
+    )
+    .sample("7")
+    .beside("unix = '${dir}/socket'"),
+    key("lazy", Kind::Boolean, "false", "Start the process on the first connection.")
+        .sample("true")
+        .beside("unix = '${dir}/socket'"),
+]];
+
+const fn rlimit(name: &'static str, about: &'static str) -> Key {
+    key(name, Kind::Rlimit, "", about).sample("7")
+}
+
+/// Keys of `limits`.
+pub const LIMITS: &[Key] = &[
+    rlimit("as", "Address space, bytes."),
+    rlimit("core", "Core files, bytes."),
+    rlimit("cpu", "CPU time, seconds."),
+    rlimit("data", "Data segment, bytes."),
+    rlimit("fsize", "Files written, bytes."),
+    rlimit("locks", "File locks."),
+    rlimit("memlock", "Locked memory, bytes."),
+    rlimit("msgqueue", "Message queues, bytes."),
+    rlimit("nice", "The lowest nice value allowed, written as 20 minus that value."),
+    rlimit("nofile", "Open files."),
+    rlimit("nproc", "Processes of the user."),
+    rlimit("rss", "Resident memory, bytes."),
+    rlimit("rtprio", "Real-time priority."),
+    rlimit("rttime", "Real-time CPU time, microseconds."),
+    rlimit("sigpending", "Queued signals."),
+    rlimit("stack", "Stack, bytes."),
+];
+
+/// Keys of `output` as a table.
+pub const OUTPUT: &[Key] = &[
+    key("file", Kind::Path, "", "The path of the log file.").sample("'${dir}/log'"),
+    key("max_size", Kind::Size, "", "Rotate the file when it exceeds this size. Default: no rotation.")
+        .sample("'7M'")
+        .beside("file = '${dir}/log'"),
+    key("keep", Kind::Integer(0, 1000), "5", "The number of rotated files to keep.")
+        .sample("7")
+        .beside("file = '${dir}/log', max_size = '7M'"),
+    key("user", Kind::Account, "", "The owner of the file. Default: woodward's user.")
+        .sample("'nobody'")
+        .beside("file = '${dir}/log'"),
+    key("group", Kind::Account, "", "The group of the file. Default: the service's group.")
+        .sample("'adm'")
+        .beside("file = '${dir}/log'"),
+    key("mode", Kind::Octal, "0640", "The mode of the file.").sample("'0644'").beside("file = '${dir}/log'"),
+    key(
+        "stamp",
+        Kind::Choice(&["none", "time", "stream", "both"]),
+        "none",
+        "Prefix each line with the time, the name of the stream, both or nothing.",
+    )
+    .sample("'time'")
+    .beside("file = '${dir}/log'"),
+];
+
+/// Keys of `log_rate_limit`.
+pub const RATE: &[Key] = &[
+    key("lines", Kind::Integer(1, 1_000_000_000), "", "The number of lines allowed in each interval.")
+        .sample("7"),
+    key("per", Kind::Duration, "1s", "The length of the interval.").sample("'7s'").beside("lines = 7"),
+];
+
+/// Keys of `stop`.
+pub const STOP: &[Key] = &[
+    key(
+        "command",
+        Kind::Command,
+        "",
+        "A command that stops the service. Processes that remain when it returns receive the signal.",
+    )
+    .sample("'true'"),
+    key(
+        "input",
+        Kind::Text,
+        "",
+        "Text to type into the console to stop the service. The stop signal is sent after half of the \
+         `shutdown` timeout.",
+    )
+    .means(Apply::Now, Unit::InFile, Container::Conflicts)
+    .sample("'exit'")
+    .needs("console = true"),
+    key("signal", Kind::Signal, "SIGTERM", "The stop signal.").sample("'SIGUSR1'"),
+    key(
+        "kill",
+        Kind::Choice(&["mixed", "group", "process"]),
+        "mixed",
+        "Which processes receive the signal, and which are waited for.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Conflicts)
+    .sample("'group'"),
+];
+
+/// Keys of `before_kill`.
+pub const BEFORE_KILL: &[Key] = &[
+    key(
+        "command",
+        Kind::Command,
+        "",
+        "The command to run, with MAINPID set. Its output is kept as an event.",
+    )
+    .sample("'true'"),
+    key("within", Kind::Duration, "30s", "How long the command may run.")
+        .means(Apply::Now, Unit::InFile, Container::OnHost)
+        .sample("'7s'")
+        .beside("command = 'true'"),
+];
+
+/// Keys of `reload`.
+pub const RELOAD: &[Key] = &[
+    key("signal", Kind::Signal, "", "A signal to send to the main process.").sample("'SIGHUP'"),
+    key("command", Kind::Command, "", "A command to run, with MAINPID set. It must exit with 0.")
+        .means(Apply::Now, Unit::Allowed, Container::Inside)
+        .sample("'true'"),
+];
