@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::plan::{Plan, WorkerPlan};
+use crate::plan::{Identity, Plan, WorkerPlan};
 use crate::runtime::applied::Applied;
 use crate::util::atomic_file;
 
@@ -55,7 +55,32 @@ fn write(state: &Path, services: &BTreeMap<String, String>) -> io::Result<()> {
 fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
     let given: Vec<_> = worker.environment.iter().filter(|variable| !own.contains(*variable)).collect();
     let WorkerPlan { command, identity, working_directory, directories, stdin, sandbox, listen, .. } = worker;
+    // The text of a released version must stay the same, or an upgrade would restart every service. Newer fields are
+    // appended, and only if they are set.
+    let Identity { user, group, supplementary_groups, umask, nice, oom_score_adjust, limits, cpu_affinity } =
+        identity;
+    let identity = format!(
+        "Identity {{ user: {user:?}, group: {group:?}, supplementary_groups: {supplementary_groups:?}, umask: {umask:?}, \
+         nice: {nice:?}, oom_score_adjust: {oom_score_adjust:?}, limits: {limits:?} }}"
+    );
+    let cpus = if cpu_affinity.is_empty() { String::new() } else { format!(" cpus {cpu_affinity:?}") };
     format!(
-        "{command:?} {given:?} {identity:?} {working_directory:?} {directories:?} {stdin:?} {sandbox:?} {listen:?}"
+        "{command:?} {given:?} {identity} {working_directory:?} {directories:?} {stdin:?} {sandbox:?} {listen:?}{cpus}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_service_without_newer_keys_keeps_its_released_fingerprint() {
+        let mut worker = WorkerPlan::default();
+        let released = "[] [] Identity { user: None, group: None, supplementary_groups: [], umask: None, nice: None, \
+            oom_score_adjust: None, limits: [] } None [] Null Sandbox { no_new_privileges: false, capabilities: None, \
+            private_tmp: false, read_only_paths: [], strict: None } []";
+        assert_eq!(fingerprint(&worker, &HashSet::new()), released);
+        worker.identity.cpu_affinity = vec![1];
+        assert_ne!(fingerprint(&worker, &HashSet::new()), released);
+    }
 }

@@ -226,6 +226,7 @@ impl Container {
             supplementary_groups: Vec::new(),
             umask: None,
             oom_score_adjust: None,
+            cpu_affinity: Vec::new(),
         };
         (plan.sandbox, plan.working_directory) = (Sandbox::default(), None);
         plan.container = Some(Arc::new(self.clone()));
@@ -260,8 +261,16 @@ impl Container {
         self.ports.iter().for_each(|port| flag("publish", port));
         self.mounts.iter().for_each(|mount| flag("volume", mount));
         self.environment.iter().for_each(|variable| flag("env", variable));
-        let Identity { user, group, supplementary_groups, umask, oom_score_adjust, nice: _, limits: _ } =
-            &plan.identity;
+        let Identity {
+            user,
+            group,
+            supplementary_groups,
+            umask,
+            oom_score_adjust,
+            nice: _,
+            limits: _,
+            cpu_affinity: _,
+        } = &plan.identity;
         match (user, group) {
             (Some(user), Some(group)) => flag("user", &format!("{user}:{group}")),
             (Some(user), None) => flag("user", user),

@@ -251,7 +251,16 @@ impl ChangeList {
     }
 
     fn identity(&mut self, old: &Identity, new: &Identity) {
-        let Identity { user, group, supplementary_groups, umask, nice, oom_score_adjust, limits } = old;
+        let Identity {
+            user,
+            group,
+            supplementary_groups,
+            umask,
+            nice,
+            oom_score_adjust,
+            limits,
+            cpu_affinity,
+        } = old;
         self.service(*user != new.user, "user");
         self.service(*group != new.group, "group");
         self.service(*supplementary_groups != new.supplementary_groups, "supplementary_groups");
@@ -259,6 +268,7 @@ impl ChangeList {
         self.service(*nice != new.nice, "nice");
         self.service(*oom_score_adjust != new.oom_score_adjust, "oom_score_adjust");
         self.service(*limits != new.limits, "limits");
+        self.service(*cpu_affinity != new.cpu_affinity, "cpu_affinity");
     }
 
     fn health(&mut self, old: &WorkerPlan, new: &WorkerPlan) {

@@ -288,6 +288,8 @@ pub struct Identity {
     pub oom_score_adjust: Option<i32>,
     /// The `setrlimit(2)` limits as (resource, soft, hard). `u64::MAX` means no limit.
     pub limits: Vec<(Resource, u64, u64)>,
+    /// The CPUs on which the process may run, in ascending order. If it is empty, they are those of woodward.
+    pub cpu_affinity: Vec<usize>,
 }
 
 /// A resource that `setrlimit(2)` can limit.

@@ -59,7 +59,7 @@ pub(crate) use service::environment::is_secret_name;
 
 use crate::util::secrets::{hide, hide_known, names_a_secret};
 use expansion::expand::{Level, Reader};
-use expansion::variables::{Context, Datum, Mode, Origin, Variable, Variables};
+use expansion::variables::{Context, Datum, Mode, Origin, Variable, Variables, default_value};
 use service::environment::EnvironmentKeys;
 use syntax::decode::Section;
 use syntax::value::{Data, Table, Value};
@@ -301,7 +301,7 @@ fn override_variable(
         .get("vars")
         .and_then(Value::table)
         .and_then(|vars| vars.get(name))
-        .map(|value| &value.data)
+        .map(|value| &default_value(value).data)
     {
         Some(Data::Integer(_)) => Datum::Integer(0),
         Some(Data::Boolean(_)) => Datum::Boolean(false),

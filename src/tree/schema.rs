@@ -65,6 +65,8 @@ fn kind_schema(kind: Kind) -> Value {
     let strings = || json!({ "type": "array", "items": { "type": "string" } });
     let any = |kinds: Vec<Value>| json!({ "anyOf": kinds });
     let pattern = |pattern: &str| json!({ "type": "string", "pattern": format!(r"\$\{{|{pattern}") });
+    let variable_values =
+        || vec![text(), json!({ "type": "integer" }), json!({ "type": "boolean" }), strings()];
     const DURATION: &str = r"^([0-9.]+ *[a-zA-Zµ]+ *)+$";
     const SIZE: &str = "^[0-9.]+ *[KMGTPEkmgtpe]?i?[Bb]?$";
     match kind {
@@ -94,6 +96,7 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::Size => any(vec![pattern(SIZE), json!({ "type": "integer", "minimum": 0 })]),
         Kind::Share => pattern("^[0-9]{1,3}%$"),
         Kind::Octal => pattern("^(0o)?[0-7]{1,4}$"),
+        Kind::Cpus => any(vec![pattern("^[0-9][0-9, -]*$"), json!({ "type": "integer", "minimum": 0 })]),
         Kind::Signal => {
             any(vec![pattern("^[A-Za-z0-9+-]+$"), json!({ "type": "integer", "minimum": 1, "maximum": 64 })])
         }
@@ -112,10 +115,19 @@ fn kind_schema(kind: Kind) -> Value {
         }
         Kind::Environment => json!({ "type": "object", "additionalProperties": text() }),
         Kind::Vars => {
-            let value =
-                any(vec![text(), json!({ "type": "integer" }), json!({ "type": "boolean" }), strings()]);
-            json!({ "type": "object", "additionalProperties": value })
+            let mut forms = variable_values();
+            let allowed = any(vec![text(), json!({ "type": "integer" })]);
+            forms.push(json!({
+                "type": "object",
+                "additionalProperties": false,
+                "properties": {
+                    "default": { "anyOf": variable_values(), "description": "The value unless it is overridden." },
+                    "allowed": { "type": "array", "minItems": 1, "items": allowed, "description": "The only values that the variable may have." },
+                },
+            }));
+            json!({ "type": "object", "additionalProperties": any(forms) })
         }
+        Kind::VarValues => json!({ "type": "object", "additionalProperties": any(variable_values()) }),
         Kind::BooleanOrNames => any(vec![json!({ "type": "boolean" }), strings()]),
         Kind::Table(keys) => any(vec![table_schema(keys, &[]), json!({ "const": false })]),
         Kind::Tables(keys) => json!({ "type": "array", "items": table_schema(keys, &[]) }),

@@ -1,5 +1,6 @@
 //! Tree files, settings and importers. These tests need only sh and Python.
 
+mod allowed_values;
 mod apply_keys;
 mod compose;
 mod empty_variables;

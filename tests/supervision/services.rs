@@ -363,3 +363,32 @@ fn start_shows_the_output_of_a_service_that_fails_at_once() {
     }
     bed.stop();
 }
+
+#[test]
+fn a_service_runs_on_exactly_the_cpus_of_its_affinity_or_does_not_start() {
+    let cpus_of = |pid: i32| {
+        let set = nix::sched::sched_getaffinity(nix::unistd::Pid::from_raw(pid)).expect("the process exists");
+        (0..nix::sched::CpuSet::count()).filter(|cpu| set.is_set(*cpu) == Ok(true)).collect::<Vec<_>>()
+    };
+    let tree = |cpus: &str| {
+        format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\ncpu_affinity = {cpus}\n")
+    };
+    let own = cpus_of(0);
+    let (first, last) = (own[0], own[own.len() - 1]);
+    let bed = Bed::up(&tree(&last.to_string()));
+    assert_eq!(cpus_of(bed.pid("t/a")), [last]);
+
+    bed.write("tree.toml", &tree(&format!("'{first}-{first}'")));
+    bed.client_ok(&["apply"]);
+    assert_eq!(cpus_of(bed.pid("t/a")), [first]);
+
+    // Linux accepts this set, and would run the service on the first CPU alone.
+    bed.write("tree.toml", &tree(&format!("'{first},1023'")));
+    assert!(!bed.client(&["apply"]).status.success());
+    let why = String::from_utf8_lossy(&bed.client(&["why", "t/a"]).stdout).into_owned();
+    assert!(
+        why.split_whitespace().collect::<Vec<_>>().join(" ").contains("CPU 1023 is not available"),
+        "{why}"
+    );
+    bed.stop();
+}

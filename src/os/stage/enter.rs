@@ -9,9 +9,13 @@ use std::os::unix::ffi::OsStringExt;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 
+use nix::errno::Errno;
+use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::unistd::Pid;
 use woodward_keeper::image::Step;
 
 use super::{Settings, StageError, Verdict, check, isolate, mounts, read_only, rights, seccomp};
+use crate::util::values::quantities::show_cpus;
 
 /// The exit code after a failure. Only an operator who runs the stage manually sees it.
 const FAILED: u8 = 126;
@@ -43,6 +47,26 @@ fn send_verdict(daemon: &mut UnixStream, verdict: &Verdict) {
     let _ = daemon.write_all(&line);
 }
 
+/// Restricts this process to `cpus`. Linux silently drops the CPUs that are offline or outside the cgroup's cpuset as long
+/// as one remains, so the result is read back.
+fn set_cpu_affinity(cpus: &[usize]) -> Result<(), StageError> {
+    let failed = |what: String, errno: Errno| StageError(Verdict::Own(what, errno as i32));
+    let (this, mut wanted) = (Pid::from_raw(0), CpuSet::new());
+    let set =
+        cpus.iter().try_for_each(|cpu| wanted.set(*cpu)).and_then(|()| sched_setaffinity(this, &wanted));
+    let granted = match set.and_then(|()| sched_getaffinity(this)) {
+        Ok(granted) => granted,
+        // None of the CPUs is available.
+        Err(Errno::EINVAL) => CpuSet::new(),
+        Err(errno) => return Err(failed("cpu_affinity".to_owned(), errno)),
+    };
+    let missing: Vec<usize> = cpus.iter().copied().filter(|cpu| granted.is_set(*cpu) != Ok(true)).collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(failed(format!("cpu_affinity (CPU {} is not available)", show_cpus(&missing)), Errno::EINVAL))
+}
+
 fn set_up_and_exec(
     daemon: &mut UnixStream,
     args: impl Iterator<Item = OsString>,
@@ -63,6 +87,9 @@ fn set_up_and_exec(
     }
     for group in &settings.groups_of_v1 {
         fs::write(group, "0").map_err(StageError::custom(format!("cgroup {}", group.display())))?;
+    }
+    if !settings.cpu_affinity.is_empty() {
+        set_cpu_affinity(&settings.cpu_affinity)?;
     }
     // SAFETY: the call takes no arguments.
     let keeper = unsafe { libc::getppid() };

@@ -58,6 +58,8 @@ struct Settings {
     errors: Option<i32>,
     /// The `cgroup.procs` files of the v1 cgroups to enter.
     groups_of_v1: Vec<PathBuf>,
+    #[serde(default)]
+    cpu_affinity: Vec<usize>,
     mounts: Option<Mounts>,
     /// The paths to make read-only with Landlock.
     read_only: Vec<PathBuf>,
@@ -146,7 +148,10 @@ type ErrorBuilder = Box<dyn Fn(&StartDetails) -> SpawnError + Send>;
 
 /// Returns whether a start must go through the stage.
 pub(super) fn is_needed(program: &Program, groups_of_v1: &[PathBuf]) -> bool {
-    !groups_of_v1.is_empty() || !program.sandbox.is_none() || program.bound == Bound::Namespace
+    !groups_of_v1.is_empty()
+        || !program.sandbox.is_none()
+        || program.bound == Bound::Namespace
+        || !program.identity.cpu_affinity.is_empty()
 }
 
 /// Changes a service's image so that it runs the stage first. `exe` and `socket` are the descriptor numbers
@@ -178,6 +183,7 @@ pub(super) fn prepare(
         input,
         errors,
         groups_of_v1,
+        cpu_affinity: program.identity.cpu_affinity.clone(),
         mounts: mounts.then(|| Mounts {
             user_namespace: !can_mount,
             private_tmp: sandbox.private_tmp,

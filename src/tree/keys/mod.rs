@@ -91,6 +91,8 @@ pub enum Kind {
     Share,
     /// An octal mode or mask, such as `"0022"`.
     Octal,
+    /// A set of CPUs, such as `"2-3,6"`.
+    Cpus,
     /// A signal, such as `"SIGTERM"`.
     Signal,
     /// A list of exit codes and signals.
@@ -113,8 +115,10 @@ pub enum Kind {
     Commands,
     /// A table of environment variables.
     Environment,
-    /// A table of tree variables.
+    /// A table of tree variables, each with a value or with a default and its allowed values.
     Vars,
+    /// A table of values for the variables of another file.
+    VarValues,
     /// A boolean or a list of variable names.
     BooleanOrNames,
     /// A flag that can only be `true`.

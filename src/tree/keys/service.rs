@@ -7,6 +7,7 @@ use super::tables::{
 use super::{Apply, Container, Key, Kind, Unit, key};
 
 const RESTART: &[&str] = &["permanent", "transient", "temporary"];
+const USE_CPUSET: &str = "use an option of the runtime in `container`: options = [\"--cpuset-cpus=2-3\"]";
 const USE_MOUNTS: &str = "use mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
 
 const RESTART_TYPE: Key =
@@ -235,6 +236,9 @@ pub const INHERITED: &[Key] = &[
     key("nice", Kind::Integer(-20, 19), "", "Scheduling priority.")
         .means(Apply::Restart, Unit::InFile, Container::NotDocker)
         .sample("7"),
+    key("cpu_affinity", Kind::Cpus, "", "The CPUs on which the service may run, such as \"2-3,6\".")
+        .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CPUSET))
+        .sample("'0'"),
     key(
         "oom_score_adjust",
         Kind::Integer(-1000, 1000),

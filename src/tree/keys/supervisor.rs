@@ -115,6 +115,6 @@ pub const INNER: &[Key] = &[
     ),
     key("shutdown", Kind::Shutdown, "infinity", "Timeout for stopping the whole subtree."),
     key("include", Kind::Path, "", "Another tree file that defines this supervisor."),
-    key("vars", Kind::Vars, "", "With include: values for the variables of the included file."),
+    key("vars", Kind::VarValues, "", "With include: values for the variables of the included file."),
     key("backoff", Kind::Table(&[BACKOFF]), "", "Backoff between restarts of the whole supervisor."),
 ];

@@ -35,7 +35,7 @@ use crate::tree::syntax::value::Table;
 use crate::tree::syntax::written_keys;
 use crate::util::diagnostic::source::Span;
 use crate::util::input::hang;
-use crate::util::values::encoding;
+use crate::util::values::{encoding, quantities};
 
 /// Plans a service. Returns its specification, and the names in its `after` with their positions.
 pub fn worker(
@@ -335,6 +335,10 @@ fn identity(settings: &DecodedTable) -> Identity {
         nice: settings.integer("nice"),
         oom_score_adjust: settings.integer("oom_score_adjust"),
         limits: RESOURCES.iter().filter_map(limit).collect(),
+        cpu_affinity: settings
+            .text("cpu_affinity")
+            .and_then(|text| quantities::cpus(&text).ok())
+            .unwrap_or_default(),
     }
 }
 

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use super::value::{self, Data, Table, Value};
-use crate::tree::expansion::variables::Variables;
+use crate::tree::expansion::variables::{Variables, align_declarations};
 use crate::tree::keys::{self, Role};
 use crate::util::diagnostic::Severity;
 use crate::util::diagnostic::source::{self, Source, Span};
@@ -83,11 +83,12 @@ pub fn merge(base: &mut Table, over: Table) {
             continue;
         };
         match (&mut below.value, entry.value) {
-            (Value { data: Data::Table(below), .. }, Value { data: Data::Table(over), .. }) => {
+            (Value { data: Data::Table(below), .. }, Value { data: Data::Table(mut over), .. }) => {
                 match entry.key.as_str() {
                     "ready" | "health" => replace_probe(below, &over),
                     "reload" => replace_alternative(below, &over, ["signal", "command"]),
                     "container" => replace_alternative(below, &over, ["image", "rootfs"]),
+                    "vars" => align_declarations(below, &mut over),
                     _ => {}
                 }
                 merge(below, over);

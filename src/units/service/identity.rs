@@ -6,6 +6,7 @@ use super::Writer;
 use super::command::overlaps_directories;
 use crate::plan::Resource;
 use crate::units::{Scope, escape};
+use crate::util::values::quantities::show_cpus;
 
 impl Writer<'_> {
     pub(super) fn add_identity(&mut self) {
@@ -31,6 +32,10 @@ impl Writer<'_> {
         }
         if let Some(nice) = identity.nice.filter(|nice| *nice >= 0 || !self.omit_in_user_scope("nice")) {
             self.set("Nice", nice.to_string(), "nice", "Scheduling priority.");
+        }
+        if !identity.cpu_affinity.is_empty() {
+            let cpus = show_cpus(&identity.cpu_affinity);
+            self.set("CPUAffinity", cpus, "cpu_affinity", "The CPUs on which the service may run.");
         }
         let oom = identity.oom_score_adjust;
         if let Some(oom) = oom.filter(|oom| *oom >= 0 || !self.omit_in_user_scope("oom_score_adjust")) {

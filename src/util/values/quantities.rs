@@ -207,6 +207,37 @@ pub fn octal(text: &str) -> Result<u32, Misread> {
     number.ok_or_else(|| Misread::new(format!("\"{text}\" is not a valid umask")))
 }
 
+/// Parses CPU numbers and ranges that are separated by commas or spaces, as in systemd's `CPUAffinity=`. Returns the CPUs
+/// in ascending order.
+pub(crate) fn cpus(text: &str) -> Result<Vec<usize>, Misread> {
+    /// The size of a `cpu_set_t`.
+    const LIMIT: usize = 1024;
+    let mut is_chosen = [false; LIMIT];
+    for word in text.split([',', ' ', '\t']).filter(|word| !word.is_empty()) {
+        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        match (first.parse::<usize>(), last.parse::<usize>()) {
+            (Ok(first), Ok(last)) if first <= last && last < LIMIT => is_chosen[first..=last].fill(true),
+            _ => {
+                return Err(Misread::new(format!(
+                    "\"{word}\" is not a CPU or a range of CPUs from 0 to {}",
+                    LIMIT - 1
+                )));
+            }
+        }
+    }
+    let cpus: Vec<usize> = (0..LIMIT).filter(|cpu| is_chosen[*cpu]).collect();
+    if cpus.is_empty() { Err(Misread::new("no CPU is given".to_owned())) } else { Ok(cpus) }
+}
+
+/// Formats CPUs in ascending order as Linux does, such as `2-3,6`.
+pub(crate) fn show_cpus(cpus: &[usize]) -> String {
+    let show = |run: &[usize]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run.iter().map(usize::to_string).collect(),
+    };
+    cpus.chunk_by(|one, next| one + 1 == *next).map(show).collect::<Vec<_>>().join(",")
+}
+
 /// Converts a number from 0 to 255 into an exit status.
 pub fn exit_code(number: i64) -> Result<Status, String> {
     i32::try_from(number)

@@ -6,9 +6,11 @@
 //! * Variables are computed on first use, so their order does not matter. A variable that is needed while it
 //!   is being computed is a cycle.
 
+mod allowed;
 mod datum;
 mod substitute;
 
+pub use allowed::{align_declarations, default_value};
 pub use datum::{Datum, Item, quoted};
 
 use std::cell::RefCell;
@@ -92,6 +94,8 @@ pub struct Variables {
     pub secrets: BTreeSet<String>,
     used_secrets: BTreeSet<String>,
     scopes: Vec<BTreeMap<String, VariableState>>,
+    /// The allowed values of the variables that list them, by scope and name.
+    allowed: BTreeMap<(usize, String), Vec<Datum>>,
     /// The variables that are being computed, outermost first.
     computing: Vec<String>,
     /// How many `${env.NAME:-...}` enclose the text that is being expanded.
@@ -142,7 +146,14 @@ impl Variables {
 
     /// Declares a variable with its unevaluated value from a file.
     pub fn declare(&mut self, scope: usize, name: &str, value: Value) {
-        self.scopes[scope].insert(name.to_owned(), VariableState::Unevaluated(value));
+        let mut state = VariableState::Unevaluated(default_value(&value).clone());
+        if let Some(table) = value.table() {
+            match self.read_allowed(name, table) {
+                Some(allowed) => drop(self.allowed.insert((scope, name.to_owned()), allowed)),
+                None => state = VariableState::Failed,
+            }
+        }
+        self.scopes[scope].insert(name.to_owned(), state);
     }
 
     /// Overrides a variable with a value from outside its file.
@@ -168,8 +179,12 @@ impl Variables {
     pub fn evaluate_scope(&mut self, scope: usize) -> Vec<(String, Variable)> {
         let mut all = Vec::new();
         for name in self.names(scope) {
-            if let Ok(Some(variable)) = self.variable(scope, &name) {
+            let Ok(Some(variable)) = self.variable(scope, &name) else { continue };
+            if self.check_allowed(scope, &name, &variable) {
                 all.push((name, variable));
+            } else {
+                // Its uses would only repeat the error.
+                self.scopes[scope].insert(name, VariableState::Failed);
             }
         }
         all

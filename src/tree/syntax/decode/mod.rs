@@ -92,7 +92,13 @@ pub fn value(
 ) -> Option<TypedValue> {
     let mut decoder = Decoder { vars, key, value, context };
     match key.kind {
-        Kind::Children | Kind::Defaults | Kind::Template | Kind::Each | Kind::Only | Kind::Vars => None,
+        Kind::Children
+        | Kind::Defaults
+        | Kind::Template
+        | Kind::Each
+        | Kind::Only
+        | Kind::Vars
+        | Kind::VarValues => None,
         Kind::Table(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),
         Kind::Table(keys) => decoder.table(value, keys, at).map(TypedValue::Table),
         Kind::Tables(_) if matches!(value.data, Data::Boolean(false)) => Some(TypedValue::Off),
@@ -143,6 +149,9 @@ pub fn value(
             .parse_with(quantities::share, "a percentage from \"0%\" to \"100%\"")
             .map(TypedValue::Share),
         Kind::Octal => decoder.octal(),
+        Kind::Cpus => decoder
+            .parse_with(quantities::cpus, "CPU numbers and ranges such as \"2-3,6\"")
+            .map(|cpus| TypedValue::Text(quantities::show_cpus(&cpus))),
         Kind::Signal => decoder.signal(),
         Kind::Statuses => decoder.statuses(),
         Kind::Account => decoder.account(),

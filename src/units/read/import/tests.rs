@@ -55,6 +55,14 @@ fn an_environment_file_overrides_the_variables_of_the_unit() {
 }
 
 #[test]
+fn the_lines_of_cpu_affinity_add_up() {
+    check_service(
+        "CPUAffinity=9\nCPUAffinity=\nCPUAffinity=0 1\nCPUAffinity=2,6-7",
+        &["cpu_affinity = \"0-2,6-7\""],
+    );
+}
+
+#[test]
 fn host_specifiers_are_expanded() {
     check_command(
         "ExecStart=/bin/a --name %H --as %u",

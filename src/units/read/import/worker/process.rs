@@ -1,6 +1,6 @@
 //! Imports a service's process settings: user, limits, standard streams, resources, capabilities and sockets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::ledger::INVALID;
 use super::super::socket;
@@ -11,6 +11,7 @@ use crate::plan::sandbox::CAPABILITIES;
 use crate::tree::write::{list, string, table};
 use crate::units::read::text::BLANKS;
 use crate::units::read::values;
+use crate::util::values::quantities;
 
 impl ServiceImporter<'_> {
     pub(super) fn import_identity(&mut self) {
@@ -32,6 +33,7 @@ impl ServiceImporter<'_> {
                 self.set(ours, number);
             }
         }
+        self.import_cpu_affinity();
         if let Some(directory) = self.take("WorkingDirectory") {
             if directory.value.starts_with('-') && !self.generated {
                 self.ledger.remark(directory, "in a tree, the start fails if the directory is missing");
@@ -74,6 +76,19 @@ impl ServiceImporter<'_> {
                     .push("directories in /run are not removed when the service stops".to_owned());
             }
             self.set("directories", list(&directories));
+        }
+    }
+
+    fn import_cpu_affinity(&mut self) {
+        let mut all = BTreeSet::new();
+        for line in self.ledger.take_all("Service", "CPUAffinity") {
+            match quantities::cpus(&line.value) {
+                Ok(cpus) => all.extend(cpus),
+                Err(_) => self.skip_line(line, "`cpu_affinity` takes only CPU numbers and ranges"),
+            }
+        }
+        if !all.is_empty() {
+            self.set("cpu_affinity", string(&quantities::show_cpus(&Vec::from_iter(all))));
         }
     }
 
