@@ -126,7 +126,7 @@ impl SavedFile {
                 _ => Ok(()),
             };
         };
-        atomic_file::replace(&self.path, serde_json::to_vec(words)?, atomic_file::ORDINARY)
+        atomic_file::replace_unsynced(&self.path, serde_json::to_vec(words)?, atomic_file::ORDINARY)
     }
 }
 

@@ -153,6 +153,12 @@ impl Client {
         self.request(Method::GET, &endpoint.socket, uri)
     }
 
+    /// Returns what a daemon cannot read or keep at present. An older daemon reports nothing.
+    pub(crate) fn storage_warnings(&self, endpoint: &Endpoint) -> Vec<String> {
+        let about = self.get::<serde_json::Value>(endpoint, "/v1").unwrap_or_default();
+        serde_json::from_value(about["warnings"].clone()).unwrap_or_default()
+    }
+
     /// Sends a POST request that completes immediately, and parses the JSON response.
     pub fn post<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
         self.request(Method::POST, &endpoint.socket, uri)

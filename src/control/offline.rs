@@ -1,6 +1,6 @@
 //! Reconstructs the last known state of trees whose daemon is not running, by replaying their histories.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::path::Path;
 
 use woodward_keeper::Noted;
@@ -64,12 +64,45 @@ fn read_trees(
     if elsewhere && state.is_none() {
         return Vec::new();
     }
-    target::host()
+    let trees = target::host()
         .kept(state)
         .into_values()
         .filter_map(|kept| Some(LastKnown::split_by_tree(read(&kept)?, kept.run.as_deref())))
-        .flatten()
-        .collect()
+        .flatten();
+    one_per_tree(trees)
+}
+
+/// Combines what several histories know about one tree, which happens after its daemon's first tree has changed. The latest
+/// run gives the rows. An earlier run that still has processes stays separate.
+fn one_per_tree(trees: impl Iterator<Item = LastKnown>) -> Vec<LastKnown> {
+    let root = |last: &LastKnown| last.rows.first().map(|row| row.path.clone());
+    // Subtrees that ran on their own have the same root, but no service in common.
+    let is_same_tree = |one: &LastKnown, other: &LastKnown| {
+        let services: HashSet<&str> =
+            one.rows.iter().filter(|row| row.kind != Kind::Supervisor).map(|row| &*row.path).collect();
+        other.rows.iter().any(|row| services.contains(&*row.path))
+    };
+    let mut all: Vec<LastKnown> = Vec::new();
+    for mut tree in trees {
+        let same = all.iter_mut().find(|known| root(known) == root(&tree) && is_same_tree(known, &tree));
+        let Some(latest) = same else {
+            all.push(tree);
+            continue;
+        };
+        if tree.last_seen > latest.last_seen {
+            std::mem::swap(latest, &mut tree);
+        }
+        if LastKnown::count_live_processes(&tree.rows) > 0 {
+            all.push(tree);
+            continue;
+        }
+        let last_run = latest.all_events.split_off(latest.last_run_start);
+        latest.all_events.extend(tree.all_events);
+        latest.all_events.sort_by_key(|fact| fact.at);
+        latest.last_run_start = latest.all_events.len();
+        latest.all_events.extend(last_run);
+    }
+    all
 }
 
 /// Explains how to reach the history, if [`known_trees`] has not looked for one because a socket was given.
@@ -91,13 +124,14 @@ pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: 
     let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
     let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
     let oldest = clock::wall().saturating_sub(MAX_TREE_AGE);
-    kept.filter_map(|(_, kept)| {
-        Some(LastKnown::split_by_tree(read_last_run(&kept, oldest)?, kept.run.as_deref()))
-    })
-    .flatten()
-    .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
-    .filter(|last| last.last_seen >= oldest)
-    .collect()
+    let trees = kept
+        .filter_map(|(_, kept)| {
+            Some(LastKnown::split_by_tree(read_last_run(&kept, oldest)?, kept.run.as_deref()))
+        })
+        .flatten()
+        .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
+        .filter(|last| last.last_seen >= oldest);
+    one_per_tree(trees)
 }
 
 /// Returns the rows of those trees that gave up.

@@ -54,7 +54,7 @@ pub struct Places {
     pub socket: PathBuf,
     /// The run state directory, which is valid for one boot.
     pub run: PathBuf,
-    /// The history directory, or `None` if there is no writable one.
+    /// The history directory, or `None` if there is none and it cannot be created.
     pub history: Option<PathBuf>,
 }
 
@@ -151,6 +151,8 @@ impl Host {
                 // The disk may have space again later. The daemon then creates the directory and reports what
                 // was lost.
                 Err(error) if is_full(&error.source) => Some(dir),
+                // A directory that cannot be written is still read. The daemon reports what it cannot keep.
+                Err(_) if dir.is_dir() || dir.parent().is_some_and(has_saved_decisions) => Some(dir),
                 Err(_) => None,
             }),
         })
@@ -282,6 +284,11 @@ impl Host {
         }
         Ok(())
     }
+}
+
+/// Returns whether a state directory has stops or variables that were saved with `--save`.
+fn has_saved_decisions(state: &Path) -> bool {
+    entries(state).iter().any(|file| file.to_string_lossy().ends_with(crate::runtime::saved::SUFFIX))
 }
 
 /// Returns whether the error means that the disk is out of space or inodes, or that a quota is exceeded.

@@ -21,6 +21,7 @@ use crate::record::fact::{self, FactLine};
 use crate::record::format::{is_within, span};
 use crate::record::kinds::FactKind;
 use crate::util::secrets::{hide, hide_arguments};
+use crate::util::values::shell_quote;
 
 /// The number of runs shown.
 const MAX_RUNS: usize = 5;
@@ -75,6 +76,17 @@ pub(super) async fn show<H: DaemonApi>(
         let within = crate::record::format::span(hook.within);
         shown.settings.push(("before_kill".to_owned(), format!("{command}, within {within}")));
     }
+    if let Some(runtime) = server.daemon.runtime() {
+        if let Some(row) = view.row(&path).filter(|row| row.is_restart_pending()) {
+            describe_outdated(&mut shown, runtime.outdated_command(row.generation));
+        }
+        let tree = path.clone();
+        let variables = match path.contains('/') {
+            true => Vec::new(),
+            false => run_blocking(move || runtime.running_variables(&tree)).await,
+        };
+        shown.settings.extend(variables.into_iter().map(|text| ("variable".to_owned(), text)));
+    }
     let has_console =
         planned.and_then(|planned| planned.worker).is_some_and(|worker| worker.console.is_some());
     if let Some(runtime) = server.daemon.runtime().filter(|_| has_console) {
@@ -86,6 +98,16 @@ pub(super) async fn show<H: DaemonApi>(
     let mut response = serde_json::json!(shown);
     response["rows"] = serde_json::json!(rows);
     Ok(json(StatusCode::OK, &response))
+}
+
+/// Replaces the planned command by the one that an outdated process is `running`, and adds what its restart will change.
+fn describe_outdated(shown: &mut Shown, running: Option<Vec<String>>) {
+    let planned = std::mem::replace(&mut shown.command, running.unwrap_or_default());
+    let text =
+        format!("the process is older than the settings below; to use them: woodward restart {}", shown.path);
+    let mut lines = vec![("pending".to_owned(), text)];
+    lines.extend((planned != shown.command).then(|| ("new command".to_owned(), shell_quote(&planned))));
+    shown.settings.splice(..0, lines);
 }
 
 /// The parts of the plan that describe one path.

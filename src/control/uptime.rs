@@ -60,8 +60,9 @@ async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
 
 /// Returns timelines that cover at least the time from `since`, and their end.
 async fn read_timelines<H: DaemonApi>(daemon: &H, since: Option<u64>) -> Result<(Timelines, u64), Problem> {
+    let trees = daemon.heads().iter().map(|plan| plan.name().to_owned()).collect();
     if let Some(runtime) = daemon.runtime()
-        && let Some(found) = cache::timelines(runtime.record(), since).await
+        && let Some(found) = cache::timelines(runtime.record(), trees, since).await
     {
         return Ok(found);
     }

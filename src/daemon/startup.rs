@@ -72,8 +72,9 @@ pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTr
     let (plans, warnings) = match trees::read(files, &options) {
         Ok(read) => read,
         Err(mut failure) => {
-            if vars.iter().any(|vars| *vars != args.trees.vars) {
-                failure = failure.hint("variables saved by an earlier apply are in effect; fix the tree file, or remove the variables from TREE.saved.json in the state directory");
+            let options = Options { vars: args.trees.vars.clone(), ..options };
+            if let Some(hint) = args.trees.files.iter().find_map(|file| saved.repair_hint(file, &options)) {
+                failure = failure.hint(hint);
             }
             return fall_back_to_applied(earlier.filter(|_| running), failure, saved);
         }
@@ -144,7 +145,7 @@ pub(super) fn load_settings(args: &Args, follows: bool) -> Result<(Loaded, Optio
             // Save a copy. Without it, an invalid settings file would make every later daemon exit until the
             // file is fixed. The write is atomic, so a full disk leaves the previous copy intact.
             let _ = serde_json::to_vec(&loaded.said)
-                .map(|json| atomic_file::replace(&kept, json, atomic_file::ORDINARY));
+                .map(|json| atomic_file::replace_unsynced(&kept, json, atomic_file::ORDINARY));
             return Ok((loaded, None));
         }
         Err(why) => why,

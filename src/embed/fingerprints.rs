@@ -48,7 +48,7 @@ impl Fingerprints {
 
 fn write(state: &Path, services: &BTreeMap<String, String>) -> io::Result<()> {
     // Only the owner may read the file, because it contains environment values.
-    atomic_file::replace(&state.join(FILE), serde_json::to_vec(services)?, atomic_file::PRIVATE)
+    atomic_file::replace_unsynced(&state.join(FILE), serde_json::to_vec(services)?, atomic_file::PRIVATE)
 }
 
 /// Returns a text that covers the parts of a service's definition whose change requires a restart.

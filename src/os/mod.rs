@@ -249,6 +249,17 @@ impl Os {
         Ok(())
     }
 
+    /// Reads the limits with these keys back from a service's cgroups. The error describes the first one that differs.
+    pub(crate) fn check_limits(
+        &self,
+        path: &str,
+        resources: &Resources,
+        keys: &[&str],
+    ) -> Result<(), String> {
+        let (home, _) = self.client.limits_state(path);
+        self.client.limits.check(home.as_deref(), path, resources, keys)
+    }
+
     /// Returns the keys of this service's limits that the host cannot enforce. Returns `None` if there are
     /// none, or if they were already returned.
     pub fn missing_limits(&self, path: &str) -> Option<Vec<&'static str>> {

@@ -30,7 +30,7 @@ pub(crate) use analysis::incidents;
 pub use analysis::tally;
 pub use analysis::{availability, why};
 pub use destinations::console;
-pub(crate) use events::{external, history_tail};
+pub(crate) use events::{external, history_tail, other_histories};
 pub use events::{fact, history, kinds, recent, steady};
 pub(crate) use files::spans;
 /// The name of the `format` module in version 0.1.
@@ -80,6 +80,8 @@ use why::{Known, Why};
 const FOLLOWER_QUEUE: usize = 1024;
 /// The most events, and the most bytes of encoded events, for which a batch preallocates memory.
 const MAX_PREALLOCATION: (usize, usize) = (64, 16 << 10);
+/// The field of `not_kept` and `kept_again` that names the data, unless it is the run state.
+const SUBJECT: &str = "subject";
 /// The longest time that a request waits for the logger or the sinks.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -161,6 +163,8 @@ struct Inner {
     #[cfg(feature = "full")]
     timelines: Mutex<Option<availability::cache::Cache>>,
     recent: Mutex<RecentEvents>,
+    /// What cannot be written at present: the text of the event that reported it, by subject.
+    storage_problems: Mutex<BTreeMap<String, String>>,
     /// Events that are in memory but have not been passed to the sinks yet.
     pending: Mutex<PendingEvents>,
     facts: broadcast::Sender<Arc<FactLine>>,
@@ -229,6 +233,7 @@ impl Record {
             #[cfg(feature = "full")]
             timelines: Mutex::default(),
             recent: Mutex::new(recent),
+            storage_problems: Mutex::default(),
             pending: Mutex::default(),
             streams: Mutex::new(Streams { saved: LineTimes::take(&places.run), ..Streams::default() }),
             places,
@@ -266,6 +271,23 @@ impl Record {
     /// one system call per destination.
     pub fn keep(&self) {
         self.0.flush_events();
+    }
+
+    /// Returns a message for each kind of data that cannot be written at present.
+    pub(crate) fn storage_problems(&self) -> Vec<String> {
+        self.0.storage_problems.locked().values().cloned().collect()
+    }
+
+    /// Records an event when writing `subject` begins to fail, and another when it works again.
+    pub(crate) fn set_storage_problem(&self, subject: &str, problem: Option<String>) {
+        let has_failed = self.0.storage_problems.locked().contains_key(subject);
+        let (kind, text) = match problem {
+            Some(text) if !has_failed => (FactKind::NotKept, text),
+            None if has_failed => (FactKind::KeptAgain, format!("writing {subject} works again")),
+            _ => return,
+        };
+        self.fact(FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with(SUBJECT, subject));
+        self.keep();
     }
 
     /// Returns the events in memory at or below `path`, oldest first. An empty path selects all.
@@ -563,6 +585,9 @@ impl Inner {
     fn record_event(&self, mut line: FactLine) {
         crate::util::secrets::hide_string(&mut line.text);
         line.fields.values_mut().for_each(crate::util::secrets::hide_json);
+        if line.path.is_empty() {
+            self.track_storage_problem(&line);
+        }
         #[cfg(feature = "full")]
         self.tally.locked().count(&line, clock::now());
         let mut ledger = self.store.locked();
@@ -581,6 +606,20 @@ impl Inner {
         history::encode(&line, &mut fresh.lines);
         ledger.push(&line);
         fresh.facts.push(line);
+    }
+
+    fn track_storage_problem(&self, line: &FactLine) {
+        let (subject, has_failed) = match line.kind() {
+            FactKind::HistoryLost | FactKind::HistoryBack => ("history", line.is(FactKind::HistoryLost)),
+            FactKind::NotKept | FactKind::KeptAgain => {
+                (line.word(SUBJECT).unwrap_or_default(), line.is(FactKind::NotKept))
+            }
+            _ => return,
+        };
+        match has_failed {
+            true => self.storage_problems.locked().insert(subject.to_owned(), line.text.clone()),
+            false => self.storage_problems.locked().remove(subject),
+        };
     }
 
     fn flush_events(&self) {

@@ -67,6 +67,8 @@ pub(crate) const JOB_SCHEDULE: &str = "schedule: ";
 pub(crate) const JOB_FAILED: &str = "last run failed: ";
 /// Starts the `reason` of a scheduled job that has missed a run and has not run since.
 pub(crate) const JOB_MISSED: &str = "missed ";
+/// Ends the `reason` of a service whose process is older than its configuration.
+pub(crate) const RESTART_PENDING: &str = "restart pending";
 
 impl Row {
     /// Returns the schedule of a job that is idle or running.
@@ -82,6 +84,11 @@ impl Row {
     /// Returns which runs a job has missed since its last run, and why.
     pub(crate) fn job_miss(&self) -> Option<&str> {
         self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_MISSED))
+    }
+
+    /// Returns whether the service's process is older than its configuration.
+    pub(crate) fn is_restart_pending(&self) -> bool {
+        self.state == State::Up && self.reason.as_ref().is_some_and(|text| text.ends_with(RESTART_PENDING))
     }
 
     /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual start.

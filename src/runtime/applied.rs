@@ -74,6 +74,9 @@ pub struct Applied {
     before: Option<Box<UndoState>>,
     /// The path and number of each generation that still runs an earlier plan.
     outdated: BTreeSet<(String, u64)>,
+    /// The command that each outdated generation was started with. Its secrets are masked.
+    #[serde(default)]
+    commands: BTreeMap<u64, Vec<String>>,
     #[serde(skip)]
     run: Option<PathBuf>,
     /// The plans that an earlier run had for the services whose plan is now different.
@@ -98,6 +101,7 @@ impl Applied {
             beneath: BTreeMap::new(),
             before: None,
             outdated: BTreeSet::new(),
+            commands: BTreeMap::new(),
             run,
             former: BTreeMap::new(),
         }
@@ -120,6 +124,7 @@ impl Applied {
         });
         self.former = differing.collect();
         self.outdated.clone_from(&earlier.outdated);
+        self.commands.clone_from(&earlier.commands);
         // If services are still running, the files were read with the earlier overrides, which stay in
         // effect.
         let set = earlier.set.iter().filter(|(file, layer)| self.override_layer(file) == **layer);
@@ -301,13 +306,29 @@ impl Applied {
     /// Forgets the outdated generations for which `lives` returns `false`.
     pub(super) fn retain_outdated(&mut self, lives: impl Fn(u64) -> bool) {
         self.outdated.retain(|(_, generation)| lives(*generation));
+        self.commands.retain(|generation, _| lives(*generation));
+    }
+
+    /// Returns the path and number of each generation that runs an earlier plan.
+    pub(super) fn outdated(&self) -> &BTreeSet<(String, u64)> {
+        &self.outdated
+    }
+
+    /// Stores the command of a generation that becomes outdated, unless it is known already.
+    pub(super) fn remember_command(&mut self, generation: u64, command: Vec<String>) {
+        self.commands.entry(generation).or_insert(command);
+    }
+
+    /// Returns the command that an outdated generation was started with, if it is known.
+    pub(super) fn command_of(&self, generation: u64) -> Option<&[String]> {
+        self.commands.get(&generation).map(Vec::as_slice)
     }
 
     /// Writes the configuration to the run state atomically.
     pub fn keep(&self) -> io::Result<()> {
         let Some(run) = &self.run else { return Ok(()) };
         // Only the owner may read the file, because it contains the values of environment files.
-        atomic_file::replace(&run.join(FILE), serde_json::to_vec(self)?, atomic_file::PRIVATE)
+        atomic_file::replace_unsynced(&run.join(FILE), serde_json::to_vec(self)?, atomic_file::PRIVATE)
     }
 }
 

@@ -369,7 +369,7 @@ impl Faults {
         let table = self.lock();
         let mut text = String::new();
         table.paused.iter().for_each(|(path, generation)| text += &format!("{path} {generation}\n"));
-        atomic_file::replace(file, text, atomic_file::ORDINARY)
+        atomic_file::replace_unsynced(file, text, atomic_file::ORDINARY)
     }
 
     fn wait_for_start(&self, path: &str, what: AtStart) {

@@ -36,7 +36,7 @@ impl GenerationBound {
         }
         let bound = generation.0 + BLOCK_SIZE;
         if let Some(file) = &self.file {
-            atomic_file::replace(file, format!("{bound}\n"), atomic_file::ORDINARY)?;
+            atomic_file::replace_unsynced(file, format!("{bound}\n"), atomic_file::ORDINARY)?;
         }
         self.bound = bound;
         Ok(())

@@ -19,6 +19,7 @@
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
 //! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
 //! | `saved` | Keeps the stops and variables that survive a reboot and a failover. |
+//! | `running_values` | Checks and reports the limits, variables and commands that are really in effect. |
 //! | `command` | Runs helper commands for woodward itself. |
 //! | `own_unit` | Keeps systemd from restarting woodward after a shutdown. |
 
@@ -46,6 +47,7 @@ mod publish;
 pub(crate) mod readiness;
 mod rows;
 mod running_plan;
+mod running_values;
 pub(crate) mod saved;
 pub mod set;
 mod sockets;
@@ -212,7 +214,9 @@ pub(crate) async fn start_with_saved(
     plans: Vec<Plan>,
     saved: saved::Saved,
 ) -> (Handle, oneshot::Receiver<Ends>) {
-    dispatcher::start(config, plans, Arc::new(saved)).await
+    let (handle, ended) = dispatcher::start(config, plans, Arc::new(saved)).await;
+    tokio::spawn(handle.clone().tidy_saved());
+    (handle, ended)
 }
 
 impl Handle {

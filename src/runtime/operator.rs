@@ -155,7 +155,7 @@ impl Handle {
         Ok(console)
     }
 
-    async fn find_service(&self, path: &str) -> Result<Option<FoundService>, Failure> {
+    pub(super) async fn find_service(&self, path: &str) -> Result<Option<FoundService>, Failure> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::FindService { path: path.into(), answer });
         answered.await.map_err(|_| Failure::new(Code::TryAgain, Closed.to_string()))

@@ -24,7 +24,7 @@ pub struct Set {
 
 /// Returns the path of the override layer of a tree file.
 pub fn layer_of(file: &Path) -> PathBuf {
-    file.with_extension("d").join("99-set.toml")
+    file.with_extension("d").join(crate::tree::OVERRIDE_LAYER)
 }
 
 /// Returns the text of `layer` with the change applied, or the reason why that is not possible.

@@ -223,6 +223,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
         secrets.extend(text.filter(|text| text.len() >= 4));
     }
     diagnostics.iter_mut().for_each(|diagnostic| diagnostic.message = hide(&secrets, &diagnostic.message));
+    diagnostics.iter_mut().for_each(offer_to_discard_overrides);
     known.iter_mut().for_each(|known| known.value = hide(&secrets, &known.value));
     // `apply` compares these values, and must notice a new password in a URL.
     written.iter_mut().for_each(|key| key.value = hide_known(&secrets, &key.value));
@@ -230,6 +231,19 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
         plan.secrets = secrets;
     }
     Reading { plan, diagnostics, said: written, variables: known }
+}
+
+/// The name of the layer in which `woodward set --save` stores limits.
+pub(crate) const OVERRIDE_LAYER: &str = "99-set.toml";
+
+/// Names the command that removes a damaged or outdated layer that woodward has written itself.
+fn offer_to_discard_overrides(diagnostic: &mut Diagnostic) {
+    let file = diagnostic.place.as_ref().filter(|place| Path::new(&place.file).ends_with(OVERRIDE_LAYER));
+    let file = file.and_then(|place| std::path::absolute(&place.file).ok());
+    if let Some(file) = file.filter(|_| diagnostic.severity == Severity::Error) {
+        let file = crate::util::values::shell_quote(&[file.display().to_string()]);
+        diagnostic.hint(format!("correct or discard these limits from `woodward set --save`: rm {file}"));
+    }
 }
 
 /// Restricts the plan to the subtree at `at`, if one is requested.

@@ -8,6 +8,7 @@ use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{self, leaf};
 use crate::runtime::view::{Kind, Row, State};
 use crate::util::values::durations::compact;
+use crate::util::values::shell_quote;
 
 /// The current time and the terminal's properties, which the formatting depends on.
 #[derive(Clone, Copy, Debug)]
@@ -120,18 +121,6 @@ fn format_size(bytes: u64) -> String {
         Some((unit, name)) => format!("{:.1}{name}", bytes as f64 / unit as f64),
         None => bytes.to_string(),
     }
-}
-
-/// Quotes a command so that it can be pasted into a shell.
-fn shell_quote(command: &[String]) -> String {
-    let plain = |word: &str| {
-        !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:=@,+%".contains(c))
-    };
-    let words = command.iter().map(|word| match plain(word) {
-        true => word.clone(),
-        false => format!("'{}'", word.replace('\'', "'\\''")),
-    });
-    words.collect::<Vec<_>>().join(" ")
 }
 
 /// Formats the last runs, each with its start time, duration and exit status.

@@ -1,26 +1,175 @@
 //! Replaces a file by writing a temporary file and renaming it, so that a reader, a crash or a full disk never
-//! meets a partial file. Nothing is synced, so a power failure may still lose the contents.
+//! meets a partial file.
+//!
+//! [`replace`] is the write path for everything that woodward is asked to keep: it writes, syncs, renames and syncs
+//! the directory, so the change survives a power failure. It waits for the disk. The `unsynced` functions are for the
+//! run state, which is valid for one boot, and for data that can be rebuilt.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::fs::{self, DirBuilder, File, Metadata, Permissions};
+use std::io::{self, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::path::{Path, PathBuf};
 
 /// The mode of an ordinary file, before the umask is applied.
 pub(crate) const ORDINARY: u32 = 0o666;
 /// The mode of a file that may contain secrets.
 pub(crate) const PRIVATE: u32 = 0o600;
 
-/// Replaces `file`. The temporary file has the same name with the extension `new`.
+/// Replaces `file` durably. The temporary file has the same name with the extension `new`.
 pub(crate) fn replace(file: &Path, contents: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
     replace_via(&file.with_extension("new"), file, contents.as_ref(), mode).map(drop)
 }
 
-/// Replaces `file` through `temporary`, which is removed after a failure. Returns the file, open for writing.
+/// Replaces `file` durably through `temporary`, which is removed after a failure. Returns the file, open for writing.
 pub(crate) fn replace_via(temporary: &Path, file: &Path, contents: &[u8], mode: u32) -> io::Result<File> {
-    let mut new = File::options().write(true).create(true).truncate(true).mode(mode).open(temporary)?;
-    let replaced = new.write_all(contents).and_then(|()| fs::rename(temporary, file));
-    replaced.map(|()| new).inspect_err(|_| drop(fs::remove_file(temporary)))
+    let (staged, new) = Staged::create(temporary, file, contents, &Access::Masked(mode))?;
+    new.sync_all()?;
+    staged.commit().map(|()| new)
+}
+
+/// Like [`replace`], but a power failure may lose the contents.
+pub(crate) fn replace_unsynced(file: &Path, contents: impl AsRef<[u8]>, mode: u32) -> io::Result<()> {
+    replace_unsynced_via(&file.with_extension("new"), file, contents.as_ref(), mode).map(drop)
+}
+
+/// Like [`replace_via`], but a power failure may lose the contents.
+pub(crate) fn replace_unsynced_via(
+    temporary: &Path,
+    file: &Path,
+    contents: &[u8],
+    mode: u32,
+) -> io::Result<File> {
+    let (staged, new) = Staged::create(temporary, file, contents, &Access::Masked(mode))?;
+    staged.rename().map(|()| new)
+}
+
+/// Removes `file` durably. It is not an error if the file does not exist.
+pub(crate) fn remove(file: &Path) -> io::Result<()> {
+    match fs::remove_file(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| sync_parent(file)),
+    }
+}
+
+/// Creates a directory and its missing parents durably.
+pub(crate) fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
+    let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.is_dir();
+    let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
+    DirBuilder::new().recursive(true).mode(mode).create(directory)?;
+    missing.into_iter().try_for_each(sync_parent)
+}
+
+fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    match File::open(parent.unwrap_or(Path::new(".")))?.sync_all() {
+        // Some network file systems cannot sync a directory, because their server makes each change itself.
+        Err(error) if matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported) => Ok(()),
+        synced => synced,
+    }
+}
+
+/// Returns the temporary name `.NAME.new`, which programs that read a whole directory skip.
+#[cfg(feature = "full")]
+pub(crate) fn hidden_temporary(file: &Path) -> PathBuf {
+    file.with_file_name(format!(".{}.new", file.file_name().unwrap_or_default().to_string_lossy()))
+}
+
+/// The owner and permissions of a new file.
+#[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build writes only its own files"))]
+pub(crate) enum Access {
+    /// This mode, reduced by the umask.
+    Masked(u32),
+    /// This mode, whatever the umask.
+    Exact(u32),
+    /// The permissions of another file and, as far as possible, its owner.
+    Like(Metadata),
+}
+
+impl Access {
+    /// Returns the access of `file`, or `self` if the file does not exist.
+    #[cfg(feature = "full")]
+    pub(crate) fn unless_existing(self, file: &Path) -> Access {
+        fs::metadata(file).map_or(self, Access::Like)
+    }
+
+    fn grant(&self, new: &File) -> io::Result<()> {
+        let mode = match self {
+            Access::Masked(_) => return Ok(()),
+            Access::Exact(mode) => *mode,
+            Access::Like(old) => {
+                // Only root may change the owner, and other users may choose only one of their own groups.
+                let _ = fchown(new, Some(old.uid()), Some(old.gid()))
+                    .or_else(|_| fchown(new, None, Some(old.gid())));
+                // A different group gets no more permissions than all other users have.
+                let is_same_group = new.metadata()?.gid() == old.gid();
+                old.mode() & if is_same_group { 0o777 } else { 0o707 | ((old.mode() & 0o007) << 3) }
+            }
+        };
+        new.set_permissions(Permissions::from_mode(mode))
+    }
+}
+
+/// A complete temporary file that is not in place yet. Dropping it removes the temporary file.
+pub(crate) struct Staged {
+    temporary: PathBuf,
+    file: PathBuf,
+    is_renamed: bool,
+}
+
+impl Staged {
+    /// Writes and syncs `temporary`, which is to replace `file`.
+    #[cfg(feature = "full")]
+    pub(crate) fn write(
+        temporary: &Path,
+        file: &Path,
+        contents: &[u8],
+        access: &Access,
+    ) -> io::Result<Staged> {
+        let (staged, new) = Staged::create(temporary, file, contents, access)?;
+        new.sync_all().map(|()| staged)
+    }
+
+    /// Writes `temporary` without syncing it, and also returns it open for writing.
+    pub(crate) fn create(
+        temporary: &Path,
+        file: &Path,
+        contents: &[u8],
+        access: &Access,
+    ) -> io::Result<(Staged, File)> {
+        let mode = if let Access::Masked(mode) = access { *mode } else { PRIVATE };
+        let open = || File::options().write(true).create_new(true).mode(mode).open(temporary);
+        let mut new = match open() {
+            // A file that an interrupted attempt has left may have another owner or mode.
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                fs::remove_file(temporary).and_then(|()| open())?
+            }
+            opened => opened?,
+        };
+        let staged = Staged { temporary: temporary.to_owned(), file: file.to_owned(), is_renamed: false };
+        access.grant(&new)?;
+        new.write_all(contents)?;
+        Ok((staged, new))
+    }
+
+    /// Puts the file in place and syncs its directory.
+    pub(crate) fn commit(self) -> io::Result<()> {
+        let file = self.file.clone();
+        self.rename().and_then(|()| sync_parent(&file))
+    }
+
+    /// Puts the file in place without syncing its directory.
+    pub(crate) fn rename(mut self) -> io::Result<()> {
+        fs::rename(&self.temporary, &self.file).map(|()| self.is_renamed = true)
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        if !self.is_renamed {
+            // A partial file would only waste space on a full disk.
+            let _ = fs::remove_file(&self.temporary);
+        }
+    }
 }
 
 #[cfg(test)]
@@ -36,5 +185,14 @@ mod tests {
         fs::create_dir(&directory).expect("a directory");
         assert!(replace(&directory, "three", ORDINARY).is_err());
         assert_eq!(fs::read_dir(dir.path()).expect("a directory").count(), 2);
+    }
+
+    #[test]
+    fn a_leftover_temporary_file_does_not_pass_on_its_mode() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let file = dir.path().join("file");
+        fs::write(file.with_extension("new"), "partial").expect("a file");
+        replace(&file, "secret", PRIVATE).expect("a file");
+        assert_eq!(fs::metadata(&file).expect("a file").mode() & 0o777, PRIVATE);
     }
 }

@@ -10,8 +10,8 @@
 //! If it is invalid then, the previous accounts remain in effect.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -21,6 +21,7 @@ use argon2::password_hash::{PasswordHasher, PasswordVerifier};
 use serde::Serialize;
 
 use crate::settings::file;
+use crate::util::atomic_file::{self, Access, Staged};
 use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 use crate::util::values::encoding;
@@ -221,26 +222,8 @@ fn update_line(file: &Path, name: &str, line: Option<&str>) -> Result<bool, Acco
 /// Replaces the file atomically. A new file is readable only by its owner. An existing file keeps its
 /// permissions, because the console may run as another user.
 fn write_atomically(file: &Path, text: &[u8]) -> io::Result<()> {
-    let new = file.with_file_name(format!(".{}.new", file.file_name().unwrap_or_default().to_string_lossy()));
-    let _ = fs::remove_file(&new);
-    let written = write_new(&new, file, text).and_then(|()| fs::rename(&new, file));
-    if written.is_err() {
-        // A partial file would only waste space on a full disk.
-        let _ = fs::remove_file(&new);
-    }
-    written
-}
-
-/// Creates `new` with the owner and permissions of `like`, if that exists.
-fn write_new(new: &Path, like: &Path, text: &[u8]) -> io::Result<()> {
-    let mut out = File::options().write(true).create_new(true).mode(0o600).open(new)?;
-    if let Ok(old) = fs::metadata(like)
-        && fchown(&out, Some(old.uid()), Some(old.gid())).is_ok()
-    {
-        out.set_permissions(old.permissions())?;
-    }
-    out.write_all(text)?;
-    out.sync_all()
+    let access = Access::Masked(atomic_file::PRIVATE).unless_existing(file);
+    Staged::write(&atomic_file::hidden_temporary(file), file, text, &access)?.commit()
 }
 
 fn hash_password(password: &str) -> Option<String> {

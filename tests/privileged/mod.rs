@@ -1,5 +1,6 @@
 //! Features that need root, such as other users, cgroups, namespaces and mounts.
 
+mod disks;
 mod hung_mount;
 mod installer;
 mod notify;

@@ -409,6 +409,54 @@ fn runtime_limits_survive_daemon_restarts_and_applies_as_root() {
 }
 
 #[test]
+fn a_limit_is_in_force_or_else_neither_applied_nor_saved_as_root() {
+    let service = "[[child]]\nid = \"a\"\ncommand = \"chrt -f 1 sleep 1000\"\n".to_owned();
+    let bed = Bed::up(&tree("", &[service]));
+    bed.wait("the real-time policy", |bed| bed.is_sleeping("t/a"));
+    // With real-time group scheduling, Linux refuses to move this process into a new cgroup of the CPU controller.
+    let out = bed.client(&["set", "t/a", "cpu_quota=50%", "--save"]);
+    let groups = std::fs::read_to_string(format!("/proc/{}/cgroup", bed.pid("t/a"))).expect("it is running");
+    let in_v1 = groups.lines().find_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
+        controllers
+            .split(',')
+            .any(|name| name == "cpu")
+            .then(|| format!("/sys/fs/cgroup/cpu{group}/cpu.cfs_quota_us"))
+    });
+    let files = in_v1.map_or_else(
+        || bed.cgroup_dir("t/a").ancestors().map(|group| group.join("cpu.max")).collect(),
+        |file| vec![std::path::PathBuf::from(file)],
+    );
+    let is_in_force =
+        files.iter().any(|file| std::fs::read_to_string(file).is_ok_and(|text| text.starts_with("50000")));
+    assert_eq!(out.status.success(), is_in_force, "{out:?}");
+    assert_eq!(bed.client_ok(&["status", "t/a"]).contains("50%"), is_in_force);
+    assert_eq!(bed.read("tree.d/99-set.toml").contains("50%"), is_in_force);
+    bed.stop();
+}
+
+#[test]
+fn a_process_that_is_older_than_its_configuration_is_marked() {
+    let bed = Bed::up(&tree("", &[sleeper("a", 1000), sleeper("b", 1000)]));
+    let change = |seconds| apply(&bed, &tree("", &[sleeper("a", seconds), sleeper("b", 1000)]));
+    let is_marked = || bed.row("t/a")["reason"].to_string().contains("restart pending");
+    bed.client_ok(&["hold", "t/a"]);
+    change(1001);
+    assert!(is_marked());
+    change(1000);
+    assert!(!is_marked());
+    change(1001);
+    crate::support::daemon::kill_the_daemon(&bed);
+    change(1002);
+    let shown = bed.client_ok(&["status", "t/a"]);
+    assert!(is_marked() && shown.contains("  command     sleep 1000\n"), "{shown}");
+    assert!(shown.contains("  new command sleep 1002\n"), "{shown}");
+    bed.client_ok(&["restart", "t/a"]);
+    assert!(!is_marked() && bed.client_ok(&["status", "t/a"]).contains("  command     sleep 1002\n"));
+    bed.stop();
+}
+
+#[test]
 fn an_apply_and_its_undo_can_both_be_undone() {
     let bed = Bed::up(&tree("", &[sleeper("a", 1000), sleeper("b", 1000)]));
     let out = bed.client(&["apply", "--undo"]);

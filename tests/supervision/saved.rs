@@ -110,4 +110,119 @@ fn nothing_is_stopped_if_saving_fails_and_nothing_starts_if_reading_fails() {
     bed.run(&["tree.toml"]);
     assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
     assert_eq!(bed.read("starts"), "1\n");
+    repair_and_run(&mut bed);
+    bed.stop();
+}
+
+/// Runs the command that ends the last hint in woodward's output, and then the tree.
+fn repair_and_run(bed: &mut Bed) {
+    let output = bed.output();
+    let command = |line: &str| {
+        ["rm ", "woodward forget "]
+            .iter()
+            .find_map(|name| Some(line[line.find(&format!(": {name}"))? + 2..].to_owned()))
+    };
+    let command = output.lines().rev().find_map(command).unwrap_or_else(|| panic!("no command in {output}"));
+    let words: Vec<&str> = command.split(' ').collect();
+    match words[0] {
+        "rm" => std::fs::remove_file(words[1]).expect("the file exists"),
+        _ => drop(bed.client_ok(&words[1..])),
+    }
+    bed.run(&["tree.toml"]);
+    bed.wait("the daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
+    wait_until_started(bed);
+}
+
+#[test]
+fn an_outdated_variable_and_a_damaged_limit_are_repaired_without_a_daemon() {
+    let mut bed = Bed::up(TREE);
+    bed.client_ok(&["apply", "--var", "speed=2", "--save"]);
+    bed.client_ok(&["stop", "--save", "-m", "hands inside", "t/motor"]);
+    assert!(!bed.client(&["forget", "t", "--var", "speed", "--state", "state"]).status.success());
+    shut_down(&mut bed);
+    bed.write("tree.toml", &TREE.replace("speed", "pace"));
+    bed.run(&["tree.toml"]);
+    assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
+    repair_and_run(&mut bed);
+    assert_saved_stop(&bed, "t/motor");
+
+    std::fs::create_dir(bed.path().join("tree.d")).expect("a directory can be made");
+    for layer in ["\0".repeat(40), "[[child]]\nid = \"removed\"\nmemory_max = \"1G\"\n".to_owned()] {
+        shut_down(&mut bed);
+        bed.write("tree.d/99-set.toml", &layer);
+        bed.write("output", "");
+        bed.run(&["tree.toml"]);
+        assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
+        repair_and_run(&mut bed);
+    }
+    bed.stop();
+}
+
+#[test]
+fn a_stop_that_an_older_release_has_ended_does_not_return() {
+    let mut bed = Bed::up(TREE);
+    bed.client_ok(&["stop", "--save", "t/motor"]);
+    let files = ["state/t.saved.json", "state/t/run/saved.json"].map(|name| (name, bed.read(name)));
+    bed.client_ok(&["start", "t/motor"]);
+    // An older release starts the service and leaves both files as they are.
+    let restore = |bed: &Bed| files.iter().for_each(|(name, text)| drop(bed.write(name, text)));
+    let pid = bed.pid("t/motor");
+    restore(&bed);
+    kill_the_daemon(&bed);
+    bed.wait("the stop to be removed", |bed| bed.read("state/t.saved.json").is_empty());
+    assert_eq!((bed.state("t/motor").as_str(), bed.pid("t/motor")), ("up", pid));
+
+    bed.client_ok(&["stop", "t/motor"]);
+    bed.client_ok(&["start", "t/motor"]);
+    restore(&bed);
+    reboot(&mut bed);
+    bed.wait_until_up();
+    bed.stop();
+}
+
+#[test]
+fn status_shows_the_running_values_of_variables() {
+    let bed = Bed::up(TREE);
+    assert!(bed.client_ok(&["status", "t"]).contains("speed = \"1\""));
+    bed.client_ok(&["apply", "--var", "speed=2", "--save"]);
+    bed.client_ok(&["apply", "--undo"]);
+    let reason = || bed.row("t")["reason"].to_string();
+    assert!(reason().contains("speed has the tree file's value (saved value: 2"), "{}", reason());
+    bed.client_ok(&["apply", "--var", "speed=3"]);
+    assert!(reason().contains("speed=3 (saved value: 2"), "{}", reason());
+    kill_the_daemon(&bed);
+    assert!(bed.client_ok(&["status"]).contains("speed=3 (saved value: 2"));
+    bed.stop();
+}
+
+#[test]
+fn the_history_of_a_tree_is_found_after_another_tree_has_become_the_first() {
+    let crash = "[[child]]\nid = \"once\"\ncommand = [\"sh\", \"-c\", \"test -e crashed && exec sleep 1000; : >crashed; sleep 0.2; exit 43\"]\n";
+    let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"false\"\nschedule = { at = \"2199-01-01\" }\n";
+    let mut bed = Bed::up(&format!("{TREE}{crash}{job}"));
+    bed.wait("the restart", |bed| bed.row("t/once")["restarts"] == 1 && bed.state("t/once") == "up");
+    assert!(!bed.client(&["start", "job"]).status.success());
+    bed.wait("the job's result to be on disk", |bed| {
+        let files =
+            std::fs::read_dir(bed.path().join("state/t/history/jobs")).into_iter().flatten().flatten();
+        files
+            .filter(|file| file.path().extension().is_some_and(|end| end == "json"))
+            .any(|file| std::fs::read_to_string(file.path()).is_ok_and(|text| text.contains("exit 1")))
+    });
+    shut_down(&mut bed);
+    bed.write("agent.toml", "id = \"agent\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    bed.run(&["agent.toml", "tree.toml"]);
+    bed.wait("the daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
+    wait_until_started(&bed);
+    let assert_shows = |bed: &Bed, command: &[&str], text: &str| {
+        let shown = String::from_utf8_lossy(&bed.client(command).stdout).into_owned();
+        assert!(shown.contains(text), "{command:?}\n{shown}");
+    };
+    assert_shows(&bed, &["events", "t/once", "--since", "1h"], "exit 43");
+    assert_shows(&bed, &["incidents"], "exit 43");
+    assert_shows(&bed, &["availability", "t/once", "--json"], "exit 43");
+    bed.wait("the job's last result", |bed| bed.row("t/job")["reason"].to_string().contains("exit 1"));
+    shut_down(&mut bed);
+    assert_shows(&bed, &["events", "t/once", "--since", "1h", "--state", "state"], "exit 43");
+    assert_shows(&bed, &["status", "t/once", "--state", "state"], "t/once");
 }

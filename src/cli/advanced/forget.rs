@@ -1,4 +1,4 @@
-//! `woodward forget`: deletes the history and run state of trees that are not running.
+//! `woodward forget`: deletes the history and run state, or saved variables, of trees that are not running.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use crate::control::offline;
 use crate::control::places::Kept;
 use crate::control::resolve;
 use crate::control::target::{Target, host};
+use crate::runtime::saved;
 use crate::util::report::{self, Code, Failure};
 
 /// Delete the history of a tree that is not running
@@ -15,11 +16,17 @@ use crate::util::report::{self, Code, Failure};
 /// This also deletes its last lines of output, and `status` no longer lists the
 /// tree. Log files named in its tree file are kept. The command refuses a tree
 /// that is running or still has processes.
+///
+/// With --var, it keeps the history and deletes only variables that were saved
+/// with `apply --save`. Use this if a saved value keeps the tree from starting.
 #[derive(clap::Args)]
 pub struct Args {
     /// Tree names, as shown by `woodward status`
     #[arg(value_name = "TREE", required = true)]
     trees: Vec<String>,
+    /// Delete only the saved value of this variable
+    #[arg(long = "var", value_name = "NAME")]
+    vars: Vec<String>,
     /// The directory that was given to `run --state`
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
@@ -38,6 +45,9 @@ fn forget(args: &Args) -> Result<(), Failure> {
         Err(failure) if failure.code == Code::NoDaemon => Vec::new(),
         Err(failure) => return Err(failure),
     };
+    if !args.vars.is_empty() {
+        return args.trees.iter().try_for_each(|tree| forget_saved(args, tree.trim_matches('/'), &running));
+    }
     let kept = host().kept(args.state.as_deref());
     let mut directories = Vec::new();
     for asked in &args.trees {
@@ -90,5 +100,20 @@ fn forget(args: &Args) -> Result<(), Failure> {
         }
         report::print(&format!("deleted the history of {asked}\n"));
     }
+    Ok(())
+}
+
+/// Deletes saved variables. A running tree is refused, because its daemon would write them again.
+fn forget_saved(args: &Args, tree: &str, running: &[String]) -> Result<(), Failure> {
+    let names = args.vars.join(", ");
+    if running.iter().any(|id| id == tree) {
+        return Err(Failure::new(Code::Failed, format!("cannot forget {names}: {tree} is running"))
+            .hint(format!("woodward apply --unset {}", args.vars.join(" --unset "))));
+    }
+    let directory = args.state.clone().or(host().state).ok_or_else(|| {
+        Failure::usage(format!("cannot forget {names}: there is no state directory")).hint("add --state DIR")
+    })?;
+    saved::forget_variables(&directory, tree, &args.vars)?;
+    report::print(&format!("deleted the saved value of {names} for {tree}\n"));
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::record::log_search::filter::{self, Filter};
 use crate::record::steady::steady;
-use crate::record::{format, history, history_tail};
+use crate::record::{format, history, history_tail, other_histories};
 use crate::settings::Setting;
 use crate::ui::style::Style;
 use crate::util::report::{self, Code, Failure};
@@ -93,9 +93,13 @@ impl Output<'_> {
             // All events are requested, because a change of the clock has no path.
             let mut recent: Vec<FactLine> = client.get(endpoint, "/v1/events")?;
             let directory = self.searches_history().then(|| history_directory(client, endpoint)).flatten();
-            let history =
-                directory.and_then(|directory| self.read_needed(&directory, paths, &mut recent).ok());
-            Ok(merged(history.unwrap_or_default(), recent, paths))
+            let Some(directory) = directory else { return Ok(merged(Vec::new(), recent, paths)) };
+            let history = self.read_needed(&directory, paths, &mut recent).unwrap_or_default();
+            let mut facts = merged(history, recent, paths);
+            let others = other_histories::events(&directory, &endpoint.daemon.trees, self.filter.since);
+            let is_selected = |fact: &FactLine| !fact.path.is_empty() && paths::contains(paths, &fact.path);
+            facts.extend(others.into_iter().flatten().filter(is_selected));
+            Ok(facts)
         })?;
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
         facts.sort_by_key(|fact| (fact.at, fact.seq));

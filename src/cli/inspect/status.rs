@@ -15,7 +15,7 @@ use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
 use crate::control::target::{self, Target};
 use crate::os::clock;
 use crate::record::condition::{Condition, Report, Verdict};
-use crate::record::format::parent;
+use crate::record::format::{parent, printable};
 use crate::ui::detail;
 use crate::ui::page::{Page, clause, columns, page};
 use crate::ui::style::{Style, watch, wrap};
@@ -183,6 +183,7 @@ fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
                 let lines = away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
+            pages.extend(storage_warnings(client, endpoint));
         }
     }
     let silent = client.silent().is_some();
@@ -273,7 +274,15 @@ fn details(
     let verdict = report.iter().next().map_or_else(Verdict::unknown, |top| top.verdict.clone());
     let away = cluster::locate_remote(client, endpoint, path);
     let away = away.map_or(String::new(), |(_, line)| wrap_hanging(&line).join("\n") + "\n\n");
-    Ok(away + &detail::format_detail(&shown, &verdict, &subtree, looks))
+    let warnings = storage_warnings(client, endpoint).map_or(String::new(), |text| format!("\n{text}"));
+    Ok(away + &detail::format_detail(&shown, &verdict, &subtree, looks) + &warnings)
+}
+
+/// Returns a line for everything that a daemon cannot read or keep. The lines are not wrapped, because they may contain a command.
+fn storage_warnings(client: &Client, endpoint: &Endpoint) -> Option<String> {
+    let line = |text: &String| format!("warning: {}\n", printable(text));
+    Some(client.storage_warnings(endpoint).iter().map(line).collect::<String>())
+        .filter(|text| !text.is_empty())
 }
 
 /// Wraps `text` to the page width, and indents all lines except the first.

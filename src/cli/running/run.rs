@@ -92,10 +92,14 @@ fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure>
     args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
     let init = args.trees.init || std::process::id() == 1;
     let host = Host::here(&settings);
-    let places = host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
+    let mut places = host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
         let failure = Failure::new(Code::NotPermitted, format!("cannot run {id}: {e}"));
         if init { failure.hint("give the container a writable directory with --tmpfs /run") } else { failure }
     })?;
+    if places.history.is_none() && !settings.state_directory.as_os_str().is_empty() {
+        // The operator expects this directory to be used, so the daemon must report that it cannot write there.
+        places.history = Some(settings.state_directory.join(&id));
+    }
     if init
         && !host.runtime.iter().take(1).any(|first| places.socket.starts_with(first))
         && args.socket.is_none()

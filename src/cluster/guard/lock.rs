@@ -25,8 +25,8 @@ use std::process::ExitCode;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 
-use super::{rename_synced, write_synced};
 use crate::os::dead_man_timer::{BoundCommand, DeadManTimer};
+use crate::util::atomic_file::{self, Access, Staged};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::quantities;
 
@@ -200,14 +200,12 @@ impl Lock {
         let node = self.record.node.as_deref().unwrap_or("unnamed");
         let new = self.file.with_file_name(format!(".{name}.{node}.{}", std::process::id()));
         for _ in 0..ATTEMPTS {
-            write_synced(&new, &self.record.to_string()).map_err(LockError::Io)?;
-            match self.needs_write() {
-                Ok(true) => rename_synced(&new, &self.file).map_err(LockError::Io)?,
-                answer => {
-                    let _ = fs::remove_file(&new);
-                    return answer.map(|_| ());
-                }
+            let (text, access) = (self.record.to_string(), Access::Masked(atomic_file::ORDINARY));
+            let staged = Staged::write(&new, &self.file, text.as_bytes(), &access).map_err(LockError::Io)?;
+            if !self.needs_write()? {
+                return Ok(());
             }
+            staged.commit().map_err(LockError::Io)?;
             if !self.needs_write()? {
                 return Ok(());
             }

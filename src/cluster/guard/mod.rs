@@ -9,9 +9,7 @@ pub(crate) mod lock;
 mod preamble;
 pub(crate) mod proxy;
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use crate::util::report::{Code, Failure};
 
@@ -38,33 +36,4 @@ fn group(given: Option<&String>) -> Result<String, Failure> {
         true => Ok(group),
         false => Err(Failure::usage(format!("cannot guard {group:?}: a group name must not contain spaces"))),
     }
-}
-
-/// Replaces `file` with `text` atomically and durably, even on a file server. `new` is a temporary path in
-/// the same directory.
-fn write_atomically(file: &Path, new: &Path, text: &str) -> io::Result<()> {
-    write_synced(new, text)?;
-    rename_synced(new, file)
-}
-
-/// Creates the file `new` with `text` and syncs it. A file left by an earlier attempt is replaced.
-fn write_synced(new: &Path, text: &str) -> io::Result<()> {
-    match fs::remove_file(new) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-        _ => {}
-    }
-    let mut file = File::options().write(true).create_new(true).open(new)?;
-    let whole = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-    if whole.is_err() {
-        // On a full disk, each attempt would otherwise leave another file behind.
-        let _ = fs::remove_file(new);
-    }
-    whole
-}
-
-/// Renames `new` to `file` and syncs the directory.
-fn rename_synced(new: &Path, file: &Path) -> io::Result<()> {
-    fs::rename(new, file)?;
-    let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }

@@ -24,6 +24,7 @@ use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::preamble::{MAX_LINE, Preamble, format_response, is_name};
+use crate::util::atomic_file;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sync::Locked;
 
@@ -349,7 +350,8 @@ impl TokenStore {
             self.groups.iter().map(|(group, sender)| (group.as_str(), *sender.borrow())).collect();
         all.insert(group, epoch);
         let text: String = all.iter().map(|(group, epoch)| format!("{group} {epoch}\n")).collect();
-        super::write_atomically(file, &with_suffix(file, ".new"), &text)
+        atomic_file::replace_via(&with_suffix(file, ".new"), file, text.as_bytes(), atomic_file::ORDINARY)
+            .map(drop)
     }
 }
 

@@ -4,9 +4,8 @@
 //! with the new tree after a reboot. The check reads the new files as if they were in place, and writes nothing.
 
 use std::collections::{BTreeMap, HashMap};
-use std::fs;
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -22,6 +21,7 @@ use crate::runtime::applied::Applied;
 use crate::settings::Setting;
 use crate::tree::files::Overlay;
 use crate::tree::{self, Options, describe_io_error};
+use crate::util::atomic_file::{self, Access, Staged};
 use crate::util::diagnostic::Severity;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
@@ -290,7 +290,7 @@ impl FileSet {
         let results = self.0.iter().map(|(path, content)| {
             let written = match content {
                 Some((bytes, mode)) => replace(path, bytes, *mode),
-                None if path.exists() => fs::remove_file(path),
+                None if path.exists() => atomic_file::remove(path),
                 None => Ok(()),
             };
             written.map_err(|error| cannot_write(path, &error))
@@ -301,24 +301,9 @@ impl FileSet {
 
 /// Replaces a file in one step. An existing file keeps its permissions and, if possible, its owner.
 fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(path);
-    fs::create_dir_all(dir)?;
+    atomic_file::create_directory(path.parent().unwrap_or(path), 0o777)?;
     let temporary = hidden_sibling(path, &format!("{}.new", std::process::id()));
-    let write = || {
-        let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
-        let existing = path.metadata().ok();
-        if let Some(existing) = &existing {
-            let _ = std::os::unix::fs::fchown(&file, Some(existing.uid()), Some(existing.gid()));
-        }
-        file.set_permissions(fs::Permissions::from_mode(
-            existing.map_or(mode & 0o644, |old| old.mode() & 0o777),
-        ))?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        fs::File::open(dir)?.sync_all()
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary)))
+    Staged::write(&temporary, path, bytes, &Access::Exact(mode & 0o644).unless_existing(path))?.commit()
 }
 
 impl Overlay for FileSet {

@@ -72,6 +72,9 @@ pub(in crate::control) async fn about<H: DaemonApi>(
         trees: server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
         dropped: server.dropped.load(Ordering::Relaxed),
     };
+    let mut answer = serde_json::json!(answer);
+    answer["warnings"] =
+        server.daemon.runtime().map(|runtime| runtime.storage_warnings()).unwrap_or_default().into();
     Ok(json(StatusCode::OK, &answer))
 }
 

@@ -89,6 +89,32 @@ impl Limits {
         Ok(enter)
     }
 
+    /// Reads back those limits of a service that are in `keys`. `home` is its directory in cgroup v2.
+    pub fn check(
+        &self,
+        home: Option<&Path>,
+        path: &str,
+        resources: &Resources,
+        keys: &[&str],
+    ) -> Result<(), String> {
+        for limit in resources.given().filter(|limit| keys.contains(&limit.key)) {
+            let dir = match limit.controller.home() {
+                Home::V1(own) => Some(self.dir(own, path)),
+                Home::V2 => home.map(Path::to_owned),
+                Home::Nowhere => None,
+            };
+            let Some((file, dir)) = dir.and_then(|dir| Some((limit.file(&dir)?, dir))) else {
+                return Err(format!("this host has no cgroup file for {}", limit.key));
+            };
+            let found = fs::read_to_string(dir.join(file)).map_err(|error| format!("{file}: {error}"))?;
+            let (found, written) = (found.lines().next().unwrap_or_default(), file_value(file, resources));
+            if !is_same_value(file, found, &written) {
+                return Err(format!("{file} is {found} instead of {written}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns whether any service has ever had a limit in this v1 hierarchy. Most trees have none, so starts
     /// can skip the lookup.
     fn uses_hierarchy(&self, own: &Path) -> bool {
@@ -213,6 +239,19 @@ fn write_limits(
         }
     }
     Ok(())
+}
+
+/// Returns whether the first line of a cgroup file has the value that was written to it.
+fn is_same_value(file: &str, found: &str, written: &str) -> bool {
+    /// The largest page size. Linux rounds a memory limit down to whole pages.
+    const PAGE: u64 = 256 << 10;
+    let found = found.strip_prefix("default ").unwrap_or(found);
+    match (file.starts_with("memory."), written.parse::<u64>()) {
+        // A limit beyond what Linux can count is stored as no limit.
+        (true, Ok(bytes)) if bytes >= 1 << 62 => true,
+        (true, Ok(bytes)) => found.parse::<u64>().is_ok_and(|found| found.abs_diff(bytes) < PAGE),
+        _ => found == written,
+    }
 }
 
 /// Copies the limits of cgroup `from` to cgroup `to`, as far as both have the controllers.

@@ -1,12 +1,16 @@
 //! Reads the history from its end, so that a question about the recent past does not depend on its length.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::ControlFlow;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use memchr::memmem::Finder;
+
 use super::fact::FactLine;
+use super::kinds::FactKind;
 use super::{history, recent};
 
 pub(in crate::record) const BLOCK_SIZE: u64 = 64 << 10;
@@ -33,6 +37,32 @@ pub(crate) fn read_back_to(
         let _ = backwards(&stored, &mut take)?;
     }
     facts.reverse();
+    Ok(facts)
+}
+
+/// Returns the last event of one of `kinds` for each of `paths`. Each path comes with the time back to which it is searched.
+pub(crate) fn last_of_paths(
+    directory: Option<&Path>,
+    run: &Path,
+    mut paths: BTreeMap<String, u64>,
+    kinds: &[FactKind],
+) -> io::Result<Vec<FactLine>> {
+    let kinds: Vec<_> =
+        kinds.iter().map(|kind| Finder::new(&format!(r#""kind":"{}""#, kind.name())).into_owned()).collect();
+    let (stored, mut facts) = (open(directory)?, Vec::new());
+    let mut take = |mark: Mark, json: &[u8]| {
+        paths.retain(|_, since| mark.at >= *since);
+        if kinds.iter().any(|kind| kind.find(json).is_some())
+            && let Ok(fact) = serde_json::from_slice::<FactLine>(json)
+            && paths.remove(&fact.path).is_some()
+        {
+            facts.push(fact);
+        }
+        if paths.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    if unwritten(&stored, Some(run), &mut take)?.is_continue() {
+        let _ = backwards(&stored, &mut take)?;
+    }
     Ok(facts)
 }
 

@@ -92,7 +92,7 @@ pub(in crate::record) fn last_alerted_seq(run: &Path) -> Option<u64> {
 pub(in crate::record) fn set_last_alerted_seq(run: &Path, seq: u64) {
     // Replace the file atomically, so that the previous value survives if the daemon dies here.
     let (file, new) = (alerted_file(run), run.join("facts.told.new"));
-    let _ = atomic_file::replace_via(&new, &file, seq.to_string().as_bytes(), atomic_file::ORDINARY);
+    let _ = atomic_file::replace_unsynced_via(&new, &file, seq.to_string().as_bytes(), atomic_file::ORDINARY);
 }
 
 fn alerted_file(run: &Path) -> PathBuf {

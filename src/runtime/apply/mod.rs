@@ -225,6 +225,10 @@ impl Handle {
             Change::Wanted(Wanted::Set(set)) if set.save && !dry => Some(set.path.clone()),
             _ => None,
         };
+        let limits = match &change {
+            Change::Wanted(Wanted::Set(set)) if !dry => Some(set.clone()),
+            _ => None,
+        };
         let saved = self.saved.clone();
         let read = move || match change {
             Change::Wanted(wanted) => proposal::read_with_saved(&wanted, &applied, &plans, &saved),
@@ -261,6 +265,10 @@ impl Handle {
                 self.require_digest(expect, &mut removals, &mut proposals, &who).await?;
             }
         }
+        let _trial = match limits.zip(proposals.first()) {
+            Some((set, proposal)) => self.try_limits(&set, &proposal.plan).await?,
+            None => None,
+        };
         let running = self.plans();
         let mut changed = false;
         let mut reloads: Vec<Reload> = Vec::new();
@@ -367,7 +375,7 @@ impl Handle {
         // Write atomically, because a partial file on a full disk would make the tree unreadable.
         let (file, text) = (layer.clone(), applied.override_layer(&source.file));
         let write = move || {
-            std::fs::create_dir_all(file.parent().unwrap_or(Path::new("/")))
+            atomic_file::create_directory(file.parent().unwrap_or(Path::new("/")), 0o777)
                 .and_then(|()| atomic_file::replace(&file, &text, atomic_file::ORDINARY))
         };
         let written = tokio::time::timeout(READ_TIMEOUT, hang::in_background("save", &[&layer], write)).await;

@@ -126,10 +126,15 @@ pub(super) fn read_with_saved(
     if let (Wanted::File(file, given), [new]) = (wanted, proposals.as_slice())
         && source_of(applied, &new.source.id).is_none()
     {
-        saved.check_readable(&new.source.id).map_err(|failure| Refused::Broken(failure.message))?;
+        saved.reread(&new.source.id);
+        saved.check_readable(&new.source.id).map_err(|failure| Refused::Broken(failure.to_string()))?;
         let vars = saved.with_variables(&new.source.id, &[]);
         if !vars.is_empty() {
-            return read(&Wanted::File(file.clone(), overlay(&vars, given.clone())), applied, running);
+            let read = read(&Wanted::File(file.clone(), overlay(&vars, given.clone())), applied, running);
+            return read.map_err(|refused| match saved.repair_hint(&new.source.file, &new.options) {
+                Some(hint) => Refused::Broken(format!("{refused}\nhint: {hint}")),
+                None => refused,
+            });
         }
     }
     Ok(proposals)

@@ -112,7 +112,7 @@ impl Dispatcher {
         applied.retain_outdated(|generation| self.live.contains_key(&Gen(generation)));
         for path in forecast.paths.iter().filter(|path| path.generation != 0 && !path.supervisor) {
             if path.changed.iter().any(|changed| changed.change.effect == Effect::Restart) {
-                applied.mark_outdated(&path.path, path.generation);
+                self.mark_outdated(&mut applied, &path.path, path.generation);
             } else if path.what == What::Stay && self.is_plan_known(path) {
                 applied.mark_current(&path.path, path.generation);
             }
@@ -194,6 +194,9 @@ impl Dispatcher {
             // The client may have disconnected.
             let _ = answer.send(Reply::Ok);
             return done;
+        }
+        if is_new {
+            self.saved_changed();
         }
         let request = self.requests.register(ReplyChannel::Plain(answer));
         let verb = match is_new {

@@ -26,6 +26,7 @@ mod evidence;
 mod external;
 mod group;
 mod monitoring;
+mod outdated;
 mod persist;
 mod providing;
 mod removed;
@@ -241,6 +242,8 @@ impl TurnQueues {
 struct Configuration {
     plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
     applied: Arc<ArcSwap<Applied>>,
+    /// The value of `applied` that the published view describes.
+    published: Arc<Applied>,
     /// For each path that the last apply restarts, the changed keys that cause the restart.
     restart_reasons: HashMap<String, Vec<String>>,
     runs_first: Option<apply_steps::RunsFirst>,
@@ -308,6 +311,7 @@ impl Dispatcher {
             groups,
             configuration: Configuration {
                 plans: handle.plans,
+                published: handle.applied.load_full(),
                 applied: handle.applied,
                 restart_reasons: HashMap::new(),
                 runs_first: None,

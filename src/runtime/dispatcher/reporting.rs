@@ -8,7 +8,7 @@ use woodward_engine::{Exit, Fact, FailedStart, Reason, Time, What};
 use super::super::rows::RuntimeDetails;
 use super::super::sockets;
 use super::super::worker::StartError;
-use super::Dispatcher;
+use super::{Dispatcher, outdated};
 use crate::os::clock;
 use crate::record::Stream;
 use crate::record::fact::{Extras, FactContext, FactLine};
@@ -188,6 +188,7 @@ impl Dispatcher {
     }
 
     pub(super) fn publish(&mut self) {
+        let applied = self.follow_applied();
         let Dispatcher {
             engine,
             publisher,
@@ -217,7 +218,8 @@ impl Dispatcher {
                         .map_or(0, |s| s.dropped()),
                 };
                 let hide = |path: &str, text: &str| hide(secrets(&plans, path), text);
-                saved.annotate(jobs.annotate(annotations.build_row(engine, row, table, running, hide)), hide)
+                let built = jobs.annotate(annotations.build_row(engine, row, table, running, hide));
+                outdated::annotate(saved.annotate(built, applied.sources(), hide), row.generation, &applied)
             },
             |path| vanished.push(path.to_owned()),
         );

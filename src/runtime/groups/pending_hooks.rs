@@ -44,7 +44,7 @@ impl PendingHooks {
         }
         fs::create_dir_all(file.parent().unwrap_or(file))?;
         // The environment may contain secrets.
-        atomic_file::replace(file, serde_json::to_vec(self)?, atomic_file::PRIVATE)
+        atomic_file::replace_unsynced(file, serde_json::to_vec(self)?, atomic_file::PRIVATE)
     }
 }
 

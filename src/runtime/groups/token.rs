@@ -17,5 +17,6 @@ pub fn write(file: &Path, epoch: u64) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     let name = file.file_name().unwrap_or_default().to_string_lossy();
     let new = directory.join(format!(".{name}.new"));
-    atomic_file::replace_via(&new, file, format!("{epoch}\n").as_bytes(), atomic_file::ORDINARY).map(drop)
+    atomic_file::replace_unsynced_via(&new, file, format!("{epoch}\n").as_bytes(), atomic_file::ORDINARY)
+        .map(drop)
 }

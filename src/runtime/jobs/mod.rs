@@ -98,12 +98,16 @@ impl Jobs {
         (self.plans, self.quiet) = (Arc::downgrade(plans), 0..0);
         let now = seconds(now());
         let mut planned = HashSet::new();
+        let (trees, others): (Vec<String>, _) =
+            (plans.iter().map(|plan| plan.name().to_owned()).collect(), std::cell::OnceCell::new());
+        let others = |files: &JobFiles| others.get_or_init(|| files.other_directories(&trees)).clone();
         for plan in plans.iter() {
             for worker in &plan.workers {
                 let Some(schedule) = &worker.schedule else { continue };
                 planned.insert(worker.path.clone());
                 let job = self.by_path.entry(worker.path.clone()).or_insert_with(|| {
-                    let mut job = Job::new(schedule, self.files.read(&worker.path), now);
+                    let mut job =
+                        Job::new(schedule, self.files.read(&worker.path, self.is_successor, others), now);
                     if plan.pacemaker.is_some() && !self.is_successor {
                         // Another node may have run the earlier due times, and there is no store to ask.
                         job.skip_to(now);

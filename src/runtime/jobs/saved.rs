@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -15,9 +15,14 @@ use tokio::task::spawn_blocking;
 use crate::os::clock;
 use crate::plan::schedule::ledger::Ledger;
 use crate::plan::schedule::stable_hash;
-use crate::record::Record;
 use crate::record::fact::FactLine;
+use crate::record::{Record, other_histories};
+use crate::util::atomic_file;
+use crate::util::input;
 use crate::util::sync::Locked;
+
+/// The subdirectory of the run state and of the history that has the files.
+const DIRECTORY: &str = "jobs";
 
 /// What is remembered about a job.
 #[derive(Default, Serialize, Deserialize)]
@@ -40,6 +45,8 @@ pub(super) struct JobFiles {
     run: Option<PathBuf>,
     history: Option<PathBuf>,
     queue: Arc<Mutex<Queue>>,
+    /// For each job whose file could not be read, the message. It is recorded with the next write, which repairs the file.
+    unreadable: HashMap<String, String>,
 }
 
 /// The files that wait to be written to the history directory. Only the latest content of each is kept.
@@ -52,18 +59,59 @@ struct Queue {
 
 impl JobFiles {
     pub(super) fn new(run: Option<PathBuf>, history: Option<PathBuf>) -> JobFiles {
-        JobFiles { run, history, queue: Arc::default() }
+        JobFiles { run, history, queue: Arc::default(), unreadable: HashMap::new() }
     }
 
-    pub(super) fn read(&self, path: &str) -> Option<SavedJob> {
-        [&self.run, &self.history].into_iter().flatten().find_map(|directory| {
-            serde_json::from_slice(&crate::util::input::read(&file(directory, path)).ok()?).ok()
-        })
+    /// Returns the history directories of other daemons, in which the jobs of `trees` may have run before.
+    pub(super) fn other_directories(&self, trees: &[String]) -> Vec<PathBuf> {
+        self.history.iter().flat_map(|own| other_histories::directories(own, trees)).collect()
     }
 
-    pub(super) fn write(&self, path: &str, job: &SavedJob, record: &Record) {
+    /// Returns the most advanced progress of a job. A daemon that follows another trusts the run state, so that it
+    /// does not wait for a disk.
+    pub(super) fn read(
+        &mut self,
+        path: &str,
+        is_successor: bool,
+        others: impl FnOnce(&JobFiles) -> Vec<PathBuf>,
+    ) -> Option<SavedJob> {
+        let in_run = self.run.as_ref().and_then(|run| read_file(&file(run, path)).ok());
+        if is_successor && in_run.is_some() {
+            return in_run;
+        }
+        let elsewhere = others(self).into_iter().filter_map(|other| read_file(&file(&other, path)).ok());
+        let in_history = self.history.as_ref().map(|history| file(history, path)).and_then(|file| {
+            let report = |error: &io::Error| {
+                if !matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) {
+                    let text = format!(
+                        "cannot read its progress from {}: {error}; missed runs may go unnoticed",
+                        file.display()
+                    );
+                    self.unreadable.insert(path.to_owned(), text);
+                }
+            };
+            read_file(&file).inspect_err(report).ok()
+        });
+        // Of two copies with the same progress, the later one in this order has the latest result.
+        let copies: Vec<SavedJob> = elsewhere.chain(in_history).chain(in_run).collect();
+        copies.into_iter().max_by_key(|job| job.ledger.settled)
+    }
+
+    pub(super) fn write(&mut self, path: &str, job: &SavedJob, record: &Record) {
+        if let Some(text) = self.unreadable.remove(path) {
+            record.fact(FactLine::note(clock::wall(), 0, path, 0, "not_kept", text));
+        }
         let Ok(bytes) = serde_json::to_vec(job) else { return };
-        self.run.iter().for_each(|run| replace(&file(run, path), &bytes, false, record));
+        if let Some(run) = &self.run {
+            let file = file(run, path);
+            let written = fs::create_dir_all(run.join(DIRECTORY))
+                .and_then(|()| atomic_file::replace_unsynced(&file, &bytes, atomic_file::ORDINARY));
+            if written.is_err() && self.history.is_some() {
+                // The next daemon would prefer this outdated copy, and repeat a run.
+                let _ = fs::remove_file(&file);
+            }
+            report(&file, written, record);
+        }
         self.enqueue(path, Some((bytes, record.clone())));
     }
 
@@ -96,8 +144,12 @@ fn drain(queue: &Mutex<Queue>) {
         }
         for (file, content) in files {
             match content {
-                Some((bytes, record)) => replace(&file, &bytes, true, &record),
-                None => drop(fs::remove_file(file)),
+                Some((bytes, record)) => {
+                    let written = atomic_file::create_directory(file.parent().unwrap_or(&file), 0o700)
+                        .and_then(|()| atomic_file::replace(&file, bytes, atomic_file::ORDINARY));
+                    report(&file, written, &record);
+                }
+                None => drop(atomic_file::remove(&file)),
             }
         }
     }
@@ -105,23 +157,16 @@ fn drain(queue: &Mutex<Queue>) {
 
 /// Names the file by a hash, because a path can be longer than a file name.
 fn file(directory: &Path, path: &str) -> PathBuf {
-    directory.join("jobs").join(format!("{:016x}.json", stable_hash(path)))
+    directory.join(DIRECTORY).join(format!("{:016x}.json", stable_hash(path)))
 }
 
-/// Replaces a file atomically, and records an event if that fails.
-fn replace(file: &Path, bytes: &[u8], is_durable: bool, record: &Record) {
-    let write = || -> io::Result<()> {
-        file.parent().map_or(Ok(()), fs::create_dir_all)?;
-        let fresh = file.with_extension("new");
-        let mut out = fs::File::create(&fresh)?;
-        out.write_all(bytes)?;
-        if is_durable {
-            out.sync_all()?;
-        }
-        fs::rename(fresh, file)
-    };
-    if let Err(error) = write() {
-        let text = format!("cannot save the progress of a scheduled job in {}: {error}", file.display());
-        record.fact(FactLine::note(clock::wall(), 0, "", 0, "not_kept", text));
-    }
+fn read_file(file: &Path) -> io::Result<SavedJob> {
+    Ok(serde_json::from_slice(&input::read(file)?)?)
+}
+
+/// Records an event when writing to the directory of `file` begins to fail, or works again.
+fn report(file: &Path, written: io::Result<()>, record: &Record) {
+    let directory = file.parent().unwrap_or(file).display().to_string();
+    let describe = |error| format!("cannot save the progress of a scheduled job in {directory}: {error}");
+    record.set_storage_problem(&directory, written.err().map(describe));
 }

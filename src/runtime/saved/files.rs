@@ -3,20 +3,16 @@
 //! They are not in the history directory, because that is named after the daemon's first tree, which changes
 //! when a tree is added. They are not beside the tree file, because a deployment replaces that directory.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
-use super::Decisions;
+use super::{Decisions, SUFFIX};
 use crate::util::atomic_file;
 use crate::util::input::{self, READ_TIMEOUT, hang};
 use crate::util::report::{Code, Failure};
 
-const SUFFIX: &str = ".saved.json";
 pub(super) const HINT: &str = "set state_directory to a writable directory on a disk, and restart woodward";
 
 /// Returns the state directory. The history is in `STATE/ID`, or with `--state` in `STATE/ID/history`.
@@ -26,38 +22,44 @@ pub(super) fn directory(history: &Path, run: &Path) -> Option<PathBuf> {
     Some(if is_beside_run { parent.parent()? } else { parent }.to_owned())
 }
 
-/// Returns the decisions of each tree, and the reason for each tree whose file cannot be read.
-pub(super) fn read_all(directory: &Path) -> (BTreeMap<String, Decisions>, BTreeMap<String, String>) {
-    let (mut read, mut unreadable) = (BTreeMap::new(), BTreeMap::new());
-    for file in input::list(directory).unwrap_or_default() {
-        let name = file.file_name().and_then(|name| name.to_str());
-        let Some(tree) = name.and_then(|name| name.strip_suffix(SUFFIX)) else { continue };
-        match input::read(&file).and_then(|json| Ok(serde_json::from_slice::<Decisions>(&json)?)) {
-            Ok(decisions) => drop(read.insert(tree.to_owned(), decisions)),
-            Err(error) => drop(unreadable.insert(tree.to_owned(), format!("{}: {error}", file.display()))),
-        }
+/// Returns the file with the decisions of a tree.
+pub(super) fn file(directory: &Path, tree: &str) -> PathBuf {
+    directory.join(format!("{tree}{SUFFIX}"))
+}
+
+/// Returns the decisions of a tree. There are none if its file does not exist.
+pub(super) fn read(directory: &Path, tree: &str) -> io::Result<Decisions> {
+    match input::read(&file(directory, tree)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Decisions::new()),
+        json => Ok(serde_json::from_slice(&json?)?),
     }
-    (read, unreadable)
+}
+
+/// Returns the trees that have a file.
+pub(super) fn trees(directory: &Path) -> io::Result<Vec<String>> {
+    let tree = |file: PathBuf| Some(file.file_name()?.to_str()?.strip_suffix(SUFFIX)?.to_owned());
+    match input::list(directory) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(Vec::new())
+        }
+        files => Ok(files?.into_iter().filter_map(tree).collect()),
+    }
 }
 
 /// Replaces the decisions of a tree. When this returns, they survive a power failure.
 pub(super) async fn write(directory: &Path, tree: &str, decisions: &Decisions) -> Result<(), Failure> {
-    let json = (!decisions.is_empty()).then(|| format!("{:#}\n", serde_json::json!(decisions)));
-    let file = directory.join(format!("{tree}{SUFFIX}"));
-    in_directory(directory, move |directory| {
-        match &json {
-            Some(json) => {
-                require_disk(directory)?;
-                replace(&file, json)?;
-            }
-            None => match fs::remove_file(&file) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            },
-        }
-        File::open(directory)?.sync_all()
-    })
-    .await
+    let (tree, decisions) = (tree.to_owned(), decisions.clone());
+    in_directory(directory, move |directory| write_blocking(directory, &tree, &decisions)).await
+}
+
+/// Like [`write()`], but waits for the disk in the calling thread.
+pub(super) fn write_blocking(directory: &Path, tree: &str, decisions: &Decisions) -> io::Result<()> {
+    if decisions.is_empty() {
+        return atomic_file::remove(&file(directory, tree));
+    }
+    require_disk(directory)?;
+    let json = format!("{:#}\n", serde_json::json!(decisions));
+    atomic_file::replace(&file(directory, tree), json, atomic_file::PRIVATE)
 }
 
 /// Fails if the directory would not keep a file over a reboot.
@@ -67,25 +69,12 @@ pub(super) async fn check(directory: &Path) -> Result<(), Failure> {
 }
 
 fn require_disk(directory: &Path) -> io::Result<()> {
+    // The disk may have been full when woodward started.
+    atomic_file::create_directory(directory, 0o700)?;
     match statfs(directory)?.filesystem_type() == TMPFS_MAGIC {
         true => Err(io::Error::other("it is on tmpfs, which does not survive a reboot")),
         false => Ok(()),
     }
-}
-
-fn replace(file: &Path, text: &str) -> io::Result<()> {
-    let temporary = file.with_extension("new");
-    let mut new = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(atomic_file::PRIVATE)
-        .open(&temporary)?;
-    let replaced = new
-        .write_all(text.as_bytes())
-        .and_then(|()| new.sync_all())
-        .and_then(|()| fs::rename(&temporary, file));
-    replaced.inspect_err(|_| drop(fs::remove_file(&temporary)))
 }
 
 async fn in_directory(

@@ -5,6 +5,7 @@
 //! a new daemon takes over without waiting for a disk or for etcd.
 
 mod files;
+mod repair;
 #[cfg(feature = "full")]
 mod variables;
 
@@ -12,13 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use woodward_engine::{Reply, Verb};
 
+use super::applied::Source;
 use super::compact_view::CompactRow;
 use super::groups::root;
 use super::inbox::Input;
@@ -31,7 +33,12 @@ use crate::record::format::rfc3339;
 use crate::util::atomic_file;
 use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide_value;
+use crate::util::sync::Locked;
+#[cfg(feature = "full")]
+pub(crate) use repair::forget_variables;
 
+/// The end of the name of a tree's file in the state directory.
+pub(crate) const SUFFIX: &str = ".saved.json";
 /// The name of the copy in the run state.
 const COPY: &str = "saved.json";
 
@@ -75,11 +82,53 @@ pub(crate) trait SharedStore: Send + Sync {
 struct Known {
     local: BTreeMap<String, Decisions>,
     shared: BTreeMap<String, Decisions>,
+    /// For each tree whose file cannot be read, the reason. The empty name stands for the whole directory.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    unreadable: BTreeMap<String, String>,
 }
 
 impl Known {
+    /// Stores the result of reading the file of a tree.
+    fn store(&mut self, tree: &str, read: std::io::Result<Decisions>) {
+        match read {
+            Ok(decisions) => {
+                self.unreadable.remove(tree);
+                self.local.insert(tree.to_owned(), decisions);
+            }
+            Err(error) => drop(self.unreadable.insert(tree.to_owned(), error.to_string())),
+        }
+    }
+
     fn of<'k>(&'k self, tree: &str) -> impl Iterator<Item = (&'k String, &'k Decision)> + use<'k> {
         [self.local.get(tree), self.shared.get(tree)].into_iter().flatten().flatten()
+    }
+
+    /// Describes each variable that was set with `--var` or is saved: its running value, and a saved value that differs.
+    fn describe_variables(&self, source: &Source, hide: impl Fn(&str) -> String) -> Vec<String> {
+        let running: BTreeMap<&str, &str> =
+            source.vars.iter().map(|(name, value)| (&**name, &**value)).collect();
+        let saved: BTreeMap<&str, (&str, &Who)> = self
+            .of(&source.id)
+            .filter_map(|(key, saved)| {
+                Some((key.strip_prefix("var/")?, (saved.value.as_deref()?, &saved.who)))
+            })
+            .collect();
+        let describe = |name: &str| {
+            let shown = |value: &str| hide(&hide_value(name, value));
+            let now = match running.get(name) {
+                Some(value) => format!("{name}={}", shown(value)),
+                None => format!("{name} has the tree file's value"),
+            };
+            match saved.get(name) {
+                None => now,
+                Some((value, who)) if running.get(name) == Some(value) => {
+                    format!("{now} set by {who}{SAVED}")
+                }
+                Some((value, who)) => format!("{now} (saved value: {}, set by {who})", shown(value)),
+            }
+        };
+        let names: BTreeSet<&str> = running.keys().chain(saved.keys()).copied().collect();
+        names.into_iter().map(describe).collect()
     }
 
     fn stop(&self, path: &str) -> Option<&Decision> {
@@ -94,8 +143,10 @@ pub(crate) struct Saved {
     directory: Option<PathBuf>,
     copy: Option<PathBuf>,
     known: ArcSwap<Known>,
-    /// For each tree whose file cannot be read, the reason.
-    unreadable: BTreeMap<String, String>,
+    /// Serializes the changes of `known` and of its copy.
+    updating: Mutex<()>,
+    /// The paths whose saved stop an older release has ended, and that are still in their file or in etcd.
+    ended: Vec<String>,
     store: OnceLock<Box<dyn SharedStore>>,
     /// Keeps the stored decisions in the same order as the requests to the engine.
     turn: tokio::sync::Mutex<()>,
@@ -104,15 +155,33 @@ pub(crate) struct Saved {
 impl Saved {
     /// Reads the decisions at the beginning of a run.
     pub(crate) fn open(history: Option<&Path>, run: &Path) -> Saved {
-        let directory = history.and_then(|history| files::directory(history, run));
-        let (local, unreadable) = directory.as_deref().map(files::read_all).unwrap_or_default();
-        let saved = Saved { directory, copy: Some(run.join(COPY)), unreadable, ..Saved::default() };
-        saved.update(|known| known.local = local);
+        let mut saved = Saved::from_copy(history, run);
+        let mut known = Known::default();
+        if let Some(directory) = &saved.directory {
+            match files::trees(directory) {
+                Ok(trees) => trees.iter().for_each(|tree| known.store(tree, files::read(directory, tree))),
+                Err(error) => known.store("", Err(error)),
+            }
+        }
+        // Services that are taken over keep the decisions that their previous daemon knew.
+        let earlier = saved.known.load_full();
+        let is_unreadable = |tree: &str| ["", tree].iter().any(|name| known.unreadable.contains_key(*name));
+        let kept: Vec<_> =
+            earlier.local.clone().into_iter().filter(|(tree, _)| is_unreadable(tree)).collect();
+        known.local.extend(kept);
+        saved.update(|all| *all = known);
+        saved.drop_ended_stops(history, run);
         saved
     }
 
     /// Continues with the decisions that the previous daemon of this run knew.
     pub(crate) fn resume(history: Option<&Path>, run: &Path) -> Saved {
+        let mut saved = Saved::from_copy(history, run);
+        saved.drop_ended_stops(history, run);
+        saved
+    }
+
+    fn from_copy(history: Option<&Path>, run: &Path) -> Saved {
         let copy = std::fs::read(run.join(COPY)).ok().and_then(|json| serde_json::from_slice(&json).ok());
         Saved {
             directory: history.and_then(|history| files::directory(history, run)),
@@ -122,11 +191,12 @@ impl Saved {
         }
     }
 
-    /// Fails if a tree's decisions cannot be read, because it might start a service that must stay stopped.
-    pub(crate) fn check_readable(&self, tree: &str) -> Result<(), Failure> {
-        let Some(why) = self.unreadable.get(tree) else { return Ok(()) };
-        Err(Failure::new(Code::Config, format!("cannot read the stops and variables saved with --save for {tree}: {why}"))
-            .hint("repair the file, or delete it to discard the saved stops and variables; then start woodward again"))
+    /// Reads the file of a tree that is about to be added, because it may have been repaired since the run began.
+    pub(crate) fn reread(&self, tree: &str) {
+        if let Some(directory) = &self.directory {
+            let read = files::read(directory, tree);
+            self.update(|known| known.store(tree, read));
+        }
     }
 
     /// Returns `given` with the saved variables of a tree in place of those with the same name.
@@ -147,19 +217,21 @@ impl Saved {
         keys.filter_map(|key| key.strip_prefix("stop/")).map(str::to_owned).collect()
     }
 
-    /// Adds a saved stop, or a tree's saved variables, to the reason of a row. `hide` masks secrets.
-    pub(super) fn annotate(&self, mut row: CompactRow, hide: impl Fn(&str, &str) -> String) -> CompactRow {
+    /// Adds a saved stop, or the variables of a tree, to the reason of a row. `hide` masks secrets.
+    pub(super) fn annotate(
+        &self,
+        mut row: CompactRow,
+        sources: &[Source],
+        hide: impl Fn(&str, &str) -> String,
+    ) -> CompactRow {
         let CompactRow::Full(full) = &mut row else { return row };
         let known = self.known.load();
         if let Some(stop) = known.stop(&full.path).filter(|_| full.state == State::Stopped) {
             Arc::make_mut(full).reason = Some(format!("{STOPPED_BY}{}{SAVED}", stop.who));
-        } else if full.state == State::Up {
-            let describe = |(key, decision): (&String, &Decision)| {
-                let name = key.strip_prefix("var/")?;
-                let value = hide(&full.path, &hide_value(name, decision.value.as_deref()?));
-                Some(format!("{name}={value} set by {}{SAVED}", decision.who))
-            };
-            let variables: Vec<String> = known.of(&full.path).filter_map(describe).collect();
+        } else if full.state == State::Up
+            && let Some(source) = sources.iter().find(|source| source.id == full.path)
+        {
+            let variables = known.describe_variables(source, |value| hide(&source.id, value));
             if !variables.is_empty() {
                 let parts: Vec<String> = full.reason.iter().cloned().chain(variables).collect();
                 Arc::make_mut(full).reason = Some(parts.join("; "));
@@ -170,6 +242,7 @@ impl Saved {
 
     /// Changes what this daemon knows, and the copy for the next daemon.
     fn update(&self, change: impl FnOnce(&mut Known)) {
+        let _updating = self.updating.locked();
         let mut known = Known::clone(&self.known.load());
         change(&mut known);
         known.local.retain(|_, decisions| !decisions.is_empty());
@@ -177,10 +250,10 @@ impl Saved {
         let json = serde_json::to_vec(&known).unwrap_or_default();
         self.known.store(Arc::new(known));
         let Some(copy) = &self.copy else { return };
-        if !self.is_used() {
+        if !self.is_used() && self.known.load().unreadable.is_empty() {
             // The copy does not exist unless something was saved before.
             let _ = std::fs::remove_file(copy);
-        } else if let Err(error) = atomic_file::replace(copy, json, atomic_file::PRIVATE) {
+        } else if let Err(error) = atomic_file::replace_unsynced(copy, json, atomic_file::PRIVATE) {
             tracing::warn!(%error, "cannot copy the saved stops and variables to the run state");
         }
     }
@@ -349,9 +422,14 @@ impl Handle {
             Err(_) => (self.saved.directory.as_deref(), removals),
         };
         if let Some(directory) = directory.filter(|_| !local_changes.is_empty()) {
+            if self.saved.known.load().unreadable.contains_key("") {
+                // Writing would discard whatever the file contains.
+                let message = format!("{} could not be read when woodward started", directory.display());
+                return Err(Failure::new(Code::Failed, message).hint(files::HINT));
+            }
             apply_changes(&mut local, local_changes);
             files::write(directory, tree, &local).await?;
-            self.saved.update(|known| drop(known.local.insert(tree.to_owned(), local)));
+            self.saved.update(|known| known.store(tree, Ok(local)));
         }
         self.inbox.post(Input::SavedChanged);
         Ok(())

@@ -290,7 +290,7 @@ fn create(path: &Path, writer: &LogOwner, all: &LogRecord) -> io::Result<(File, 
     let mut bytes = Vec::new();
     append_record(&mut bytes, writer)?;
     append_record(&mut bytes, all)?;
-    let file = atomic_file::replace_via(&new, path, &bytes, atomic_file::ORDINARY)?;
+    let file = atomic_file::replace_unsynced_via(&new, path, &bytes, atomic_file::ORDINARY)?;
     Ok((file, bytes.len() as u64))
 }
 

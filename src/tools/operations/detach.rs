@@ -107,6 +107,7 @@ fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result
             })
         });
         if let Some(standby) = standby {
+            print_storage_warnings(&target);
             report::print(&format!("{}; {runs}", printable(&standby)));
             return Ok(Code::Done);
         }
@@ -118,6 +119,7 @@ fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result
             Err(code) => return report_early_exit(code, log, before),
         }
     };
+    print_storage_warnings(&target);
     match found.failure() {
         None => {
             report::print(&format!("everything is up; {runs}"));
@@ -127,6 +129,14 @@ fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result
             report::print(&runs);
             Err(failure)
         }
+    }
+}
+
+/// Prints what the daemon cannot read or keep. It has also logged this, but the operator does not see its log.
+fn print_storage_warnings(target: &Target) {
+    let Ok(client) = target.client() else { return };
+    for text in client.endpoints().iter().flat_map(|endpoint| client.storage_warnings(endpoint)) {
+        report::print_stderr(format_args!("warning: {}", printable(&text)));
     }
 }
 

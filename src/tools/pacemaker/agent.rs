@@ -462,9 +462,13 @@ impl Agent {
         let why = self.failure_reason(begun).unwrap_or_else(|| format!("{} exited: {status}", self.id));
         // Write the file atomically, because a waiting action reads it as soon as it exists.
         let (gave_up, new) = (self.marker_file(&host, "gave-up"), self.marker_file(&host, "gives-up"));
-        let kept =
-            atomic_file::replace_via(&new, &gave_up, format!("{why}\n").as_bytes(), atomic_file::ORDINARY)
-                .map(drop);
+        let kept = atomic_file::replace_unsynced_via(
+            &new,
+            &gave_up,
+            format!("{why}\n").as_bytes(),
+            atomic_file::ORDINARY,
+        )
+        .map(drop);
         if !self.resource.is_empty() && is_called_by_pacemaker() {
             self.publish_failure_reason(&why);
             // If the file is gone, a stop or a new start has already handled the failure.

@@ -4,13 +4,14 @@
 //! update the manifest lists both the old and the new files, so that all of them can be found after a power
 //! failure.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::tree;
 use crate::units::manifest::{self, File, Found, HandsOff, Manifest, Step, What};
+use crate::util::atomic_file::{Access, Staged, hidden_temporary};
 use crate::util::report::{Code, Failure, print_stderr};
 
 /// The hint for recovering from a lost manifest.
@@ -111,33 +112,28 @@ impl UnitDir {
             self.save_manifest(after.clone().and(tree, &self.manifest))?;
         }
         let writes = |step: &&Step| matches!(step.what, What::New | What::Changed);
-        let written: Vec<(&File, PathBuf)> = steps
-            .iter()
-            .filter(writes)
-            .filter_map(|step| files.iter().find(|file| file.name == step.name))
-            .map(|file| (file, self.dir.join(&file.name)))
-            .collect();
-        let staged = written
-            .iter()
-            .try_for_each(|(file, path)| {
-                stage(path, &file.text, file.mode).map_err(|error| file_error("write", path, &error))
-            })
-            .and_then(|()| if written.is_empty() { Ok(()) } else { sync(&self.dir) })
-            .and_then(|()| {
-                if steps.iter().all(|step| step.what == What::Same) { Ok(()) } else { self.check_writable() }
-            })
-            .and_then(|()| stop());
-        if staged.is_err() {
-            written.iter().for_each(|(_, path)| drop(fs::remove_file(staging_path(path))));
-            return staged;
+        let mut staged = Vec::new();
+        let written = steps.iter().filter(writes);
+        for file in written.filter_map(|step| files.iter().find(|file| file.name == step.name)) {
+            let (path, access) = (self.dir.join(&file.name), Access::Exact(file.mode));
+            let created = Staged::create(&hidden_temporary(&path), &path, file.text.as_bytes(), &access);
+            staged.push((created.map_err(|error| file_error("write", &path, &error))?.0, path));
         }
-        for (_, path) in &written {
-            fs::rename(staging_path(path), path).map_err(|error| file_error("write", path, &error))?;
+        if !staged.is_empty() {
+            // One sync of the file system is much faster than a sync for each of a thousand units.
+            sync(&self.dir)?;
+        }
+        if steps.iter().any(|step| step.what != What::Same) {
+            self.check_writable()?;
+        }
+        stop()?;
+        for (file, path) in staged {
+            file.rename().map_err(|error| file_error("write", &path, &error))?;
         }
         for step in steps.iter().filter(|step| !writes(step)) {
             let path = self.dir.join(&step.name);
             // An interrupted run may have left a temporary file.
-            drop(fs::remove_file(staging_path(&path)));
+            drop(fs::remove_file(hidden_temporary(&path)));
             if step.what == What::Same {
                 continue;
             }
@@ -161,11 +157,8 @@ impl UnitDir {
         }
         let done = match shall {
             Found::Nothing => fs::remove_file(&path),
-            // Sync before renaming. Otherwise a power failure could leave an empty manifest, which every
-            // command rejects.
-            _ => stage(&path, &text, mode)
-                .and_then(|()| fs::File::open(staging_path(&path))?.sync_all())
-                .and_then(|()| fs::rename(staging_path(&path), &path)),
+            _ => Staged::write(&hidden_temporary(&path), &path, text.as_bytes(), &Access::Exact(mode))
+                .and_then(Staged::rename),
         };
         done.map_err(|error| file_error("write", &path, &error))?;
         sync(&self.dir)
@@ -251,21 +244,6 @@ fn inspect_file(path: &Path) -> io::Result<Found> {
     Ok(Found::File { text, mode: about.mode() & 0o7777 })
 }
 
-/// Returns the temporary name under which a file is written before it is renamed.
-fn staging_path(path: &Path) -> PathBuf {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    path.with_file_name(format!(".{name}.new"))
-}
-
-/// Writes a file under its temporary name.
-fn stage(path: &Path, text: &str, mode: u32) -> io::Result<()> {
-    let path = staging_path(path);
-    ignore_not_found(fs::remove_file(&path))?;
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path)?;
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
-    file.write_all(text.as_bytes())
-}
-
 /// Treats the removal of a file that does not exist as a success.
 fn ignore_not_found(removed: io::Result<()>) -> io::Result<()> {
     removed.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
@@ -286,6 +264,8 @@ pub fn file_error(what: &str, path: &Path, error: &io::Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]
@@ -319,7 +299,7 @@ mod tests {
         let mut place = UnitDir::open(dir.path()).ok().unwrap();
         let steps = place.steps("t", &files).ok().unwrap();
         // A directory at the temporary path makes the write fail.
-        let taken = staging_path(&dir.path().join("b.service"));
+        let taken = hidden_temporary(&dir.path().join("b.service"));
         fs::create_dir(&taken).unwrap();
         let after = Manifest::default;
         let never = || -> Result<(), Failure> { panic!("stopped too early") };

@@ -355,7 +355,9 @@ impl Page<'_> {
         let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all;
         let quiet = |subtree: &[Row]| {
             subtree.iter().all(|row| {
-                row.held.is_none() && (row.manual || self.conditions.get(row).condition == Condition::Healthy)
+                row.held.is_none()
+                    && !row.is_restart_pending()
+                    && (row.manual || self.conditions.get(row).condition == Condition::Healthy)
             })
         };
         if crowd && subtrees.iter().any(|subtree| quiet(subtree)) {

@@ -10,15 +10,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::cli::develop::check::summary;
-use crate::cli::develop::import::files;
 use crate::import::acs::{self, Hand};
 use crate::tree;
 use crate::ui::diff::unified;
 use crate::ui::style::Style;
+use crate::util::atomic_file::{self, Access, Staged};
 use crate::util::input::{self, limits};
 use crate::util::report::{self, Code, Failure};
 
@@ -236,20 +236,13 @@ fn write_trees(dir: &Path, trees: &[(&String, &String)]) -> Result<(), Failure> 
         let file = fs::canonicalize(&file).unwrap_or(file);
         // The name includes the host, because the links of several hosts may point into one directory.
         let fresh = file.with_file_name(format!(".{host}.{TREE_FILE}.new"));
-        let written = fs::create_dir_all(dir.join(host)).and_then(|()| {
-            let mut out = fs::File::create(&fresh)?;
-            fs::metadata(&file).map_or(Ok(()), |there| files::copy_owner_and_mode(&out, &there))?;
-            out.write_all(text.as_bytes())?;
-            out.sync_all()
-        });
-        ready.push((fresh, file));
-        if let Err(error) = written {
-            ready.iter().for_each(|(fresh, _)| drop(fs::remove_file(fresh)));
-            return Err(io_failure("write", &ready[ready.len() - 1].1, &error));
-        }
+        let access = Access::Masked(atomic_file::ORDINARY).unless_existing(&file);
+        let staged = atomic_file::create_directory(&dir.join(host), 0o777)
+            .and_then(|()| Staged::write(&fresh, &file, text.as_bytes(), &access));
+        ready.push((staged.map_err(|error| io_failure("write", &file, &error))?, file));
     }
-    for (fresh, file) in ready {
-        fs::rename(&fresh, &file).map_err(|error| io_failure("write", &file, &error))?;
+    for (staged, file) in ready {
+        staged.commit().map_err(|error| io_failure("write", &file, &error))?;
     }
     Ok(())
 }

@@ -2,14 +2,15 @@
 //! The conversion is in [`crate::import`].
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use super::super::check::summary;
 use crate::import::{self, Asked, Imported, crontab, procfile};
 use crate::tree::{self, Files};
+use crate::util::atomic_file::{self, Access, Staged};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{self, Code, Failure};
 
@@ -223,30 +224,14 @@ fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
 pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> {
     let open = |path: &Path| File::options().write(true).create(true).truncate(true).mode(mode).open(path);
     let file = fs::canonicalize(output).unwrap_or_else(|_| output.to_owned());
-    let there = fs::metadata(&file).ok();
-    let new = file.with_file_name(format!(".{}.new", file.file_name().unwrap_or_default().to_string_lossy()));
-    let mut out = match there.as_ref().is_none_or(Metadata::is_file).then(|| open(&new)) {
-        Some(Ok(out)) => out,
-        Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => return Err(error),
+    let (new, access) = (atomic_file::hidden_temporary(&file), Access::Masked(mode).unless_existing(&file));
+    let is_regular = fs::metadata(&file).ok().is_none_or(|there| there.is_file());
+    match is_regular.then(|| Staged::write(&new, &file, text.as_bytes(), &access)) {
+        Some(Ok(staged)) => staged.commit(),
+        Some(Err(error)) if error.kind() != io::ErrorKind::PermissionDenied => Err(error),
         // Write in place to a pipe, a device, or a file in a directory that this user cannot write to.
-        _ => return open(&file)?.write_all(text.as_bytes()),
-    };
-    let written = out.write_all(text.as_bytes()).and_then(|()| {
-        there.as_ref().map_or(Ok(()), |there| copy_owner_and_mode(&out, there))?;
-        out.sync_all()?;
-        fs::rename(&new, &file)
-    });
-    if written.is_err() {
-        let _ = fs::remove_file(&new);
+        _ => open(&file)?.write_all(text.as_bytes()),
     }
-    written
-}
-
-/// Gives a new file the owner and mode of the file that it replaces.
-pub(super) fn copy_owner_and_mode(new: &File, there: &Metadata) -> io::Result<()> {
-    // Only root may change the owner, so an error is ignored.
-    let _ = fchown(new, Some(there.uid()), Some(there.gid()));
-    new.set_permissions(there.permissions())
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use crate::record::fact::FactLine;
 use crate::record::history_tail::{self, BLOCK_SIZE, Files, Mark};
 use crate::record::kinds::FactKind;
 use crate::record::steady::steady;
-use crate::record::{Record, TIMEOUT, history};
+use crate::record::{Record, TIMEOUT, history, other_histories};
 use crate::util::sync::Locked;
 
 /// The timelines up to a position in the history.
@@ -39,14 +39,18 @@ impl std::fmt::Debug for Cache {
 
 /// Returns the timelines of a running daemon, and their end. They may lack the time before `since`. Returns `None` if the
 /// history is empty or unreadable, or lacks a change of the clock.
-pub(crate) async fn timelines(record: &Record, since: Option<u64>) -> Option<(Timelines, u64)> {
+pub(crate) async fn timelines(
+    record: &Record,
+    trees: Vec<String>,
+    since: Option<u64>,
+) -> Option<(Timelines, u64)> {
     record.keep();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();
-    spawn_blocking(move || read_timelines(&record, since)).await.ok()?
+    spawn_blocking(move || read_timelines(&record, &trees, since)).await.ok()?
 }
 
-fn read_timelines(record: &Record, since: Option<u64>) -> Option<(Timelines, u64)> {
+fn read_timelines(record: &Record, trees: &[String], since: Option<u64>) -> Option<(Timelines, u64)> {
     let places = &record.0.places;
     // Concurrent queries wait for each other, so that the history is read only once.
     let mut kept = record.0.timelines.locked();
@@ -61,7 +65,9 @@ fn read_timelines(record: &Record, since: Option<u64>) -> Option<(Timelines, u64
         return None;
     }
     let now = clock::wall();
-    let (cache, is_complete) = advance(kept.take(), &files, now).ok()??;
+    let elsewhere =
+        || places.history.iter().flat_map(|own| other_histories::events(own, trees, 0)).flatten().collect();
+    let (cache, is_complete) = advance(kept.take(), &files, &elsewhere, now).ok()??;
     // The targets need the longest window. The extra day keeps the beginning of an outage at the edge.
     let margin = WINDOWS[2].1 + WINDOWS[0].1;
     let from = since.map_or(0, |since| since.saturating_sub(WINDOWS[0].1).min(now.saturating_sub(margin)));
@@ -72,7 +78,13 @@ fn read_timelines(record: &Record, since: Option<u64>) -> Option<(Timelines, u64
 }
 
 /// Brings a cache up to the end of `files`. Also returns whether it has all events, which it does not if some are later than `now`.
-fn advance(earlier: Option<Cache>, files: &Files, now: u64) -> io::Result<Option<(Cache, bool)>> {
+/// `elsewhere` returns the events from other histories. Only those from before the first event of `files` are used.
+fn advance(
+    earlier: Option<Cache>,
+    files: &Files,
+    elsewhere: &dyn Fn() -> Vec<FactLine>,
+    now: u64,
+) -> io::Result<Option<(Cache, bool)>> {
     let mut first = None;
     forwards(files, &[], &mut |json| {
         first = Mark::read(json);
@@ -101,7 +113,14 @@ fn advance(earlier: Option<Cache>, files: &Files, now: u64) -> io::Result<Option
             by = next;
         }
         fact.at = fact.at.saturating_add_signed(by);
-        let builder = builder.get_or_insert_with(|| TimelineBuilder::new(fact.at));
+        let builder = builder.get_or_insert_with(|| {
+            let mut before = elsewhere();
+            before.retain(|earlier| earlier.at < fact.at.min(now));
+            before.sort_by_key(|earlier| earlier.at);
+            let mut builder = TimelineBuilder::new(before.first().unwrap_or(&fact).at);
+            before.iter().for_each(|earlier| builder.handle_event(earlier));
+            builder
+        });
         match fact.at <= now {
             true => builder.handle_event(&fact),
             false => is_complete = false,

@@ -19,7 +19,7 @@ use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::steady::steady;
 use crate::record::view::{Row, State, View};
-use crate::record::{Line, Record, TIMEOUT};
+use crate::record::{Line, Record, TIMEOUT, other_histories};
 use crate::util::sync::Locked;
 use builder::Builder;
 use window::Window;
@@ -176,9 +176,28 @@ pub(crate) async fn of_daemon(record: &Record, view: Arc<View>, query: Query) ->
         let mut events = window.events().peekable();
         let start = events.peek().map_or(u64::MAX, |first| first.at);
         let earlier = events_of_failed(&record, &view).into_iter().filter(|fact| fact.at < start);
-        Ok(condense(earlier.chain(events), Some(&view), &query, clock::wall()))
+        let own = condense(earlier.chain(events), Some(&view), &query, clock::wall());
+        let trees: Vec<String> =
+            view.rows().filter(|row| !row.path.contains('/')).map(|row| row.path.clone()).collect();
+        let others = places.history.iter().flat_map(|own| other_histories::events(own, &trees, query.since));
+        Ok(others
+            .map(|events| of_other_history(events, &trees, &query))
+            .fold(own, Incidents::merge)
+            .limited(query.count))
     };
     spawn_blocking(list).await.map_err(io::Error::other)?
+}
+
+/// Lists the incidents that `trees` had under a daemon with another history. None of them is still open.
+fn of_other_history(events: Vec<FactLine>, trees: &[String], query: &Query) -> Incidents {
+    let last = events.last().map_or(0, |fact| fact.at);
+    let paths = if query.paths.is_empty() { trees } else { &query.paths }.to_vec();
+    let mut found = condense(events.into_iter(), None, &Query { paths, ..query.clone() }, last);
+    for incident in found.incidents.iter_mut().filter(|incident| incident.ended.is_none()) {
+        (incident.ended, incident.outcome, incident.down) = (Some(last), Outcome::Unknown, Vec::new());
+    }
+    found.incidents.retain(|incident| incident.ended >= Some(query.since));
+    found
 }
 
 /// Returns whether a child is down because of a failure.

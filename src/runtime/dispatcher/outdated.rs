@@ -1,0 +1,54 @@
+//! Marks the services whose process is older than their configuration, such as a held service after an apply.
+
+use std::sync::Arc;
+
+use woodward_engine::Gen;
+
+use super::Dispatcher;
+use super::reporting::secrets;
+use crate::record::view::{RESTART_PENDING, State};
+use crate::runtime::applied::Applied;
+use crate::runtime::compact_view::CompactRow;
+use crate::util::secrets::hide_arguments;
+
+impl Dispatcher {
+    /// Records that a generation is about to become outdated. Call this while the old plan is still in effect, because
+    /// the new plan does not know the secrets of the old command.
+    pub(super) fn mark_outdated(&self, applied: &mut Applied, path: &str, generation: u64) {
+        let was_current = !applied.outdated().contains(&(path.to_owned(), generation));
+        if let Some(live) = self.live.get(&Gen(generation)).filter(|_| was_current) {
+            let (plans, command) =
+                (self.configuration.plans.load(), live.worker.child.plan.command.to_argv());
+            applied.remember_command(generation, hide_arguments(secrets(&plans, path), &command));
+        }
+        applied.mark_outdated(path, generation);
+    }
+
+    /// Marks the rows that a change of the applied configuration affects, and returns that configuration.
+    pub(super) fn follow_applied(&mut self) -> Arc<Applied> {
+        let applied = self.configuration.applied.load_full();
+        let before = std::mem::replace(&mut self.configuration.published, applied.clone());
+        if !Arc::ptr_eq(&before, &applied) {
+            let services = before.outdated().symmetric_difference(applied.outdated()).map(|(path, _)| path);
+            for path in services.chain(applied.sources().iter().map(|source| &source.id)) {
+                self.publisher.touch(self.engine.find(path));
+            }
+        }
+        applied
+    }
+}
+
+/// Adds `restart pending` to the reason of a running service that is outdated. A job is never restarted.
+pub(super) fn annotate(compact: CompactRow, generation: Gen, applied: &Applied) -> CompactRow {
+    let outdated = applied.outdated();
+    if outdated.is_empty() || !outdated.contains(&(compact.path().to_owned(), generation.0)) {
+        return compact;
+    }
+    let mut row = Arc::unwrap_or_clone(compact.to_row());
+    if row.state != State::Up || row.schedule().is_some() {
+        return compact;
+    }
+    row.reason =
+        Some(row.reason.map_or(RESTART_PENDING.to_owned(), |why| format!("{why}; {RESTART_PENDING}")));
+    CompactRow::Full(Arc::new(row))
+}

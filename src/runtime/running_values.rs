@@ -1,0 +1,63 @@
+//! Checks and reports what is really in effect: the limits of a running service, the variables of a tree, and the command
+//! of a process that is older than its configuration.
+
+use std::sync::Arc;
+
+use super::Handle;
+use super::apply::Refused;
+use super::set::Set;
+use super::worker::WorkerState;
+use crate::plan::Plan;
+use crate::tree::{self, Options};
+use crate::util::secrets::hide_value;
+
+/// Limits that have been written ahead of their plan. Dropping this writes the limits of the service's current plan, which
+/// restores the old ones if the change was refused.
+pub(super) struct TrialLimits(Arc<WorkerState>);
+
+impl Drop for TrialLimits {
+    fn drop(&mut self) {
+        self.0.update_limits();
+    }
+}
+
+impl Handle {
+    /// Gives a running service its limits from `plan` and reads them back, so that a limit which Linux does not enforce is
+    /// neither applied nor saved. Returns `None` if the service is not running.
+    pub(super) async fn try_limits(&self, set: &Set, plan: &Plan) -> Result<Option<TrialLimits>, Refused> {
+        let found = self.find_service(&set.path).await.map_err(|_| Refused::Closed)?;
+        let worker = found.and_then(|found| found.worker).filter(|worker| worker.pid().is_some());
+        let planned = plan.workers.iter().find(|worker| worker.path == set.path);
+        let Some((worker, planned)) = worker.zip(planned) else { return Ok(None) };
+        let (generation, limits, trial) = (worker.generation.0, planned.cgroup_limits(), TrialLimits(worker));
+        let keys: Vec<&str> = set.values.iter().map(|(key, _)| key.as_str()).collect();
+        let written = self.os.limit_anew(&set.path, generation, &limits);
+        match written
+            .map_err(|error| error.to_string())
+            .and_then(|()| self.os.check_limits(&set.path, &limits, &keys))
+        {
+            Ok(()) => Ok(Some(trial)),
+            Err(why) => Err(Refused::NotSet {
+                path: set.path.clone(),
+                why: format!("Linux does not enforce the new limits ({why}); nothing was changed"),
+            }),
+        }
+    }
+
+    /// Returns the command that an outdated generation was started with, if it is known. Its secrets are masked.
+    pub(crate) fn outdated_command(&self, generation: u64) -> Option<Vec<String>> {
+        self.applied.load().command_of(generation).map(<[String]>::to_vec)
+    }
+
+    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked. This parses the tree again, which is slow for
+    /// a large one.
+    pub(crate) fn running_variables(&self, tree: &str) -> Vec<String> {
+        let applied = self.applied.load_full();
+        let Some(source) = applied.sources().iter().find(|source| source.id == tree) else {
+            return Vec::new();
+        };
+        let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
+        let variables = tree::read(&source.file, &options).variables.into_iter();
+        variables.map(|known| format!("{} = {}", known.name, hide_value(&known.name, &known.value))).collect()
+    }
+}

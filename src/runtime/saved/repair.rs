@@ -1,0 +1,170 @@
+//! Finds saved decisions that are damaged or outdated, and removes them or names the command that does.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use super::{Saved, files, overlay};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::record::format::from_rfc3339;
+use crate::record::history_tail;
+use crate::record::kinds::FactKind;
+use crate::runtime::groups::root;
+use crate::runtime::{Handle, Who};
+use crate::tree::{self, Options};
+use crate::util::input::hang;
+use crate::util::report::{Code, Failure};
+use crate::util::values::shell_quote;
+
+/// How long a daemon that is starting may search the history. It is short because services are waiting for it.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pause between two attempts to remove an ended stop from its file or from etcd.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+fn quoted(path: &Path) -> String {
+    shell_quote(&[path.display().to_string()])
+}
+
+impl Saved {
+    /// Fails if a tree's decisions cannot be read, because it might start a service that must stay stopped.
+    pub(crate) fn check_readable(&self, tree: &str) -> Result<(), Failure> {
+        let known = self.known.load();
+        let Some((why, directory)) = known.unreadable.get(tree).zip(self.directory.as_deref()) else {
+            return Ok(());
+        };
+        let file = files::file(directory, tree);
+        let message = format!(
+            "cannot read the stops and variables saved with --save for {tree}: {}: {why}",
+            file.display()
+        );
+        Err(Failure::new(Code::Config, message)
+            .hint(format!("restore the file from a backup, or discard them with: rm {}", quoted(&file))))
+    }
+
+    /// Returns the command that removes the saved variables with which a tree file cannot be loaded. `options` has
+    /// the other variables. Returns `None` if the saved variables are not at fault.
+    pub(crate) fn repair_hint(&self, file: &Path, options: &Options) -> Option<String> {
+        let directory = self.directory.as_deref().filter(|_| self.is_used())?;
+        let tree = tree::load(file, options).ok()?.0.tree.id;
+        let fails = |saved: &[(String, String)]| {
+            let vars = overlay(&options.vars, saved.to_vec());
+            tree::load(file, &Options { vars, ..options.clone() }).is_err()
+        };
+        let saved = Some(self.with_variables(&tree, &[])).filter(|saved| fails(saved))?;
+        let wrong: Vec<_> = saved.iter().filter(|one| fails(std::slice::from_ref(one))).cloned().collect();
+        // Values that are valid one by one can still be invalid together.
+        let names: Vec<String> =
+            if wrong.is_empty() { saved } else { wrong }.into_iter().map(|(name, _)| name).collect();
+        let command = match cfg!(feature = "full") {
+            true => format!(
+                "woodward forget {tree} --var {} --state {}",
+                names.join(" --var "),
+                quoted(directory)
+            ),
+            false => format!("rm {}", quoted(&files::file(directory, &tree))),
+        };
+        Some(format!(
+            "the tree file does not accept the value of {} that was saved with --save; discard it with: {command}",
+            names.join(", ")
+        ))
+    }
+
+    /// Drops the stops that an operator has ended with `start` under a release that does not know saved stops.
+    pub(super) fn drop_ended_stops(&mut self, history: Option<&Path>, run: &Path) {
+        let known = self.known.load_full();
+        let saved_at = |path: String| Some((path.clone(), from_rfc3339(&known.stop(&path)?.at)?));
+        let stops: BTreeMap<String, u64> = self.stops().into_iter().filter_map(saved_at).collect();
+        if stops.is_empty() {
+            return;
+        }
+        let (directory, own_run) = (history.map(Path::to_owned), run.to_owned());
+        let search = move |_: &Path| {
+            let kinds = [FactKind::Saved, FactKind::StoppedByHand, FactKind::StartedByHand];
+            history_tail::last_of_paths(directory.as_deref(), &own_run, stops.clone(), &kinds)
+        };
+        // Without the history, every saved stop stays in effect.
+        let last = hang::within(history.unwrap_or(run), SEARCH_TIMEOUT, search).unwrap_or_default();
+        let started = last.into_iter().filter(|fact| fact.is(FactKind::StartedByHand));
+        self.ended = started.map(|fact| fact.path).collect();
+        for path in &self.ended {
+            self.update(|known| {
+                let of_tree = [known.local.get_mut(root(path)), known.shared.get_mut(root(path))];
+                of_tree.into_iter().flatten().for_each(|all| drop(all.remove(&format!("stop/{path}"))));
+            });
+        }
+    }
+}
+
+impl Handle {
+    /// Returns a message for everything that woodward was asked to keep and cannot read or write now.
+    pub(crate) fn storage_warnings(&self) -> Vec<String> {
+        let mut warnings = self.record.storage_problems();
+        warnings.extend(self.unreadable_decisions());
+        warnings
+    }
+
+    fn unreadable_decisions(&self) -> Vec<String> {
+        let damaged = self.plan_headers().into_iter().filter_map(|plan| {
+            let failure = self.saved.check_readable(&plan.tree.id).err()?;
+            Some(format!("{}; {}", failure.message, failure.hint.unwrap_or_default()))
+        });
+        let known = self.saved.known.load();
+        let whole = known.unreadable.get("").zip(self.saved.directory.as_deref()).map(|(why, directory)| {
+            format!("cannot read the stops and variables saved with --save: {}: {why}", directory.display())
+        });
+        whole.into_iter().chain(damaged).collect()
+    }
+
+    /// Reports the decisions that could not be read when this daemon started, and removes the ended stops for good.
+    pub(in crate::runtime) async fn tidy_saved(self) {
+        for text in self.unreadable_decisions() {
+            let tree = self.plan_headers().first().map(|plan| plan.name().to_owned()).unwrap_or_default();
+            self.record.fact(FactLine::note(clock::wall(), 0, &tree, 0, "not_kept", text));
+        }
+        self.record.keep();
+        for path in &self.saved.ended {
+            let subject = format!("stop/{path}");
+            loop {
+                let turn = self.saved.turn.lock().await;
+                let removed = match self.has_saved_stop(path) {
+                    // The stop has been saved again.
+                    true => break,
+                    false => self.store_decisions(root(path), vec![(subject.clone(), None)]).await,
+                };
+                let Err(failure) = removed else {
+                    let who = Who { by: "woodward".to_owned(), text: None };
+                    let text =
+                        "saved stop removed, because an operator has started it under an older release";
+                    self.record_saved(path, text.to_owned(), &who);
+                    break;
+                };
+                drop(turn);
+                // A node that has only just started has not joined its cluster yet.
+                if failure.code != Code::TryAgain {
+                    let text = format!("cannot remove the saved stop of {path}: {}", failure.message);
+                    self.record.set_storage_problem(&subject, Some(text));
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+            self.record.set_storage_problem(&subject, None);
+        }
+    }
+}
+
+/// Removes saved variables from the file of a tree that is not running.
+#[cfg(feature = "full")]
+pub(crate) fn forget_variables(directory: &Path, tree: &str, names: &[String]) -> Result<(), Failure> {
+    let file = files::file(directory, tree);
+    let cannot = |error: std::io::Error| {
+        let message = format!("cannot forget the saved variables of {tree}: {}: {error}", file.display());
+        Failure::new(Code::Failed, message)
+    };
+    let mut decisions = files::read(directory, tree).map_err(cannot)?;
+    if let Some(name) = names.iter().find(|name| !decisions.contains_key(&format!("var/{name}"))) {
+        let message = format!("cannot forget {name}: {} has no such variable", file.display());
+        return Err(Failure::usage(message).hint("if the tree was run with --state DIR, add that option"));
+    }
+    decisions.retain(|key, _| names.iter().all(|name| key.strip_prefix("var/") != Some(name)));
+    files::write_blocking(directory, tree, &decisions).map_err(cannot)
+}
