@@ -190,6 +190,26 @@ async fn an_exit_is_reported_with_its_status() {
     }
 }
 
+#[tokio::test]
+async fn a_replaced_sink_may_own_a_log_pipe() {
+    let bed = bed().await;
+    // Dropping the pipe calls the client, so the client must not hold its lock when it replaces or releases the sink.
+    for generation in [1, 2] {
+        let pipe =
+            pipe::LogPipe::open(bed.dir.path(), &format!("t/{generation}"), Some(&bed.os)).expect("a pipe");
+        let mut events = bed.launch_as(program("t/a", &["true"]), generation, |launch| {
+            let mut sink = std::mem::replace(&mut launch.sink, Box::new(drop));
+            launch.sink = Box::new(move |event| {
+                let _owned = &pipe;
+                sink(event);
+            });
+        });
+        events.started().await;
+        assert_eq!(events.emptied().await, ExitStatus::Code(0));
+    }
+    bed.os.forget("t/a");
+}
+
 impl Drop for Bed {
     fn drop(&mut self) {
         // This also removes the cgroups.

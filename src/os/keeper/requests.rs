@@ -3,13 +3,13 @@
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use tokio::task::spawn;
 use woodward_keeper::wire::{self, Order, Targets};
 
 use super::client::{Client, LocalEvent, ProcessSet};
-use super::slots::{Definition, GenerationState, HELPER, SlotState, Staging, StopCommand, Table};
+use super::slots::{Definition, GenerationState, HELPER, SlotState, Staging, StopCommand, Table, TableGuard};
 use super::socket::{Descriptor, sealed_memfd, send};
 use crate::os::cgroups::cgroup::{Cgroups, Group};
 use crate::os::cgroups::limits;
@@ -26,9 +26,9 @@ use crate::util::sync::Locked;
 const MAX_IN_FLIGHT: usize = 128;
 
 impl Client {
-    pub fn lock(&self) -> MutexGuard<'_, Table> {
+    pub fn lock(&self) -> TableGuard<'_> {
         // Sinks run without the lock, so a panic in one cannot leave the table inconsistent.
-        self.state.locked()
+        TableGuard::new(self.state.locked())
     }
 
     /// Sends a request. Small requests are batched while the table is corked.
@@ -87,8 +87,9 @@ impl Client {
     pub fn release_slot(&self, table: &mut Table, slot: u32) {
         self.ack_if_due(table, slot);
         self.send_request(table, &Order::Forget { slot }, Vec::new());
+        table.set_sink(slot, None);
         let place = &mut table.slots[slot as usize];
-        (place.sink, place.defined) = (None, None);
+        place.defined = None;
         let (path, role) = (std::mem::replace(&mut place.path, "".into()), place.role);
         table.forget_name(path, role);
         table.free.insert(slot);
@@ -257,7 +258,7 @@ impl Client {
         (place.generation, place.stage, place.pid, place.pending_main_pid) =
             (generation, SlotState::Requested, 0, None);
         place.staging = watch.map_or(Staging::None, Staging::Waiting);
-        place.sink = Some(std::mem::replace(sink, Box::new(drop)));
+        table.set_sink(slot, Some(std::mem::replace(sink, Box::new(drop))));
         Ok(())
     }
 
@@ -578,7 +579,7 @@ impl Client {
         if let Some(child) = table.children.get_mut(path).filter(|child| child.kill != KillMode::Process) {
             child.kill = kill;
         }
-        table.slots[slot as usize].sink = Some(sink);
+        table.set_sink(slot, Some(sink));
         let ended = found.ended.filter(|_| table.slots[slot as usize].stage == SlotState::Ended);
         let _ = self.inbox.send(LocalEvent::Adopted(slot, generation, ended));
         Some(found.pid).filter(|_| ended.is_none())

@@ -1,7 +1,8 @@
 //! The client's copy of the keeper's process table, and the current generation of each service.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::sync::Arc;
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, MutexGuard};
 
 use tokio::sync::mpsc;
 use woodward_engine::Time;
@@ -48,6 +49,42 @@ pub(in crate::os) struct Table {
     pub orphans: u64,
     pub signal_sender: Option<mpsc::UnboundedSender<i32>>,
     pub signal_receiver: Option<mpsc::UnboundedReceiver<i32>>,
+    /// The sinks that have left their slots since the table was locked.
+    retired: Vec<Sink>,
+}
+
+/// The locked table. A sink can own things that lock the table when they are dropped, such as a log pipe, so
+/// retired sinks are dropped only after the lock has been released.
+pub(in crate::os) struct TableGuard<'a> {
+    // Fields are dropped in this order.
+    table: MutexGuard<'a, Table>,
+    retired: Vec<Sink>,
+}
+
+impl<'a> TableGuard<'a> {
+    pub fn new(table: MutexGuard<'a, Table>) -> TableGuard<'a> {
+        TableGuard { table, retired: Vec::new() }
+    }
+}
+
+impl Deref for TableGuard<'_> {
+    type Target = Table;
+
+    fn deref(&self) -> &Table {
+        &self.table
+    }
+}
+
+impl DerefMut for TableGuard<'_> {
+    fn deref_mut(&mut self) -> &mut Table {
+        &mut self.table
+    }
+}
+
+impl Drop for TableGuard<'_> {
+    fn drop(&mut self) {
+        self.retired.append(&mut self.table.retired);
+    }
 }
 
 /// One slot of the keeper's table, with its process if it has one.
@@ -159,6 +196,11 @@ impl GenerationState {
 }
 
 impl Table {
+    /// Replaces the sink of a slot. See [`TableGuard`] for what becomes of the previous one.
+    pub fn set_sink(&mut self, slot: u32, sink: Option<Sink>) {
+        self.retired.extend(std::mem::replace(&mut self.slots[slot as usize].sink, sink));
+    }
+
     /// Returns the number of starts that the keeper has not answered yet.
     pub fn starts_in_flight(&self) -> usize {
         Arc::strong_count(&self.in_flight) - 1
