@@ -165,7 +165,7 @@ SMALL := -C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs \
 SMALL_PROFILE = small
 small:
 	RUSTFLAGS="$(SMALL)" cargo build --no-default-features --profile $(SMALL_PROFILE) --bin woodward --target $(HOST)
-	mkdir -p $(BUILT)/small && cp $(BUILT)/$(HOST)/$(SMALL_PROFILE)/woodward $(BUILT)/small/woodward
+	mkdir -p $(BUILT)/small && cp $(BUILT)/$(HOST)/$(patsubst dev,debug,$(SMALL_PROFILE))/woodward $(BUILT)/small/woodward
 	ls -l $(BUILT)/small/woodward
 
 # The whole program, for hosts with a different or older C library. musl reads users and groups only from /etc/passwd and /etc/group.

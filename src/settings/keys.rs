@@ -381,7 +381,7 @@ impl Takes {
     pub fn allowed(self) -> String {
         match self {
             Takes::Directory => "an absolute path such as \"/srv/woodward\", or \"\"".to_owned(),
-            Takes::File => "an absolute path such as \"/etc/woodward/etcd.pem\", or \"\"".to_owned(),
+            Takes::File => "the absolute path of a file, or \"\"".to_owned(),
             Takes::Name => "a name without spaces, or \"\"".to_owned(),
             Takes::Id => "letters, digits and _ . : @ -".to_owned(),
             Takes::Text(what) => format!("{what}, or \"\""),

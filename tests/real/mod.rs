@@ -10,3 +10,4 @@ mod imports;
 mod install;
 mod top;
 mod vm;
+mod web_stack;
