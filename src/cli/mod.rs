@@ -59,6 +59,7 @@ enum Verb {
     Trial(daemon::Args),
     #[command(hide = true)]
     Bridge(hosts::bridge::Args),
+    Init(develop::init::Args),
     Check(develop::check::Args),
     Import(develop::import::Args),
     Plan(develop::plan::Args),
@@ -147,6 +148,7 @@ pub fn main() -> ExitCode {
         Verb::Contain(args) => container::run(args),
         Verb::Trial(args) => trial::run(args),
         Verb::Bridge(args) => hosts::bridge::run(&args),
+        Verb::Init(args) => develop::init::run(&args),
         Verb::Check(args) => develop::check::run(args),
         Verb::Import(args) => develop::import::run(args),
         Verb::Plan(args) => develop::plan::run(args),

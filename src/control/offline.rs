@@ -414,6 +414,10 @@ impl RowBuilder {
                 }
                 return;
             }
+            _ if fact.blames_dependency() && row.state == State::Stopped => {
+                row.restarts += 1;
+                State::Waiting
+            }
             FactKind::BackgroundKilled => {
                 row.reason = Some("went into the background and was killed".to_owned());
                 return;

@@ -23,6 +23,12 @@ pub(super) fn unaffected_dependents(plan: Option<&Plan>, path: &str) -> Vec<Stri
     siblings(plan, path, false, |supervisor, at| dependents(at, &after(supervisor.list())))
 }
 
+/// Returns whether `path` is a service that is parked if it exits right after a manual start.
+pub(super) fn is_tried_on_start(plan: Option<&Plan>, path: &str) -> bool {
+    let above = || find_supervisor(plan?, path.rsplit_once('/')?.0);
+    above().is_some_and(|supervisor| supervisor.contains_failures)
+}
+
 /// Returns the paths of the siblings of `path` at the indexes that `which` returns, either the `temporary`
 /// ones or the others. The result is empty for a root, an instance, or a path that is not in the plan.
 fn siblings(

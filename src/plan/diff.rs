@@ -341,9 +341,11 @@ impl ChangeList {
             exhausted,
             retry_after,
             manual,
+            contains_failures,
             children: _,
         } = old;
         self.record(*manual != new.manual, "autostart");
+        self.record(*contains_failures != new.contains_failures, "semantics");
         self.record(*strategy != new.strategy, "strategy");
         self.record(*intensity != new.intensity, "intensity");
         self.record(*period != new.period, "period");

@@ -104,6 +104,9 @@ impl Annotations {
             What::Restart { count: 0, own_limit: false, .. } => by("restarted"),
             // A requested stop or a start has no cause of its own, so it inherits the reason of an ancestor.
             What::Ended { .. } | What::Starting => return self.inherit_reason(path, fact),
+            What::DraggedAlong { with } if fact.blamed_dependency().is_some() => {
+                format!("exited when {} went down", leaf(&engine.path(with)))
+            }
             What::DraggedAlong { with } => format!("restarted with {}", leaf(&engine.path(with))),
             What::ByApply { .. } => error.unwrap_or("by apply").to_owned(),
             What::Stuck => "killed, but has not exited".to_owned(),

@@ -46,6 +46,8 @@ pub(crate) use service::environment_file;
 pub use service::{resources, sandbox, sockets, unit};
 pub use syntax::files;
 #[cfg(feature = "full")]
+pub(crate) use syntax::foreign::Foreign;
+#[cfg(feature = "full")]
 pub(crate) use syntax::layers::describe_io_error;
 #[cfg(feature = "full")]
 pub(crate) use syntax::write;

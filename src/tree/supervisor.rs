@@ -71,6 +71,7 @@ pub fn spec(
         exhausted,
         retry_after,
         manual: settings.get("autostart") == Some(&TypedValue::Boolean(false)),
+        contains_failures: !otp,
         children: spec::Children::List(Vec::new()),
     }
 }

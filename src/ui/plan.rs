@@ -34,18 +34,27 @@ struct PlanFormatter<'a> {
     text: String,
     /// The paths of the services, grouped by how long their crashes are tolerated.
     by_crash_tolerance: BTreeMap<Patience, Vec<String>>,
+    /// The IDs of the children whose failures can be charged to a dependency.
+    dependents: Vec<String>,
 }
 
 /// Formats the plan of a whole tree.
 pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     let child_width = id_column_width(&plan.tree.root, 0).clamp(20, 30);
-    let mut drawing =
-        PlanFormatter { plan, style, child_width, text: String::new(), by_crash_tolerance: BTreeMap::new() };
+    let mut drawing = PlanFormatter {
+        plan,
+        style,
+        child_width,
+        text: String::new(),
+        by_crash_tolerance: BTreeMap::new(),
+        dependents: Vec::new(),
+    };
     drawing.write_heading(variables);
     drawing.write_row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
     drawing.write_children(&plan.tree.root, &plan.tree.id, 0);
     drawing.write_schedules();
     drawing.write_restart_limits();
+    drawing.write_uncounted();
     drawing.write_shared_failures();
     drawing.write_consoles();
     drawing.write_before_kill();
@@ -125,6 +134,10 @@ impl PlanFormatter<'_> {
             } else {
                 waves[at].to_string()
             };
+            let restarts = child.restart != Restart::Temporary && !child.is_job();
+            if supervisor.contains_failures && restarts && !child.after.is_empty() {
+                self.dependents.push(child.id.to_string());
+            }
             let drags = describe_crash_effect(supervisor, &groups[at], at, path);
             match &child.kind {
                 Kind::Worker(_) => {
@@ -218,6 +231,15 @@ impl PlanFormatter<'_> {
                 ),
             };
             self.text += &wrap_indented(&format!("restart limit for {whom}: {limit}{slow}"), 2);
+        }
+    }
+
+    /// Names the children whose exits are not counted while one of their dependencies is down.
+    fn write_uncounted(&mut self) {
+        if !self.dependents.is_empty() {
+            let text =
+                format!("not counted while a dependency is down: exits of {}", self.dependents.join(", "));
+            self.text += &wrap_indented(&text, 2);
         }
     }
 

@@ -193,10 +193,11 @@ fn finish(
         supervised::add_process_lines(unit, &cut, Some(path), restart != Restart::Temporary, options);
         mark_supervised(unit, reason);
     }
+    let contained = super::containment::deviations(shown);
     let native = |path: &str| Choice {
         path: path.to_owned(),
         mode: Mode::Native,
-        reason: match deviation_names(path, &rendering) {
+        reason: match deviation_names(path, &rendering, &contained) {
             names if names.is_empty() => "plain systemd units behave like the tree".to_owned(),
             names => {
                 format!("plain systemd units behave like the tree, apart from these deviations: {names}")
@@ -216,10 +217,11 @@ fn finish(
 }
 
 /// Lists the names of the deviations of a supervisor and its direct children.
-fn deviation_names(path: &str, rendering: &Rendering) -> String {
+fn deviation_names(path: &str, rendering: &Rendering, contained: &[super::containment::Found]) -> String {
     let of_it = |at: &str| at == path || at.rsplit_once('/').is_some_and(|(above, _)| above == path);
     let mut names: Vec<&str> =
         rendering.deviations.iter().filter(|d| of_it(&d.path)).map(|d| d.deviation.name()).collect();
+    names.extend(contained.iter().filter(|found| found.path == path).map(|found| found.name));
     names.sort();
     names.dedup();
     names.join(", ")

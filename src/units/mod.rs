@@ -13,6 +13,7 @@
 //! target systemd release cannot express is reported as a [`Deviates`].
 
 pub mod auto;
+pub(crate) mod containment;
 pub mod deviation;
 pub mod escape;
 pub mod explain;

@@ -6,6 +6,7 @@ mod conditions;
 mod first_day;
 mod guarantees;
 mod help;
+mod init;
 mod logs;
 mod options;
 mod refusing;

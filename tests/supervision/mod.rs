@@ -8,6 +8,7 @@ mod availability;
 mod bad_input;
 mod chaos;
 mod console;
+mod containment;
 mod credentials;
 mod deploy;
 mod deploy_interrupted;

@@ -17,7 +17,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Control",
         &["start", "stop", "restart", "reload", "signal", "hold", "release", "set", "attach", "exec"],
     ),
-    ("Write and test trees", &["check", "plan", "simulate", "import", "chaos", "replay"]),
+    ("Write and test trees", &["init", "check", "plan", "simulate", "import", "chaos", "replay"]),
     ("Deploy", &["units", "cluster", "pacemaker", "test-alert"]),
     ("Advanced", &["settings", "trees", "sweep", "forget", "ready", "guard", "completions", "help"]),
 ];
@@ -77,6 +77,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("attach", "Type one line from a script", "ioc --send dbl"),
     ("exec", "Open a shell with the user and environment of a service", "web -- sh"),
     ("exec", "Run a command with a file as its input", "db -- psql < dump.sql"),
+    ("init", "Write a tree with one example service", ""),
+    ("init", "Write a tree that runs this command", "-- python3 -m http.server 8000"),
     ("check", "Check a tree file without running it", "shop.toml"),
     ("check", "Treat warnings as errors, for example in CI", "--strict shop.toml"),
     ("plan", "Show the start order and the restart rules", "shop.toml"),

@@ -4,12 +4,20 @@
 //! The engine replies as OTP does: a supervisor has started even if one of its children is parked, and the
 //! reply to a restart does not cover the siblings that restart with the child. An operator expects more.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::iter::successors;
+use std::sync::Arc;
+use std::time::Instant;
+
+use woodward_engine::trial::MIN_UPTIME;
 
 use super::super::message::Problem;
+use super::super::siblings::is_tried_on_start;
 use super::super::waiting::{Blocker, RowIndex, describe, is_in_transition};
+use crate::plan::Plan;
+use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent};
+use crate::record::kinds::FactKind;
 use crate::runtime::view::{Kind, Row, State, View};
 use crate::util::report::Code;
 
@@ -21,8 +29,11 @@ pub(super) struct StartGuarantee {
     roots: HashSet<String>,
     /// Children that a restart leaves down, because they were stopped or parked before it.
     exempt: HashSet<String>,
-    /// Children that became ready during the request. A later crash does not fail the request.
-    pub(super) became_ready: HashSet<String>,
+    /// The children that became ready during the request, and when. A later crash that is restarted does not fail the request.
+    became_ready: HashMap<String, Instant>,
+    /// The requested child became ready, and was then parked or had to wait for a dependency.
+    went_down: bool,
+    plan: Option<Arc<Plan>>,
 }
 
 /// Whether a [`StartGuarantee`] has been met.
@@ -35,7 +46,13 @@ pub(super) enum Progress {
 
 impl StartGuarantee {
     /// Records what `verb` guarantees for `path` and `siblings`. `view` is the view before the request.
-    pub(super) fn new(verb: &'static str, path: &str, siblings: &[String], view: &View) -> StartGuarantee {
+    pub(super) fn new(
+        verb: &'static str,
+        path: &str,
+        siblings: &[String],
+        view: &View,
+        plan: Option<Arc<Plan>>,
+    ) -> StartGuarantee {
         let roots: HashSet<String> = siblings.iter().cloned().chain([path.to_owned()]).collect();
         let is_down = |row: &Row| matches!(row.state, State::Stopped | State::Parked);
         let restarts = verb == "restart" && view.row(path).is_some_and(|row| !is_down(row));
@@ -44,7 +61,32 @@ impl StartGuarantee {
             false => (is_down(row) || row.held.is_some()) && is_below_any(&row.path, &roots),
         });
         let exempt = exempt.map(|row| row.path.clone()).collect();
-        StartGuarantee { verb, path: path.to_owned(), roots, exempt, became_ready: HashSet::new() }
+        StartGuarantee {
+            verb,
+            path: path.to_owned(),
+            roots,
+            exempt,
+            became_ready: HashMap::new(),
+            went_down: false,
+            plan,
+        }
+    }
+
+    /// Takes note of an event about one of the children.
+    pub(super) fn record(&mut self, fact: &FactLine) {
+        if fact.is(FactKind::Ready) {
+            self.became_ready.insert(fact.path.clone(), Instant::now());
+        } else if fact.is(FactKind::Parked) || fact.blames_dependency() {
+            self.went_down |= self.became_ready.remove(&fact.path).is_some() && fact.path == self.path;
+        }
+    }
+
+    /// Returns whether an exit of this service would still make its start a failure.
+    fn is_too_young(&self, row: &Row, now: Instant) -> bool {
+        self.became_ready.get(&row.path).is_some_and(|&at| now.saturating_duration_since(at) <= MIN_UPTIME)
+            && row.state == State::Up
+            && row.kind != Kind::Supervisor
+            && is_tried_on_start(self.plan.as_deref(), &row.path)
     }
 
     /// Returns why the engine cannot answer: a requested child waits for a dependency that is stopped or parked.
@@ -61,22 +103,23 @@ impl StartGuarantee {
         })
     }
 
-    /// Checks the guarantee after the engine has reported success.
-    pub(super) fn progress(&self, view: &View) -> Progress {
+    /// Checks the guarantee after the engine has reported success. `view` is no older than `now`.
+    pub(super) fn progress(&self, view: &View, now: Instant) -> Progress {
         let is_missing = |row: &&Row| {
-            // The engine's answer covers the requested child itself.
-            row.path != self.path
+            // The engine's answer covers the start of the requested child itself.
+            (row.path != self.path || self.went_down)
                 && !row.is_as_planned()
                 && is_below_any(&row.path, &self.roots)
                 && !is_below_any(&row.path, &self.exempt)
-                && (row.kind == Kind::Supervisor || !self.became_ready.contains(&row.path))
+                && (row.kind == Kind::Supervisor || !self.became_ready.contains_key(&row.path))
         };
         let mut missing = view.rows().filter(is_missing).peekable();
+        let is_early = view.rows().any(|row| self.is_too_young(row, now));
+        let mut progress = if is_early { Progress::Pending } else { Progress::Met };
         if missing.peek().is_none() {
-            return Progress::Met;
+            return progress;
         }
         let rows = RowIndex::new(view.rows());
-        let mut progress = Progress::Met;
         for row in missing.filter(|row| !has_finished(row, &rows)) {
             match rows.find_blocker(row) {
                 Blocker::InTransition(cause) if cause.state != State::Backoff => progress = Progress::Pending,

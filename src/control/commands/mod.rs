@@ -157,7 +157,8 @@ impl<H: DaemonApi> CommandTask<H> {
         let concerned: HashSet<String> =
             [self.path.clone()].into_iter().chain(goes_along.iter().cloned()).collect();
         let starts = matches!(wish, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
-        let promise = starts.then(|| StartGuarantee::new(verb, &self.path, &goes_along, &self.daemon.view()));
+        let promise = starts
+            .then(|| StartGuarantee::new(verb, &self.path, &goes_along, &self.daemon.view(), plan.clone()));
         self.send(&Step::Plan { path: self.path.clone(), goes_along, stays_up }).await;
         let is_job = || {
             let mut workers = plan.iter().flat_map(|plan| &plan.workers);
@@ -249,6 +250,7 @@ impl<H: DaemonApi> CommandTask<H> {
         let generation = self.running_generation();
         let mut broken = None;
         loop {
+            let now = std::time::Instant::now();
             self.daemon.caught_up().await;
             let view = self.daemon.view();
             loop {
@@ -262,7 +264,7 @@ impl<H: DaemonApi> CommandTask<H> {
                 break;
             }
             let progress = match &told.promise {
-                Some(promise) if succeeded => promise.progress(&view),
+                Some(promise) if succeeded => promise.progress(&view, now),
                 _ if stops_with_supervisor
                     && generation.is_some()
                     && self.running_generation() == generation =>
@@ -416,22 +418,29 @@ struct OutcomeSoFar {
     instance: Option<String>,
     /// The path and generation of the last service that failed to start.
     failed: Option<(String, u64)>,
-    /// The reason for that failure.
+    /// The generations of the processes that have exited.
+    exited: HashSet<u64>,
+    /// The reason for the last failed start.
     failure: Option<String>,
 }
 
 impl OutcomeSoFar {
     fn record(&mut self, fact: &FactLine) {
+        if let Some(promise) = &mut self.promise {
+            promise.record(fact);
+        }
         match fact.kind() {
             FactKind::Starting
                 if self.promise.is_none() && self.instance.is_none() && fact.path.contains('#') =>
             {
                 self.instance = Some(fact.path.clone());
             }
-            FactKind::Ready => {
-                if let Some(promise) = &mut self.promise {
-                    promise.became_ready.insert(fact.path.clone());
-                }
+            // A service that exits right after it was ready is parked without a `start_failed` event.
+            FactKind::Parked if self.exited.remove(&fact.generation) => {
+                self.failed = Some((fact.path.clone(), fact.generation));
+            }
+            FactKind::Ended if fact.number("exit_code").or(fact.number("exit_signal")).is_some() => {
+                self.exited.insert(fact.generation);
             }
             FactKind::StartFailed => {
                 self.failed = Some((fact.path.clone(), fact.generation));

@@ -445,7 +445,7 @@ impl Engine {
     ) -> Vec<ChildIndex> {
         let mut with_another = HashSet::new();
         let holds_up = |child_index: ChildIndex| {
-            self.child[child_index].state.is_pending() || self.has_failed_trial(self.child[child_index].path)
+            self.child[child_index].state.is_pending() || self.is_parked_on_trial(child_index)
         };
         for p in self.children(node_index).filter(|&child_index| was_listed && holds_up(child_index)) {
             with_another.extend(self.listed_restart_group(node_index, p));
@@ -574,7 +574,9 @@ impl Engine {
         // A crash can start the new configuration before the apply gets to it, and that start is a trial too.
         match child.history.trial {
             Trial::AlreadyRun => {}
-            _ if child.key != key => child.history.trial = Trial::Next,
+            _ if child.key != key => {
+                (child.history.trial, child.history.trial_by_operator) = (Trial::Next, false)
+            }
             Trial::Next if child.state == (ChildStatus::Up { ready: true }) => {
                 child.history.trial = Trial::None
             }

@@ -1,7 +1,8 @@
-//! Children that an apply starts are on trial: their failure parks them and never ends their supervisor.
+//! Children that an apply starts are on trial: their failure parks them and never ends their supervisor. Under
+//! [`crate::spec::Supervisor::contains_failures`], so are the children that an operator starts or restarts.
 //!
-//! OTP has no equivalent. A restart cannot repair a bad release, and escalating the failure would stop the services that the
-//! release did not touch. Outside a trial every decision is OTP's.
+//! OTP has no equivalent. A restart cannot repair a bad release or a typo in a service's own configuration, and escalating the
+//! failure would stop the services that the change did not touch.
 //!
 //! ```text
 //!  apply ─► Next ─► Starting ─► Probation ─► None
@@ -11,6 +12,7 @@
 use crate::Engine;
 use crate::event::PathId;
 use crate::records::child::{Child, ChildIndex, ChildStatus};
+use crate::records::paths::PathHistory;
 use crate::time::Time;
 use std::time::Duration;
 
@@ -64,12 +66,16 @@ impl Engine {
         }
     }
 
-    /// Returns whether a path is parked because it failed its trial.
+    /// Returns whether a path is parked because it failed the trial of an apply.
     #[doc(hidden)]
     pub fn has_failed_trial(&self, id: PathId) -> bool {
         self.paths[id].child.is_some_and(|child_index| {
-            self.child[child_index].state == ChildStatus::Parked && self.is_on_trial(child_index)
+            self.is_parked_on_trial(child_index) && !self.child[child_index].history.trial_by_operator
         })
+    }
+
+    pub(crate) fn is_parked_on_trial(&self, child_index: ChildIndex) -> bool {
+        self.child[child_index].state == ChildStatus::Parked && self.is_on_trial(child_index)
     }
 
     /// Returns whether an apply has started a path, or is about to, and the path has not come up yet or has failed its trial.
@@ -80,6 +86,7 @@ impl Engine {
         };
         let trial = self.child[child_index].trial_at(self.now);
         match self.child[child_index].state {
+            _ if self.child[child_index].history.trial_by_operator => false,
             ChildStatus::Waiting => matches!(trial, Trial::Next | Trial::Starting),
             ChildStatus::Starting | ChildStatus::Up { .. } => trial == Trial::Starting,
             ChildStatus::Parked => self.is_on_trial(child_index),
@@ -104,11 +111,15 @@ impl Engine {
     }
 
     pub(crate) fn set_trial(&mut self, id: PathId, trial: Trial) {
+        self.change_history(id, |history| history.trial = trial);
+    }
+
+    fn change_history(&mut self, id: PathId, change: impl FnOnce(&mut PathHistory)) {
         match self.paths[id].child {
-            Some(child_index) => self.child[child_index].history.trial = trial,
+            Some(child_index) => change(&mut self.child[child_index].history),
             None => {
                 let mut history = self.paths[id].history();
-                history.trial = trial;
+                change(&mut history);
                 self.paths[id].remember(history);
             }
         }
@@ -118,10 +129,48 @@ impl Engine {
     /// Makes the next start of a path, and of everything below it, a trial.
     pub(crate) fn put_on_trial(&mut self, id: PathId) {
         if self.trial(id) != Trial::AlreadyRun {
-            self.set_trial(id, Trial::Next);
+            self.change_history(id, |history| {
+                (history.trial, history.trial_by_operator) = (Trial::Next, false)
+            });
         }
         for below in self.paths.all_below(id) {
             self.put_on_trial(below);
+        }
+    }
+
+    /// Puts a child that an operator starts on trial, together with the members of `group` that restart with it.
+    pub(crate) fn put_group_on_trial(&mut self, child_index: ChildIndex, group: &[ChildIndex]) {
+        let applies = self.node_of(child_index).sup.contains_failures;
+        self.put_on_operator_trial(self.child[child_index].path, applies);
+        for &other in group.iter().filter(|&&other| other != child_index) {
+            if !self.child[other].is_temporary() && !self.stays_down(self.child[other].path) {
+                self.put_on_operator_trial(self.child[other].path, applies);
+            }
+        }
+    }
+
+    fn stays_down(&self, id: PathId) -> bool {
+        self.paths[id].is_held_itself() || self.paths[id].parked().is_some()
+    }
+
+    /// `applies` is whether the supervisor above `id` contains failures.
+    fn put_on_operator_trial(&mut self, id: PathId, applies: bool) {
+        if let Some(sup) = self.spec_at(id).and_then(|item| item.supervisor().cloned()) {
+            for below in self.paths.all_below(id) {
+                if !self.stays_down(below) {
+                    self.put_on_operator_trial(below, sup.contains_failures);
+                }
+            }
+            return;
+        }
+        let now = self.now;
+        let trial = self.paths[id].child.map_or(self.trial(id), |child| self.child[child].trial_at(now));
+        if applies && trial != Trial::AlreadyRun {
+            // The unfinished trial of an apply stays that of the apply.
+            self.change_history(id, |history| {
+                history.trial_by_operator |= trial == Trial::None;
+                history.trial = Trial::Next;
+            });
         }
     }
 
@@ -144,9 +193,14 @@ impl Engine {
         matches!(self.child[child_index].trial_at(self.now), Trial::Starting | Trial::Probation)
     }
 
-    /// Returns whether a child has not come up since an apply started it.
+    /// Returns whether a child has not come up since its trial began.
     pub(crate) fn is_unproven(&self, child_index: ChildIndex) -> bool {
         self.child[child_index].history.trial == Trial::Starting
+    }
+
+    /// Returns whether the failure of a child that would be restarted parks it at once.
+    pub(crate) fn fails_trial(&self, child_index: ChildIndex) -> bool {
+        self.is_unproven(child_index) && self.blamed_dependency(child_index).is_none()
     }
 
     /// Parks a child that failed its trial. It is retried only if its own `limit` has a `retry_after`.

@@ -2,7 +2,8 @@
 //!
 //! Every restart takes the same steps:
 //!
-//! 1. Decide: check the restart type, count the restart, and give up if the limit is exceeded.
+//! 1. Decide: check the restart type, count the restart unless [a dependency is to blame](super::blame), and give up if
+//!    the limit is exceeded.
 //! 2. Stop the restart group.
 //! 3. Wait for the backoff.
 //! 4. Start the restart group.
@@ -56,7 +57,7 @@ impl Engine {
             self.record_fact(child_index, What::ReportChildTerminated { reason });
         }
         match verdict {
-            Verdict::Restart if self.is_unproven(child_index) => self.fail_trial(child_index),
+            Verdict::Restart if self.fails_trial(child_index) => self.fail_trial(child_index),
             Verdict::LeaveDown if self.is_unproven(child_index) && !reason.is_normal() => {
                 self.fail_trial(child_index)
             }
@@ -130,13 +131,15 @@ impl Engine {
         }
     }
 
-    /// Starts a child whose backoff or parking time has elapsed. The restart is not counted again.
+    /// Starts a child whose backoff or parking time has elapsed, without counting the restart again, or makes a decision that
+    /// was postponed.
     pub(crate) fn handle_delay_elapsed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         match self.child[child_index].state {
             ChildStatus::Pending { until: Some(_) } if self.is_held(child_index) => {
                 self.set_state(child_index, ChildStatus::Down)
             }
             ChildStatus::Pending { until: Some(_) } => self.restart_group(node_index, child_index, false),
+            ChildStatus::Pending { until: None } => self.retry_failed_start(node_index, child_index),
             ChildStatus::Parked if !self.is_held(child_index) => self.unpark(child_index),
             _ => {}
         }
@@ -144,6 +147,13 @@ impl Engine {
 
     /// Counts a restart of `child_index`, and either restarts its group or handles the exceeded limit.
     fn count_and_restart(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        if let Some(dependency) = self.blamed_dependency(child_index) {
+            self.record_blame(child_index, dependency);
+            return self.restart_group(node_index, child_index, false);
+        }
+        if self.postpone_verdict(node_index, child_index) {
+            return;
+        }
         let plain = self.child[child_index].summary.plain;
         let own = if plain {
             None
@@ -169,6 +179,9 @@ impl Engine {
         if count > intensity {
             self.handle_limit_exceeded(node_index, child_index, own);
             return;
+        }
+        if count > 0 {
+            self.note_charge(child_index);
         }
         // With a minimum uptime of zero, only the backoff keeps a crash loop from using a whole CPU.
         let delay = if after_long_run && self.min_uptime(child_index) != Some(Duration::ZERO) {
@@ -338,7 +351,7 @@ impl Engine {
         matches!(self.nodes[node_index].sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne)
     }
 
-    fn restart_group_of(&self, node_index: NodeIndex, child_index: ChildIndex) -> Vec<ChildIndex> {
+    pub(crate) fn restart_group_of(&self, node_index: NodeIndex, child_index: ChildIndex) -> Vec<ChildIndex> {
         if self.is_restarted_alone(node_index) || self.child[child_index].summary.job {
             vec![child_index]
         } else if self.nodes[node_index].by_dependencies() {
@@ -374,7 +387,7 @@ impl Engine {
             self.set_timer(child_index, until, Alarm::Unpark(child_index));
         }
         if self.is_on_trial(child_index) {
-            // A failed apply does not end the tree, even if the child is essential or significant.
+            // A failed trial does not end the tree, even if the child is essential or significant.
             self.wake(node_index);
             return;
         }
@@ -415,6 +428,7 @@ impl Engine {
         let node_index = self.child[child_index].node;
         self.cancel_timer(child_index);
         self.child[child_index].desired = DesiredState::Up;
+        self.child[child_index].incident = self.current_incident;
         self.set_state(child_index, ChildStatus::Waiting);
         if !self.nodes[node_index].by_dependencies() {
             self.bring_up_listed(node_index, child_index);
@@ -493,6 +507,7 @@ impl Engine {
         let group = if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
         let (others, intensity, period) =
             (group.len() as u32 - 1, self.nodes[node_index].sup.intensity, self.nodes[node_index].sup.period);
+        self.put_group_on_trial(child_index, &group);
         self.child[child_index].incident = self.current_incident;
         self.record_fact(
             child_index,

@@ -1,6 +1,7 @@
 //! Decides what follows when a child reports an outcome or exits.
 
 pub mod account;
+pub(super) mod blame;
 pub(super) mod decide;
 pub(super) mod final_exit;
 pub(super) mod outcome;

@@ -297,7 +297,7 @@ impl Engine {
     /// child, or retry.
     fn decide_after_failed_start(&mut self, child_index: ChildIndex) {
         let node_index = self.child[child_index].node;
-        if self.is_unproven(child_index) && !self.is_held(child_index) {
+        if self.fails_trial(child_index) && !self.is_held(child_index) {
             self.trim_operation_after_failure(node_index, child_index);
             self.set_state(child_index, ChildStatus::Down);
             self.fail_trial(child_index);
@@ -379,11 +379,22 @@ impl Engine {
             ),
             (_, None) => Reason::Crash,
         };
+        let mut blamed = None;
         if state == (ChildStatus::Up { ready: true })
             && !self.child[child_index].is_supervisor()
             && !self.child[child_index].summary.job
         {
-            self.child[child_index].incident = self.new_incident();
+            let restarts = || {
+                restart::verdict(self.child[child_index].summary.restart, reason, exit, ends)
+                    == Verdict::Restart
+                    && !self.is_held(child_index)
+                    && !self.nodes[node_index].is_ending()
+            };
+            blamed = self.blamed_dependency(child_index).filter(|_| restarts());
+            self.child[child_index].incident = match blamed {
+                Some(dependency) => self.child[dependency].incident,
+                None => self.new_incident(),
+            };
         }
         self.reset_backoff_if_stable(child_index);
         let is_short_run = self.has_reached_min_uptime(child_index) == Some(false);
@@ -425,6 +436,11 @@ impl Engine {
                 let early = is_short_run && !self.prevents_restart(child_index, reason, exit);
                 self.set_state(child_index, ChildStatus::Ended { reason, early });
                 self.post(node_index, Msg::Exited(child_index, generation));
+                // The exit of a marked child counts as its stop, so no decision follows that could name the cause.
+                if let Some(dependency) = blamed.filter(|_| self.child[child_index].mark) {
+                    self.record_blame(child_index, dependency);
+                }
+                self.take_back_charges(child_index);
             }
             _ => self.handle_exit_before_ready(child_index, exit, reason, generation),
         }

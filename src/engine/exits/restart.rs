@@ -87,6 +87,14 @@ impl RestartWindow {
         self.total
     }
 
+    /// Takes back a restart that was recorded at `at`. Its entry stays, because a saved window only loses its oldest entries.
+    pub fn remove(&mut self, at: Time) {
+        if let Some((_, n)) = self.runs.iter_mut().rfind(|(second, n)| *second == at.seconds() && *n > 0) {
+            *n -= 1;
+            self.total -= 1;
+        }
+    }
+
     /// Returns the number of restarts in the window at `now`.
     pub fn count(&self, now: Time, period: u32) -> u32 {
         let second = now.seconds();

@@ -135,10 +135,7 @@ impl Engine {
     }
 
     fn dependencies_are_ready(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
-        let is_ready = |&dependency: &ChildIndex| {
-            matches!(self.child[dependency].state, ChildStatus::Up { ready: true } | ChildStatus::Done)
-                && !self.child[dependency].mark
-        };
+        let is_ready = |&dependency: &ChildIndex| self.is_available(dependency);
         // A job that is not asked to run only becomes idle. Its dependencies are checked when a run is due.
         let becomes_idle = self.child[child_index].summary.job && !self.has_start_request(child_index);
         !self.nodes[node_index].is_ending()

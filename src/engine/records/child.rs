@@ -11,7 +11,7 @@
 //! * `Up{ready:false}`: the program was executed but is not ready yet.
 //! * `Ended`: the child has exited, but its supervisor has not handled the exit. OTP reports such a child as
 //!   running.
-//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox.
+//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox, or a timer postpones it.
 //! * `Pending{Some}`: the restart has been counted and waits for its backoff.
 //!
 //! Only [`Engine::set_state`] changes the state.
@@ -26,6 +26,7 @@ use crate::exits::restart::RestartWindow;
 use crate::fact::{Fact, Incident, What};
 use crate::spec::{Ends, Restart, Shutdown, Worker};
 use crate::time::Time;
+use crate::trial::Trial;
 use crate::{Effect, Engine, Reason, Reply};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
@@ -166,6 +167,8 @@ pub(crate) struct Extensions {
     pub delay: Duration,
     /// The restarts that count against the child's own limit.
     pub window: RestartWindow,
+    /// The times of the latest counted restarts, which the exit of a dependency can still take back.
+    pub charges: Vec<Time>,
     /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
     /// exits.
     pub sick: Gen,
@@ -313,6 +316,7 @@ impl Engine {
         let before =
             (child.state.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
         child.history.trial = child.trial_at(self.now);
+        child.history.trial_by_operator &= child.history.trial != Trial::None;
         child.state = state;
         if let ChildStatus::Up { ready: true } = state {
             child.was_ready = true;

@@ -56,8 +56,10 @@ pub(crate) struct PathHistory {
     pub tries: u32,
     /// The child has been started in this run of the tree.
     pub started: bool,
-    /// Whether an apply has started it recently, or is about to.
+    /// Whether an apply or an operator has started it recently, or is about to.
     pub trial: Trial,
+    /// The trial was begun by `start` or `restart`, so it says nothing about the last apply.
+    pub trial_by_operator: bool,
 }
 
 /// Operator overrides and parking. They stay with a path whatever happens to the supervisors above it.

@@ -56,6 +56,7 @@ pub(crate) struct SupervisorSpec {
     pub exhausted: Exhausted,
     pub retry_after: Option<Duration>,
     pub manual: bool,
+    pub contains_failures: bool,
     /// The children in start order. Under `simple_one_for_one`, this is the single template.
     pub items: Vec<Arc<ChildSpec>>,
     /// The ids are unique, OTP accepts all combinations of settings, and `after` names only siblings and has
@@ -162,6 +163,7 @@ impl SupervisorSpec {
             exhausted: supervisor.exhausted,
             retry_after: supervisor.retry_after,
             manual: supervisor.manual,
+            contains_failures: supervisor.contains_failures,
             items,
             valid,
         }

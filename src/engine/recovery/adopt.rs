@@ -95,6 +95,8 @@ pub struct SavedPath {
     pub reason: Option<Reason>,
     /// For a pool, the number of instances requested so far.
     pub instances: u32,
+    /// The path's trial was begun by an operator, not by an apply.
+    pub trial_by_operator: bool,
     /// The counted restarts of a supervisor, or of a child with its own limit.
     pub window: SavedWindow,
     /// The child that currently exists at this path.
@@ -186,7 +188,7 @@ impl Engine {
         }
     }
 
-    /// Returns the state to save for one path, with only the latest entry of its restart window. Returns
+    /// Returns the state to save for one path, with only the two latest entries of its restart window. Returns
     /// `None` if there is nothing to save any more.
     pub fn saved(&self, id: PathId) -> Option<SavedPath> {
         if id == FOREST || !self.paths.contains(id) {
@@ -215,7 +217,9 @@ impl Engine {
             exit: saved_path.exit,
             reason: saved_path.reason,
             instances: place.instances,
-            window: SavedWindow { len, runs: self.latest_window_entries(id, 1) },
+            trial_by_operator: saved_path.trial_by_operator,
+            // A restart of the previous second may have been taken back.
+            window: SavedWindow { len, runs: self.latest_window_entries(id, 2) },
             child: place.child.map(|child_index| self.saved_child(child_index)),
         })
     }
@@ -319,6 +323,7 @@ impl Engine {
                 since: saved_path.since,
                 exit: saved_path.exit,
                 reason: saved_path.reason,
+                trial_by_operator: saved_path.trial_by_operator,
                 ..place.history()
             });
             self.paths.stick(id, |sticky| {

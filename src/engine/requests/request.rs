@@ -130,6 +130,12 @@ impl Engine {
         self.nodes[node_index].waiters.push(Waiter { child, id, of });
     }
 
+    /// Makes the next start of a child the one that an operator has requested.
+    fn add_operator_start(&mut self, child_index: ChildIndex, id: ReqId) {
+        self.add_waiter(child_index, id, WaitKind::OperatorStart);
+        self.put_group_on_trial(child_index, &[]);
+    }
+
     pub(crate) fn child_by_id(&self, node_index: NodeIndex, id: &str) -> Option<ChildIndex> {
         let place = self.paths.below(self.nodes[node_index].path, id)?;
         self.paths[place].child.filter(|&child_index| self.child[child_index].node == node_index)
@@ -370,6 +376,9 @@ impl Engine {
                 if self.child[child_index].is_supervisor() && !self.child[child_index].state.is_live() {
                     self.reset_backoff(child_index);
                 }
+                if !self.child[child_index].state.is_live() {
+                    self.child[child_index].incident = self.current_incident;
+                }
                 self.record_fact(child_index, What::StartedByHand);
                 self.start_by_operator(node_index, id, child_index)
             }
@@ -395,7 +404,9 @@ impl Engine {
                     Some(Reply::Error(ErrorKind::Held))
                 }
                 ChildStatus::Parked => {
-                    self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                    self.child[child_index].incident = self.current_incident;
+                    self.record_fact(child_index, What::StartedByHand);
+                    self.add_operator_start(child_index, id);
                     self.unpark(child_index);
                     None
                 }
@@ -436,19 +447,19 @@ impl Engine {
             ChildStatus::Stopping { .. } => {
                 self.child[child_index].desired = DesiredState::Up;
                 self.mark_dirty(child_index);
-                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.add_operator_start(child_index, id);
             }
             ChildStatus::Pending { .. } => {
                 self.add_waiter(child_index, id, WaitKind::OperatorStart);
-                self.child[child_index].incident = self.current_incident;
+                self.put_group_on_trial(child_index, &self.restart_group_of(node_index, child_index));
                 self.restart_group(node_index, child_index, false);
             }
             ChildStatus::Parked => {
-                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.add_operator_start(child_index, id);
                 self.unpark(child_index);
             }
             ChildStatus::Down | ChildStatus::Waiting | ChildStatus::Done => {
-                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.add_operator_start(child_index, id);
                 self.bring_up(child_index);
             }
         }
@@ -481,7 +492,7 @@ impl Engine {
                 self.sort_children_by_plan(node_index);
                 self.link_edges(child_index);
                 self.record_fact(child_index, What::StartedByHand);
-                self.add_waiter(child_index, id, WaitKind::OperatorStart);
+                self.add_operator_start(child_index, id);
                 self.bring_up(child_index);
                 None
             }

@@ -1,5 +1,7 @@
 //! Scripted tests for the supervision rules that go beyond OTP.
 
+#[path = "rules/contain.rs"]
+mod contain;
 #[path = "rules/essential.rs"]
 mod essential;
 #[path = "rules/extended.rs"]

@@ -205,6 +205,9 @@ fn write_supervisor(
     if sup.manual {
         keys += " manual";
     }
+    if sup.contains_failures {
+        keys += " contains_failures";
+    }
     if let Some(after) = sup.retry_after {
         let _ = write!(keys, " retry_after={}", after.as_millis());
     }

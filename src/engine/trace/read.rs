@@ -236,6 +236,7 @@ fn read_supervisor(
         exhausted: keys.named("exhausted", EXHAUSTED)?.unwrap_or(default.exhausted),
         retry_after: keys.time("retry_after")?,
         manual: keys.flag("manual"),
+        contains_failures: keys.flag("contains_failures"),
         children: match strategy {
             Strategy::SimpleOneForOne if children.len() == 1 => {
                 Children::Template(Box::new(children.remove(0)))

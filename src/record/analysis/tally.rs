@@ -68,6 +68,9 @@ struct ChildTally {
     counts: Counts,
     /// How the last generation exited, which becomes the reason for the next restart.
     last_exit: Option<Restarted>,
+    /// The generation that exited last, and the last one whose restart was counted.
+    exited: u64,
+    restarted: u64,
     /// The generation that was started last, and its start time on the monotonic clock.
     started: Option<(u64, Time)>,
 }
@@ -86,7 +89,8 @@ impl Tally {
                 | FactKind::Restart
                 | FactKind::DraggedAlong
                 | FactKind::RestartedByApply
-        ) {
+        ) && !fact.blames_dependency()
+        {
             return;
         }
         let entry = match self.0.get_mut(fact.path.as_str()) {
@@ -104,19 +108,23 @@ impl Tally {
                 return;
             }
             FactKind::Ended | FactKind::StartFailed => {
-                entry.last_exit = Some(restart_reason(fact));
+                (entry.last_exit, entry.exited) = (Some(restart_reason(fact)), fact.generation);
                 return;
             }
             // The restart is decided before the process has exited.
             FactKind::Sick => {
-                entry.last_exit = Some(Restarted::Unhealthy);
+                (entry.last_exit, entry.exited) = (Some(Restarted::Unhealthy), fact.generation);
                 return;
             }
             FactKind::DraggedAlong => Restarted::Sibling,
             FactKind::RestartedByApply => Restarted::Apply,
+            // The child may have been restarted before its dependency turned out to be the cause.
+            _ if fact.blames_dependency() && entry.restarted == entry.exited => return,
+            _ if fact.blames_dependency() => Restarted::Sibling,
             _ if fact.number("count") == Some(0) && fact.number("period") != Some(0) => Restarted::Manual,
             _ => entry.last_exit.unwrap_or(Restarted::Exit),
         };
+        entry.restarted = fact.generation.max(entry.exited);
         *entry.counts.restarts.entry(why).or_default() += 1;
     }
 

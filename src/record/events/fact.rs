@@ -13,7 +13,7 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::spec::{Exhausted, Strategy};
 use woodward_engine::{ByApply, Exit, Fact, FailedStart, PathId, Reason, Time, What};
 
-use super::kinds::FactKind;
+use super::kinds::{DEPENDENCY_DOWN, FactKind};
 use crate::plan::{Probe, WorkerPlan, container};
 use crate::record::Who;
 use crate::record::format::{self, leaf, span};
@@ -145,6 +145,11 @@ impl FactLine {
     /// Returns whether this is an OTP-style report, which repeats other events.
     pub fn is_report(&self) -> bool {
         self.kind.starts_with("report_")
+    }
+
+    /// Returns whether the event charges the child's last failure to one of its dependencies.
+    pub(crate) fn blames_dependency(&self) -> bool {
+        self.kind == DEPENDENCY_DOWN
     }
 
     /// Returns whether the event is about the state of a failover group.
@@ -321,6 +326,13 @@ impl FactWriter<'_> {
             What::Ended { exit, reason, asked } => (FactKind::Ended, self.ended(exit, reason, asked)),
             What::Sick => (FactKind::Sick, self.sick()),
             What::Restart { .. } => (FactKind::Restart, self.restart()),
+            What::DraggedAlong { with } if self.fact.blamed_dependency().is_some() => {
+                let dependency = (self.scene.path)(with);
+                let text =
+                    format!("its dependency {} went down, so the failure is not counted", leaf(&dependency));
+                self.put("dependency", dependency);
+                (FactKind::from(DEPENDENCY_DOWN), text)
+            }
             What::DraggedAlong { with } => {
                 let with = (self.scene.path)(with);
                 let text = format!("restarts together with {}", leaf(&with));

@@ -19,6 +19,10 @@ pub enum Weight {
 
 use Weight::{Error, Info, Notice, Warning};
 
+/// The kind of event that charges a child's failure to the dependency in its field `dependency`. It belongs to the incident of
+/// that dependency.
+pub(crate) const DEPENDENCY_DOWN: &str = "dependency_down";
+
 /// The description of one kind of event.
 #[derive(Debug)]
 pub struct Kind {
@@ -120,6 +124,9 @@ kinds! {
     Declined "declined" Info
         "A service was skipped"
         "Its start condition was not met. This is not a failure: the service counts as completed.";
+    "dependency_down" Notice
+        "A service has failed because of its dependency"
+        "The service exited while @WOODWARD_DEPENDENCY@ was down or restarting. This does not count toward any restart limit. The service is started again when its dependency is up.";
     DependentsSkipped "dependents_skipped" Warning
         "A service stops before some of its dependents on other hosts"
         "The hosts named in the message did not respond, or did not stop their dependent services in time. They react when they next receive the state of the service. Run `woodward status` on those hosts.";

@@ -199,9 +199,11 @@ pub(in crate::runtime) struct SavedPath {
     /// The names and values of an instance's arguments.
     #[serde(skip_serializing_if = "is_default")]
     pub(in crate::runtime) arguments: Vec<(String, String)>,
-    /// `None` unless an apply has started it recently.
+    /// `None` unless an apply or an operator has started it recently.
     #[serde(skip_serializing_if = "is_default")]
     trial: Option<SavedTrial>,
+    #[serde(skip_serializing_if = "is_default")]
+    trial_by_operator: bool,
 }
 
 /// The stored form of [`SavedChild`].
@@ -371,6 +373,7 @@ impl SavedPath {
             child: saved.child.map(Into::into),
             arguments,
             trial: None,
+            trial_by_operator: saved.trial_by_operator,
         }
     }
 
@@ -405,6 +408,7 @@ impl SavedPath {
             exit: self.exit.map(Into::into),
             reason: self.reason.map(Into::into),
             instances: self.instances,
+            trial_by_operator: self.trial_by_operator,
             window: window(self.window),
             child: self.child.map(|child| SavedChild { key, ..child.into() }),
         }
@@ -606,6 +610,7 @@ mod tests {
             exit,
             reason: Some(Reason::NotReady),
             instances: 2,
+            trial_by_operator: true,
             window: SavedWindow { len: 1, runs: vec![(1, 2)] },
             child: Some(child),
         };

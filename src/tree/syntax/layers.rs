@@ -10,6 +10,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use super::foreign::Foreign;
 use super::value::{self, Data, Table, Value};
 use crate::tree::expansion::variables::{Variables, align_declarations};
 use crate::tree::keys::{self, Role};
@@ -46,6 +47,12 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
     if !text.contains('\n') {
         // Old Mac files end their lines with a carriage return.
         text = text.replace('\r', "\n");
+    }
+    if let Some(foreign) = Foreign::of(path, &text) {
+        let message = format!("cannot read {}: it is {}, not a tree file", path.display(), foreign.what);
+        let hint = format!("convert it with: {}", foreign.import_command(path));
+        vars.report.without_span(Severity::Error, message).hint(hint);
+        return None;
     }
     let dir = source::directory(path);
     let file = vars.report.sources.add(Source { name: path.display().to_string(), dir, text, scope });

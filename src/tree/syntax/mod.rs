@@ -3,6 +3,7 @@
 pub(super) mod decode;
 pub(super) mod decoded;
 pub mod files;
+pub(super) mod foreign;
 pub(super) mod layers;
 pub(super) mod value;
 #[cfg(feature = "full")]

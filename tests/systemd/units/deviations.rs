@@ -54,7 +54,64 @@ fn every_deviation_has_a_row_and_a_test() {
         assert!(readme.contains(&row), "docs/reference/unit-deviations.md has no row\n{row}");
         assert!(tests.contains(&format!("fn {test}()")), "no test {test}");
     }
-    assert_eq!(readme.matches("\n| `").count(), Deviation::ALL.len(), "a row names no deviation");
+    for name in WITHOUT_VARIANT {
+        assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
+    }
+    let rows = Deviation::ALL.len() + WITHOUT_VARIANT.len();
+    assert_eq!(readme.matches("\n| `").count(), rows, "a row names no deviation");
+}
+
+/// The deviations that only the command line reports, because `Deviation` cannot gain variants.
+const WITHOUT_VARIANT: [&str; 2] = ["dependents-count", "manual-start-counts"];
+
+/// Returns a tree that tolerates no restart, in which `b` depends on `a` and fails to start if `/run/typo` exists.
+fn without_restarts() -> String {
+    let b = "[[child]]\nid = \"b\"\nafter = [\"a\"]\nbackoff = false\n\
+             command = [\"sh\", \"-c\", \"[ ! -e /run/typo ] && exec sleep infinity\"]\n";
+    format!(
+        "id = \"t\"\norder = \"dependencies\"\nintensity = 0\n{}{b}{}",
+        sleeper("a", ""),
+        sleeper("c", "")
+    )
+}
+
+#[test]
+fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
+    let bed = crate::support::bed::Bed::new();
+    let reported = |tree: &str, mode: &str| {
+        bed.write("t.toml", tree);
+        let accept =
+            "--accept=stop-does-not-last,start-reaches-below,no-generation,own-variables,leftovers-asked";
+        let args =
+            ["units", "generate", "t.toml", "--json", "--systemd=252", "--strict", accept, "--mode", mode];
+        let report: serde_json::Value =
+            serde_json::from_str(&bed.client_ok(&args)).expect("the report is JSON");
+        let deviations = report["deviations"].as_array().expect("an array");
+        WITHOUT_VARIANT
+            .map(|name| deviations.iter().any(|found| found["name"] == name && found["path"] == "t"))
+    };
+    let tree = without_restarts();
+    assert_eq!(reported(&tree, "native"), [true; 2]);
+    assert_eq!(reported(&tree, "auto"), [true; 2]);
+    assert_eq!(reported(&tree, "supervised"), [false; 2]);
+    assert_eq!(reported(&format!("semantics = \"otp\"\n{tree}"), "native"), [false; 2]);
+    bed.client_ok(&["units", "generate", "t.toml", "--accept", &WITHOUT_VARIANT.join(",")]);
+}
+
+#[test]
+fn deviation_dependents_count() {
+    let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &without_restarts());
+    bed.wait("systemctl -q is-active t-b && systemctl -q is-active t-c");
+    bed.sh("systemctl stop t-a; systemctl kill -s KILL t-b");
+    bed.wait("! systemctl -q is-active t-c");
+}
+
+#[test]
+fn deviation_manual_start_counts() {
+    let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &without_restarts());
+    bed.wait("systemctl -q is-active t-b && systemctl -q is-active t-c");
+    bed.sh("touch /run/typo; systemctl restart t-b 2>/dev/null; true");
+    bed.wait("! systemctl -q is-active t-c");
 }
 
 const STOPPED: &str = "! systemctl -q is-active t-a";

@@ -11,7 +11,8 @@ use super::random_tree::command;
 
 /// Returns the text of the rewritten tree.
 pub fn text(tree: &Tree, id: &str) -> String {
-    let mut text = format!("id = {id:?}\n");
+    // Units do not contain failures as `semantics = "services"` does, which `deviations.rs` shows.
+    let mut text = format!("id = {id:?}\nsemantics = \"otp\"\n");
     supervisor(&mut text, &tree.root, "child");
     text
 }

@@ -39,7 +39,7 @@ pub struct RenderArgs {
     pub strict: bool,
     /// Accept these deviations, by name
     #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = deviation)]
-    pub accept: Vec<Deviation>,
+    pub accept: Vec<String>,
     /// Pass an environment variable to the tree
     ///
     /// Give NAME to pass its current value, or NAME=VALUE. By default the tree is read with an
@@ -132,7 +132,7 @@ impl RenderArgs {
             program: self.program.clone().unwrap_or_else(this_program),
             vars: reading.vars.into_iter().chain(host).collect(),
             environment: reading.environment.into_iter().collect(),
-            accepted: self.accept.clone(),
+            accepted: self.accept.iter().filter_map(|name| Deviation::named(name)).collect(),
         }
     }
 }
@@ -151,8 +151,14 @@ fn mode(text: &str) -> Result<Mode, String> {
     Mode::ALL.iter().copied().find(|mode| mode.name() == text).ok_or_else(names)
 }
 
-fn deviation(text: &str) -> Result<Deviation, String> {
-    Deviation::named(text).ok_or_else(|| one_of(Deviation::ALL.iter().map(|deviation| deviation.name())))
+fn deviation(text: &str) -> Result<String, String> {
+    let names = || {
+        Deviation::ALL
+            .iter()
+            .map(|deviation| deviation.name())
+            .chain(units::containment::ALL.map(|(name, _)| name))
+    };
+    if names().any(|name| name == text) { Ok(text.to_owned()) } else { Err(one_of(names())) }
 }
 
 fn one_of<'a>(names: impl Iterator<Item = &'a str>) -> String {

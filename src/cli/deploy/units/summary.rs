@@ -9,8 +9,8 @@ use serde::Serialize;
 
 use crate::tools::systemd::Rendered;
 use crate::ui::style::{WIDTH, blanks, wrap};
-use crate::units::Mode;
 use crate::units::manifest::{File, Step, What};
+use crate::units::{Mode, containment};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 
 /// The report of a rendering.
@@ -26,7 +26,7 @@ pub struct Report {
     pub units: Vec<Unit>,
     /// The mode that `auto` chose for each subtree, in tree order.
     pub choices: Vec<Choice>,
-    /// The deviations, in tree order.
+    /// The deviations in tree order, followed by those of [`containment`].
     pub deviations: Vec<Deviation>,
     /// With `--template`, the units that the template cannot express.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -106,6 +106,17 @@ impl Report {
     pub fn new(rendered: &Rendered) -> Report {
         let Rendered { plan, options, rendering, .. } = rendered;
         let accepted = |deviation| options.accepted.contains(&deviation);
+        let is_native = |path: &str| {
+            options.mode == Mode::Native
+                || rendering.choices.iter().any(|choice| choice.path == path && choice.mode == Mode::Native)
+        };
+        let uncontained = containment::deviations(plan).into_iter().filter(|found| is_native(&found.path));
+        let uncontained = uncontained.map(|found| Deviation {
+            path: found.path,
+            name: found.name,
+            text: found.text.to_owned(),
+            accepted: false,
+        });
         Report {
             tree: plan.tree.id.to_string(),
             mode: options.mode.name(),
@@ -133,6 +144,7 @@ impl Report {
                     text: deviates.text.clone(),
                     accepted: accepted(deviates.deviation),
                 })
+                .chain(uncontained)
                 .collect(),
             misfits: rendered
                 .misfits

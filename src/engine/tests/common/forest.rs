@@ -66,6 +66,7 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
         auto_shutdown,
         order,
         manual: false,
+        contains_failures: beyond && random.chance(60),
         initial_start: if beyond && random.chance(50) { InitialStart::Retry } else { InitialStart::Fail },
         exhausted: if beyond && random.chance(20) { Exhausted::Park } else { Exhausted::Escalate },
         retry_after: (beyond && random.chance(30)).then(|| Duration::from_millis(random.next() % 5000)),

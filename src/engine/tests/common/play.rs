@@ -21,6 +21,7 @@
 //! |---|---|
 //! | `open s`, `close s`, `start a`, `ask a 5000`, `kill a` | effects; `ask` is a stop request with its timeout in ms |
 //! | `restart a 1`, `backoff a 500`, `limit a`, `parked a`, `ready s` | history events; `backoff` has its end time |
+//! | `a blames b` | the failure of `a` is charged to its dependency `b` |
 //! | `reply ok` | the reply to a request |
 //! | `ended GaveUp` | the end of the tree |
 
@@ -201,6 +202,30 @@ impl ScriptRunner {
         self.drain_events();
     }
 
+    /// Returns a new engine that has adopted the saved state and the running processes of this one.
+    pub fn succeed(self, tree: &str) -> ScriptRunner {
+        let mut next = ScriptRunner::new(tree);
+        let Some(Event::Request { verb: Verb::AddTree(tree), .. }) = next.boot.take() else {
+            panic!("a tree")
+        };
+        let rows = self.engine.rows();
+        let trials = rows.iter().map(|row| (self.engine.path(row.path), self.engine.trial(row.path)));
+        next.engine.expect_trials(trials.collect());
+        let alive = self.running.iter().filter(|(_, generation)| self.engine.path_of(**generation).is_some());
+        let found = alive.map(|(path, &generation)| Found {
+            path: path.clone(),
+            generation,
+            key: None,
+            fate: Fate::Started,
+        });
+        let mut effects = Vec::new();
+        next.engine.adopt(self.now, *tree, &self.engine.save(), found.collect(), &mut effects);
+        (next.now, next.running, next.requests) = (self.now, self.running, self.requests);
+        next.record_effects(effects);
+        next.drain_events();
+        next
+    }
+
     fn request(&mut self, what: &str) -> Event {
         let (who, verb) = what.split_once(':').expect("a colon");
         self.requests += 1;
@@ -277,6 +302,9 @@ impl ScriptRunner {
                     What::LimitExceeded { .. } => format!("limit {name}"),
                     What::Parked { until: None } => format!("parked {name}"),
                     What::Parked { until: Some(until) } => format!("parked {name} {}", until.0),
+                    What::DraggedAlong { .. } => {
+                        format!("{name} blames {}", self.name(fact.blamed_dependency()?))
+                    }
                     What::Adopted => format!("adopted {name}"),
                     What::Stuck => format!("stuck {name}"),
                     What::Ready if self.supervisors.contains(&fact.path) => format!("ready {name}"),

@@ -75,7 +75,7 @@ pub struct World {
     position: HashMap<String, usize>,
     /// The `after` dependencies of each path.
     after: HashMap<String, Vec<String>>,
-    windows: HashMap<String, Vec<u64>>,
+    windows: HashMap<String, Vec<(Time, String)>>,
     unanswered: HashSet<ReqId>,
     requests: u64,
     last_gen: u64,
@@ -663,14 +663,27 @@ impl World {
                     What::LimitExceeded { .. } if self.engine.trial(fact.path) != Trial::None => {
                         self.windows.remove(path.rsplit_once('/').map_or("", |(above, _)| above));
                     }
+                    What::DraggedAlong { with } if fact.blamed_dependency().is_some() => {
+                        let above = path.rsplit_once('/').map_or("", |(above, _)| above);
+                        let dependency = self.engine.path(with);
+                        let is_planned =
+                            self.after.get(&path).is_some_and(|after| after.contains(&dependency));
+                        let is_changed = self.mix.applies > 0 || self.order_unchecked.contains(above);
+                        assert!(is_planned || is_changed, "{path} blames {dependency}");
+                        // The restarts of the last second may have been taken back.
+                        let is_recent = |at: Time| self.now.since(at) <= Duration::from_secs(1);
+                        if let Some(window) = self.windows.get_mut(above) {
+                            window.retain(|(at, of)| *of != path || !is_recent(*at));
+                        }
+                    }
                     What::Restart { count, intensity, period, own_limit, .. } if count > 0 => {
                         assert!(count <= intensity, "{path}: restart {count} of {intensity}");
                         if !own_limit {
                             let above = path.rsplit_once('/').map_or("", |(above, _)| above).to_owned();
                             let second = self.now.seconds();
                             let window = self.windows.entry(above).or_default();
-                            window.retain(|s| s + u64::from(period) >= second);
-                            window.push(second);
+                            window.retain(|(at, _)| at.seconds() + u64::from(period) >= second);
+                            window.push((self.now, path.clone()));
                             assert!(
                                 window.len() <= intensity as usize,
                                 "{path}: {window:?} within {period} s"

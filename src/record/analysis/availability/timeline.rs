@@ -251,6 +251,7 @@ impl TimelineBuilder {
             FactKind::Backoff | FactKind::LimitExceeded | FactKind::Parked => {
                 self.count_exit_as_fault(&fact.path)
             }
+            _ if fact.blames_dependency() => self.count_exit_as_fault(&fact.path),
             FactKind::AutoShutdown => {
                 let cause = new_cause(&fact.path, "exited and shut its supervisor down");
                 self.origins.insert(fact.incident, Origin { condition: Condition::Planned, cause });

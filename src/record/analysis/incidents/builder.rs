@@ -2,7 +2,8 @@
 //!
 //! Every service that is down belongs to exactly one incident, and an incident is open while it has such a service. A failure
 //! continues the incident in which its service is down, or the service's own incident if that ended less than [`QUIET_TIME`]
-//! ago. Any other failure begins a new incident, and so does a command that concerns nothing that is down.
+//! ago. Any other failure begins a new incident, and so does a command that concerns nothing that is down. A failure that the
+//! engine then charges to a dependency is moved to the incident of that dependency.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
@@ -19,6 +20,8 @@ use crate::record::view::{self, Row, State, View};
 const QUIET_TIME: u64 = 60_000;
 /// How much older than the events the view can be, in milliseconds.
 const VIEW_LAG: u64 = 5000;
+/// The longest time between a failure and the event that charges it to a dependency, in milliseconds.
+const BLAME_DELAY: u64 = 2000;
 /// The most entries in the lists of one incident.
 const MAX_PATHS: usize = 100;
 const MAX_ESCALATIONS: usize = 20;
@@ -49,6 +52,10 @@ struct Draft {
     down: usize,
     /// When a service last went down or came back.
     changed: u64,
+    /// The engine's incident number of its last failure, and the draft that had this number before.
+    last_number: (u64, Option<usize>),
+    /// It has turned out to be part of another incident.
+    is_merged: bool,
 }
 
 /// Drafts are referred to by their index in `drafts`.
@@ -155,6 +162,7 @@ impl Builder {
                 self.changed_by_apply(&fact);
             }
             FactKind::JobFailed => {}
+            _ if fact.blames_dependency() => self.charge_to_dependency(&fact),
             _ => self.host_event(&fact),
         }
     }
@@ -177,7 +185,14 @@ impl Builder {
             actions: Vec::new(),
             lines: Vec::new(),
         };
-        self.drafts.push(Draft { incident, affected: BTreeSet::new(), down: 0, changed: fact.at });
+        self.drafts.push(Draft {
+            incident,
+            affected: BTreeSet::new(),
+            down: 0,
+            changed: fact.at,
+            last_number: (0, None),
+            is_merged: false,
+        });
         self.drafts.len() - 1
     }
 
@@ -250,7 +265,10 @@ impl Builder {
             Some(number) => number,
             None => self.begin(fact, Kind::Failure, describe_failure(fact)),
         };
-        self.by_number.insert(fact.incident, number);
+        let before = self.by_number.insert(fact.incident, number);
+        if before != Some(number) {
+            self.drafts[number].last_number = (fact.incident, before);
+        }
         self.last_failure.insert(fact.path.clone(), (fact.generation, number));
         if !is_counted {
             self.take_down(&fact.path, fact.at, number);
@@ -270,6 +288,41 @@ impl Builder {
         for action in with_ancestors(&fact.path).filter_map(|path| self.last_action.get(path)) {
             if fact.at.saturating_sub(action.at) <= QUIET_TIME {
                 add_action(incident, action);
+            }
+        }
+    }
+
+    /// Moves the last failure of a service, with its consequences, to the incident of the dependency that caused it.
+    fn charge_to_dependency(&mut self, fact: &FactLine) {
+        self.count_normal_exit(fact);
+        let is_this_failure = |&from: &usize| {
+            let Draft { incident, changed, .. } = &self.drafts[from];
+            (incident.kind, &incident.path) == (Kind::Failure, &fact.path)
+                && fact.at.saturating_sub(*changed) <= BLAME_DELAY
+        };
+        let from = self.last_failure.get(&fact.path).map(|last| last.1).filter(is_this_failure);
+        let into = match self.by_number.get(&fact.incident) {
+            Some(&number) if Some(number) == from => self.drafts[number].last_number.1,
+            number => number.copied(),
+        };
+        let Some(into) = into else { return };
+        self.affect(into, &fact.path);
+        let Some(from) = from else { return };
+        let draft = &mut self.drafts[from];
+        self.by_number.extend([(fact.incident, into), (draft.last_number.0, into)]);
+        // If the failure has continued an older incident of the service, that incident stays.
+        draft.is_merged = fact.at.saturating_sub(draft.incident.began) <= BLAME_DELAY;
+        draft.incident.failures = draft.incident.failures.saturating_sub(1);
+        let mut moved = if draft.is_merged { std::mem::take(&mut draft.affected) } else { BTreeSet::new() };
+        moved.insert(fact.path.clone());
+        for path in moved {
+            self.affect(into, &path);
+            if self.down.get(&path) == Some(&from) {
+                self.release(&path, fact.at, Outcome::Recovered);
+                self.take_down(&path, fact.at, into);
+            }
+            if let Some(last) = self.last_failure.get_mut(&path).filter(|last| last.1 == from) {
+                last.1 = into;
             }
         }
     }
@@ -333,6 +386,9 @@ impl Builder {
         });
         if matches!(name, "stop" | "restart") && fact.incident != 0 {
             self.by_number.insert(fact.incident, number);
+        } else if name == "start" {
+            // The start of a running service has the number of that service's last incident.
+            self.by_number.entry(fact.incident).or_insert(number);
         }
     }
 
@@ -483,7 +539,8 @@ impl Builder {
         let tops: HashSet<&str> = query.paths.iter().map(String::as_str).collect();
         let is_selected = |path: &String| with_ancestors(path).any(|path| tops.contains(path));
         // A command that only led to a failure, such as a signal, is listed with that failure instead of on its own.
-        let failures = self.drafts.iter().filter(|draft| draft.incident.kind == Kind::Failure);
+        let failures =
+            self.drafts.iter().filter(|draft| draft.incident.kind == Kind::Failure && !draft.is_merged);
         let listed: HashSet<(u64, String)> = failures
             .flat_map(|draft| &draft.incident.actions)
             .map(|action| (action.at, action.path.clone()))
@@ -500,11 +557,12 @@ impl Builder {
                 && listed.contains(&(incident.began, incident.path.clone()));
             !is_idle_apply
                 && !is_repeated
+                && !draft.is_merged
                 && (draft.down > 0 || draft.changed >= query.since)
                 && query.until.is_none_or(|until| incident.began <= until)
                 && (tops.is_empty() || is_selected(&incident.path) || draft.affected.iter().any(is_selected))
         };
-        let complete = |Draft { mut incident, affected, down, changed }| {
+        let complete = |Draft { mut incident, affected, down, changed, .. }| {
             incident.actions.sort_by_key(|action| action.at);
             let ended = (down == 0).then_some(changed);
             Incident {

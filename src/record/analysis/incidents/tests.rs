@@ -32,6 +32,26 @@ fn a_crash_loop_is_one_incident_until_the_service_has_stayed_up_for_a_minute() {
 }
 
 #[test]
+fn failures_that_were_seen_before_that_of_their_dependency_join_its_incident() {
+    let blame = |at, number, path| event(at, number, path, 0, "dependency_down");
+    let ([web, web_ready], [api, api_ready], [db, db_ready]) =
+        (crash(1000, "t/web"), crash(1010, "t/api"), crash(1020, "t/db"));
+    let found = all([
+        web,
+        api,
+        blame(1010, 1010, "t/web"),
+        db,
+        blame(1020, 1020, "t/api"),
+        db_ready,
+        api_ready,
+        web_ready,
+    ]);
+    let [one] = found.as_slice() else { panic!("{found:?}") };
+    assert_eq!((one.path.as_str(), one.failures, one.outcome), ("t/db", 1, Outcome::Recovered));
+    assert_eq!(one.affected, ["t/api", "t/web"]);
+}
+
+#[test]
 fn a_normal_exit_is_a_failure_only_if_a_restart_follows() {
     let exit = |path| event(5, 2, path, 1, "ended").with("reason", "normal");
     assert_eq!(all([exit("t/a")]), []);

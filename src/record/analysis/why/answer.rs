@@ -43,9 +43,12 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
                 );
             }
             let root = parent(path).map(|_| path.split('/').next().unwrap_or(path));
-            let with = match chain.own_events().any(|fact| fact.is(FactKind::StartedByApply)) {
-                true => " by an apply".to_owned(),
-                false => root.map(|root| format!(" with {root}")).unwrap_or_default(),
+            let with = match chain.cause().filter(|cause| cause.is(FactKind::StartedByHand)) {
+                _ if chain.own_events().any(|fact| fact.is(FactKind::StartedByApply)) => {
+                    " by an apply".to_owned()
+                }
+                Some(start) => format!(" {}", start.by_whom()),
+                None => root.map(|root| format!(" with {root}")).unwrap_or_default(),
             };
             return format!("{path} was started{with} and has not been restarted since");
         }
@@ -156,6 +159,7 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
         FactKind::Released => "was released",
         FactKind::StoppedByHand => "was stopped",
         FactKind::TreeEnded => "ended",
+        _ if last.blames_dependency() => "exited",
         _ => return format!("last reported: {}", last.text),
     }
     .to_owned()
@@ -169,6 +173,16 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     let itself = cause.path == chain.path;
     let whom = if itself { "it" } else { cause.path.as_str() };
     let by = || cause.by_whom();
+    if let Some(failed) =
+        chain.unresolved_start_failure().filter(|failed| failed.path == chain.path && itself)
+        && matches!(cause.kind(), FactKind::StartedByHand | FactKind::Restart)
+    {
+        return Some(format!(
+            "after a manual start failed ({}); it was requested {}",
+            failed.outcome(),
+            by()
+        ));
+    }
     let fate = match cause.kind() {
         FactKind::Ended if chain.chaos.is_some() => "was killed by chaos".to_owned(),
         FactKind::Ended => describe_exit(cause),

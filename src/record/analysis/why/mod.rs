@@ -281,16 +281,36 @@ impl<'a> Chain<'a> {
         }
     }
 
+    /// Returns the last failed start of a service at or below the path, or of the service that caused the incident, unless
+    /// that service has come up since.
+    fn unresolved_start_failure(&self) -> Option<&'a FactLine> {
+        let cause = self.cause()?;
+        let is_failed_start = |fact: &FactLine| match fact.kind() {
+            FactKind::StartFailed => fact.word("why") != Some("child"),
+            FactKind::Ended => fact.word("reason") == Some("not_ready"),
+            _ => false,
+        };
+        let mut recovered = HashSet::new();
+        self.events.iter().rev().copied().find(|fact| {
+            if fact.is(FactKind::Ready) || fact.is(FactKind::Done) {
+                recovered.insert(fact.path.clone());
+            }
+            is_failed_start(fact)
+                && (is_within(&fact.path, self.path) || fact.path == cause.path)
+                && !recovered.contains(&fact.path)
+        })
+    }
+
     /// Returns the last output of the child that exited.
     fn last_lines(&self, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Vec<Line> {
         let ends = |fact: &&&FactLine| matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed);
-        // Use the cause if it is an exit or a failed start, and otherwise the path's last failed attempt.
+        // Use the start that still fails, else the cause if it is an exit, else the path's last exit.
         let Some(cause) = self.cause() else { return Vec::new() };
         let ended = match ends(&&cause) {
             true => Some(cause),
             false => self.events.iter().filter(ends).rfind(|fact| fact.path == self.path).copied(),
         };
-        let Some(ended) = ended else { return Vec::new() };
+        let Some(ended) = self.unresolved_start_failure().or(ended) else { return Vec::new() };
         let lines = lines(&ended.path);
         let its = lines.iter().filter(|line| line.path == ended.path && line.generation == ended.generation);
         let mut last: Vec<Line> = its.rev().take(LAST_LINES).map(|line| (**line).clone()).collect();

@@ -1,0 +1,137 @@
+//! `woodward init`: writes a first tree file.
+
+use std::fs::{self, File};
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use crate::daemon::trees::is_id;
+use crate::tree::{self, Foreign, write};
+use crate::util::report::{self, Code, Failure};
+
+/// The usual names of the files that `woodward import` converts.
+const IMPORTABLE: [&str; 6] = [
+    "Procfile",
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yaml",
+    "docker-compose.yml",
+    "supervisord.conf",
+];
+
+/// Write a short, commented tree file to start from
+///
+/// In this tree, a service that keeps crashing is parked and retried later, and
+/// the other services keep running. An existing file is never overwritten.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Write the tree to this file [default: ID.toml]
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Id of the tree [default: the name of the current directory]
+    #[arg(long, value_name = "ID")]
+    id: Option<String>,
+    /// The command of the first service, with its arguments
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+/// Runs the command.
+pub fn run(args: &Args) -> ExitCode {
+    report::end(init(args))
+}
+
+fn init(args: &Args) -> Result<Code, Failure> {
+    let here = std::env::current_dir().map_err(|error| {
+        let why = tree::describe_io_error(&error);
+        Failure::new(Code::Failed, format!("cannot find the current directory: {why}"))
+    })?;
+    let id = args.id.clone().unwrap_or_else(|| id_of_directory(&here));
+    if !is_id(&id) {
+        return Err(Failure::usage(format!("cannot use {id:?} as the id of a tree"))
+            .hint("use only letters, digits and _ . : @ -, and do not start with a dot"));
+    }
+    let file = args.output.clone().unwrap_or_else(|| format!("{id}.toml").into());
+    // The command was typed for this directory, wherever the tree is stored.
+    let directory = match here.join(&file).parent() == Some(&here) {
+        true => "\"${dir}\"".to_owned(),
+        false => write::string(&here.to_string_lossy()),
+    };
+    let name = file.to_string_lossy();
+    let name = shlex::try_quote(&name).unwrap_or_default();
+    let written = create(&file, &text(&id, &directory, &args.command));
+    if written.is_ok() {
+        let edit = if args.command.is_empty() { "put your command in it, and " } else { "" };
+        report::print(&format!("wrote {}\n{edit}start it with: woodward run -d {name}\n", file.display()));
+    }
+    for path in IMPORTABLE.map(Path::new).into_iter().filter(|path| path.is_file()) {
+        let text = crate::import::text::read(path).unwrap_or_default();
+        if let Some(foreign) = Foreign::of(path, &text) {
+            let command = foreign.import_command(path);
+            report::print(&format!(
+                "hint: this directory has {}; convert it with: {command}\n",
+                foreign.what
+            ));
+        }
+    }
+    written.map(|()| Code::Done)
+}
+
+fn id_of_directory(directory: &Path) -> String {
+    let name = write::id(&directory.file_name().unwrap_or_default().to_string_lossy());
+    // A leading dash would make the name of the file an option.
+    match name.trim_start_matches(['.', '-', '_']) {
+        "" => "site".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// Returns the tree file. `directory` is a TOML value.
+fn text(id: &str, directory: &str, command: &[String]) -> String {
+    let id = write::string(id);
+    let command = match command {
+        [] => "\"sleep infinity\"   # your program; it must stay in the foreground".to_owned(),
+        // A whole command line in quotes is split into arguments when the tree is read.
+        [line] if line.contains(' ') && !Path::new(line).is_file() => write::string(line),
+        arguments => write::list(arguments),
+    };
+    format!(
+        r#"# A woodward tree. After an edit, run `woodward apply` to restart only what has changed.
+id    = {id}
+order = "dependencies"   # services start in parallel, except as `after` requires
+
+# These keys apply to every service.
+[defaults]
+working_directory = {directory}
+# A service that crashes more than 5 times in 10 minutes is parked: it stays down while
+# the others keep running, and is started again after 5 minutes.
+limit = {{ intensity = 5, period = "10m", retry_after = "5m" }}
+
+[[child]]
+id      = "app"
+command = {command}
+# ready = {{ tcp = "127.0.0.1:8000" }}   # when it is up, and its dependents may start
+
+# [[child]]
+# id      = "worker"
+# command = "./worker"
+# after   = ["app"]
+"#
+    )
+}
+
+/// Writes a new file. It fails if anything exists at that path, even a dangling symbolic link.
+fn create(path: &Path, text: &str) -> Result<(), Failure> {
+    let cannot = |why: &str| Failure::new(Code::Failed, format!("cannot write {}: {why}", path.display()));
+    let mut file = File::create_new(path).map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => {
+            cannot("it already exists").hint("choose another name with --output FILE")
+        }
+        _ => cannot(&tree::describe_io_error(&error)),
+    })?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(|error| {
+        // Half a file would make the next attempt fail too.
+        let _ = fs::remove_file(path);
+        cannot(&tree::describe_io_error(&error))
+    })
+}
