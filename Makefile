@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help build quick debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs release-check bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
+.PHONY: help build quick debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof deploy-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs release-check bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
 
 help:
 	@echo "Build and install"
@@ -30,6 +30,7 @@ help:
 	@echo "  make units           regenerate units/generated from the trees in supervisors"
 	@echo "Long runs"
 	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
+	@echo "  make deploy-proof    two random operators deploy at once, under crashes and upgrades (SEED=1 SEQUENCES=500)"
 	@echo "  make import-proof    compare imported random files with supervisord and honcho (SEED=1 FILES=100; root)"
 	@echo "  make fuzz            fuzz the parsers (FOR=10m of CPU time each, ONLY=calendar; needs cargo-fuzz)"
 	@echo "  make engine-proof    simulate random faults in clusters, in virtual time (SEED=1 COUNT=2000)"
@@ -256,6 +257,10 @@ check: lint-rust
 COUNT ?= 2000
 operator-proof: quick
 	tests/operator/run $(QUICK) --seed $(SEED) --count $(COUNT)
+
+SEQUENCES ?= 500
+deploy-proof: quick
+	tests/operator/deploys $(QUICK) --seed $(SEED) --count $(SEQUENCES)
 
 FILES ?= 100
 import-proof:

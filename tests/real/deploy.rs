@@ -5,6 +5,7 @@ use std::fs::{self, Permissions};
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -32,6 +33,52 @@ fn deploy(bed: &Bed, variable: &str, flags: &[&str], code: i32) -> String {
     let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
     assert_eq!(out.status.code(), Some(code), "{text}");
     text
+}
+
+/// Starts an apply in the background.
+fn pipeline(bed: &Bed, release: &str) -> Child {
+    let mut command = bed.command();
+    command.args(["apply", "--var", &format!("release={release}"), "--rollback"]);
+    command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the program starts")
+}
+
+/// Waits until a pipeline reports that it is waiting, which it does after two seconds.
+fn wait_until_queued(pipeline: &mut Child) {
+    let mut start = [0; 7];
+    pipeline.stderr.as_mut().expect("a pipe").read_exact(&mut start).expect("a message");
+    assert_eq!(&start, b"waiting");
+}
+
+#[track_caller]
+fn assert_exit(pipeline: Child, allowed: &[i32]) {
+    let out = pipeline.wait_with_output().expect("the pipeline exits");
+    assert!(out.status.code().is_some_and(|code| allowed.contains(&code)), "{out:?}");
+}
+
+/// Two pipelines deploy at the same time. The application fails every request if its own migration has not run.
+fn overlap_pipelines(bed: &Bed, serves: impl Fn(&str)) {
+    // The second pipeline waits for the migration of the first, and a retry of the second joins it.
+    let slow = bed.write("v3.slow", "");
+    let first = pipeline(bed, "v3");
+    bed.wait("the migration", |bed| bed.client_ok(&["logs", "shop/migrate"]).contains("a large table"));
+    let (mut second, mut retry) = (pipeline(bed, "v4"), pipeline(bed, "v4"));
+    wait_until_queued(&mut second);
+    wait_until_queued(&mut retry);
+    serves("v2 3");
+    fs::remove_file(slow).expect("the file exists");
+    assert_exit(first, &[0, 75]);
+    assert_exit(second, &[0]);
+    assert_exit(retry, &[0]);
+    serves("v4 5");
+
+    // A fix supersedes a release that never becomes ready, and the clients that were queued meanwhile get their responses.
+    let hanging = pipeline(bed, "hanging-web");
+    bed.wait("the release to hang", |bed| bed.state("shop/web") == "starting");
+    assert_exit(pipeline(bed, "v5"), &[0]);
+    assert_exit(hanging, &[75]);
+    serves("v5 7");
+    bed.client_ok(&["rollback", "shop"]);
+    serves("v4 7");
 }
 
 #[test]
@@ -84,6 +131,8 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
     assert_eq!(bed.pid("shop/worker1"), second_worker, "the rollout stopped at the first worker");
     serves("v2 3");
 
+    overlap_pipelines(&bed, serves);
+
     // Use a limit in the tree file instead of `--timeout`, so that a slow machine does not make the rollback
     // time out as well.
     let site = include_str!("deploy/site.toml")
@@ -91,7 +140,7 @@ fn no_request_is_refused_during_good_and_bad_deploys() {
     bed.write("site.toml", &site);
     let text = deploy(&bed, "release=hanging-web", &["--rollback"], 1);
     assert!(text.contains("not ready in time") && text.contains("; rolled back"), "{text}");
-    serves("v2 4");
+    serves("v4 8");
 
     stop.store(true, Ordering::Relaxed);
     let responses = requests.join().expect("the request loop ends").expect("every request succeeds");

@@ -74,6 +74,7 @@ pub struct Bed {
     /// The PID of the daemon of a killed keeper until it is known to have exited, or 0.
     orphaned_daemon: AtomicI32,
     settings: Option<PathBuf>,
+    program: PathBuf,
     /// Environment variables that only the test build obeys.
     hooks: Vec<(&'static str, std::ffi::OsString)>,
 }
@@ -85,7 +86,14 @@ impl Bed {
             .prefix("woodward-bed")
             .tempdir()
             .expect("a temporary directory can be made");
-        Bed { dir, keeper: None, orphaned_daemon: AtomicI32::new(0), settings: None, hooks: Vec::new() }
+        Bed {
+            dir,
+            keeper: None,
+            orphaned_daemon: AtomicI32::new(0),
+            settings: None,
+            program: program(),
+            hooks: Vec::new(),
+        }
     }
 
     /// Runs this tree and waits until it is up.
@@ -161,6 +169,11 @@ impl Bed {
         self.settings = Some(self.write("woodward.toml", text));
     }
 
+    /// Makes later commands use another program, such as that of a release.
+    pub fn set_program(&mut self, file: &Path) {
+        file.clone_into(&mut self.program);
+    }
+
     /// Kills the keeper with SIGKILL and waits for it, so that `woodward run` can be started again.
     pub fn kill_keeper(&mut self) {
         kill(self.keeper_pid(), libc::SIGKILL);
@@ -179,7 +192,7 @@ impl Bed {
         // Each command appears to come from a different login, because taking over services must not depend
         // on that.
         static LOGINS: AtomicU32 = AtomicU32::new(0);
-        let program = if self.hooks.is_empty() { program() } else { PathBuf::from(TEST_BUILD) };
+        let program = if self.hooks.is_empty() { self.program.as_path() } else { Path::new(TEST_BUILD) };
         let mut command = Command::new(program);
         command
             .envs(self.hooks.iter().map(|(name, value)| (name, value)))

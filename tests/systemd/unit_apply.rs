@@ -145,3 +145,30 @@ fn install_and_apply_finish_even_if_standard_output_is_closed() {
     unread("apply", "");
     assert_ne!(applied.main_pids()["t-a.service"], before["t-a.service"]);
 }
+
+#[test]
+fn the_services_of_a_supervised_unit_are_deployed_as_a_revision() {
+    let a = child("a", "");
+    let applied = ApplyFixture { bed: Systemd::with(&tree(&[a.clone(), child("b", "")]), |_, _| {}) };
+    let (bed, command) = (&applied.bed, "woodward units apply /etc/woodward/trees/t.toml --mode supervised");
+    bed.sh(&format!("{command} --now"));
+    let pids = || ["t/a", "t/b"].map(|path| bed.pid(path));
+    let before = pids();
+    applied.write(&tree(&[a.clone(), child("b", "environment = { X = \"1\" }")]));
+    let plan = bed.sh(&format!("{command} --dry-run"));
+    assert!(plan.contains("deploys   t.service  its services change: stay 1, restart 1"), "{plan}");
+    assert_eq!(pids(), before);
+    assert_eq!(bed.sh(command), plan);
+    assert_eq!(bed.pid("t/a"), before[0]);
+    bed.sh(&format!("grep -qz X=1 /proc/{}/environ", bed.pid("t/b")));
+    assert!(bed.sh(command).contains("nothing changes"));
+    bed.sh("woodward rollback t");
+    bed.sh(&format!("! grep -qz X=1 /proc/{}/environ", bed.pid("t/b")));
+
+    applied.write(&tree(&[
+        a,
+        "[[child]]\nid = \"b\"\ncommand = \"sh -c 'echo no license; exit 3'\"".to_owned(),
+    ]));
+    let output = bed.sh(&format!("{command} 2>&1; echo exit $?"));
+    assert!(output.contains("no license") && output.ends_with("exit 1"), "{output}");
+}

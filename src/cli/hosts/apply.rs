@@ -1,8 +1,12 @@
 //! `apply -H`: sends each host its files, checks them on all hosts, and only then applies them host by host.
+//! `rollback -H` is checked and carried out in the same way.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::change::{Change, Step, print_output};
+use super::invocation::Invocation;
+use super::revisions;
 use super::site::{Running, Site, concurrently};
 use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::protocol::{Request, Survey};
@@ -12,7 +16,9 @@ use crate::util::diagnostic::source::is_toml;
 use crate::util::report::{Code, Failure};
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
-    let source = site.invocation.arguments.first().map(Path::new);
+    let is_rollback = site.invocation.command == "rollback";
+    let names_tree = is_rollback || site.invocation.has("undo");
+    let source = site.invocation.arguments.first().filter(|_| !names_tree).map(Path::new);
     if let Some((source, Err(error))) = source.map(|source| (source, source.metadata())) {
         let why = crate::tree::describe_io_error(&error);
         return Err(Failure::new(Code::Config, format!("cannot read {}: {why}", source.display()))
@@ -26,12 +32,27 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             "install the files on the hosts first, and then run both the dry run and the apply without FILE",
         ));
     }
-    let hosts = site.survey(&site.query(&[])).await?;
+    let hosts =
+        if names_tree { revisions::survey(site).await? } else { site.survey(&site.query(&[])).await? };
+    let mut targets =
+        if is_rollback { revisions::rollback_targets(site, &hosts).await? } else { BTreeMap::new() };
     let mut change = Change::new(site, &hosts);
     let mut checks = Vec::new();
     for (number, host) in hosts.iter().enumerate() {
         let Ok((link, survey)) = &host.answer else { continue };
-        let steps = steps(site, source, &host.name, survey)?;
+        if names_tree && revisions::lacks_tree(site, host) {
+            change.skip(number, "no such tree runs on this host");
+            continue;
+        }
+        let invocation = match targets.remove(&host.name) {
+            None => site.invocation.clone(),
+            Some(Ok(revision)) => site.invocation.clone().with("to", Some(revision.to_string())),
+            Some(Err(problem)) => {
+                change.fail(number, problem);
+                continue;
+            }
+        };
+        let steps = steps(site, invocation, source, &host.name, survey)?;
         if steps.is_empty() {
             change.skip(number, "the directory has no file for this host");
             continue;
@@ -93,16 +114,20 @@ fn is_standby(survey: &Survey, step: &Step) -> bool {
 /// Returns the check and the apply of each tree file for a host.
 fn steps(
     site: &Site,
+    invocation: Invocation,
     source: Option<&Path>,
     host: &str,
     survey: &Survey,
 ) -> Result<Vec<(Request, Step)>, Failure> {
-    let invocation = site.invocation.clone();
     let Some(source) = source else {
+        let arguments = &site.invocation.arguments;
+        let mut words = vec![invocation.command.clone()];
         let options = ["undo", "remove"].into_iter().filter(|option| invocation.has(option));
-        let description = options.fold("apply".to_owned(), |text, option| format!("{text} --{option}"));
-        let request = Request::Run(site.command(invocation.words(&[])));
-        let check = Request::Run(site.command(invocation.with("dry-run", None).words(&[])));
+        words.extend(options.map(|option| format!("--{option}")).chain(arguments.iter().cloned()));
+        words.extend(invocation.values("to").map(|number| format!("--to {number}")));
+        let description = words.join(" ");
+        let request = Request::Run(site.command(invocation.words(arguments)));
+        let check = Request::Run(site.command(invocation.with("dry-run", None).words(arguments)));
         return Ok(vec![(check, Step { description, request })]);
     };
     let vars: Vec<(String, String)> =

@@ -17,17 +17,20 @@ use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream};
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
-use tokio::sync::mpsc;
+use tokio::sync::{RwLock, mpsc};
 use tokio::task::spawn_blocking;
 
 use crate::control::client::REQUESTER_VARIABLE;
 use crate::control::hosts::Process;
 use crate::control::hosts::bundle::Bundle;
+use crate::control::hosts::deploy::{Deploy, Outcome};
 use crate::control::hosts::install::Installation;
 use crate::control::hosts::mux::Mux;
 use crate::control::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request};
 use crate::control::message::Problem;
+use crate::record::format::span;
 use crate::util::report::{self, Code, Failure};
+use crate::util::values::quantities::duration;
 
 /// Serve the requests of -H on standard input and output
 #[derive(clap::Args)]
@@ -61,11 +64,16 @@ async fn serve() -> io::Result<()> {
             mux.heartbeat();
         }
     };
-    let accept = |channel| drop(tokio::spawn(answer(BufReader::new(channel))));
+    let deploying = Arc::new(RwLock::new(()));
+    let accept = |channel| drop(tokio::spawn(answer(BufReader::new(channel), deploying.clone())));
     tokio::select! {
-        _ = mux.receive(BufReader::new(input), Duration::MAX, accept) => Ok(()),
-        never = heartbeats => never,
+        _ = mux.receive(BufReader::new(input), Duration::MAX, accept) => {}
+        () = heartbeats => {}
     }
+    mux.close();
+    // A deploy outlives its client, because its outcome decides which files stay on the host.
+    drop(deploying.write().await);
+    Ok(())
 }
 
 fn nonblocking(fd: BorrowedFd<'_>) -> io::Result<OwnedFd> {
@@ -74,7 +82,8 @@ fn nonblocking(fd: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     fd.try_clone_to_owned()
 }
 
-async fn answer(mut channel: BufReader<DuplexStream>) -> io::Result<()> {
+/// Serves one request. A deploy holds a read lock on `deploying` until it has finished.
+async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>) -> io::Result<()> {
     let (sender, mut outputs) = mpsc::channel(64);
     let request = match protocol::read(&mut channel).await? {
         Request::Survey(query) => {
@@ -92,7 +101,7 @@ async fn answer(mut channel: BufReader<DuplexStream>) -> io::Result<()> {
         let code = match request {
             Request::Run(command) => execute(command, &sender).await,
             Request::Check(bundle) => check(bundle, &sender).await,
-            Request::Apply(bundle, command) => apply(bundle, command, &sender).await,
+            Request::Apply(bundle, command) => apply(bundle, command, &sender, deploying).await,
             Request::Survey(_) | Request::Connect(_) => return,
         };
         if let Err(problem) = &code {
@@ -178,20 +187,60 @@ async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, Pro
     Ok(0)
 }
 
-async fn apply(bundle: Bundle, mut command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
-    let installation = blocking(move || {
-        let installation = Installation::prepare(&bundle)?;
-        installation.store().map(|()| Arc::new(installation))
-    })
-    .await?;
+/// Starts a deploy and waits for its exit code. The deploy goes on if this future is dropped or `--timeout` expires.
+async fn apply(
+    bundle: Bundle,
+    mut command: Command,
+    outputs: &mpsc::Sender<Output>,
+    deploying: Arc<RwLock<()>>,
+) -> Result<u8, Problem> {
     let rolls_back = command.args.iter().any(|arg| arg == "--rollback");
-    command.args.insert(command.args.len().min(1), format!("--socket={}", installation.socket.display()));
-    command.args.push(installation.file.display().to_string());
-    let code = execute(command, outputs).await?;
-    // After a timeout the daemon goes on, and may still apply the files.
-    let may_continue = code == Code::TryAgain.number() && !rolls_back;
-    if code != 0 && !may_continue && blocking(move || installation.restore_if_unused()).await? {
+    // Without `--rollback`, the timeout would end the command before the outcome is known.
+    let option = command.args.iter().position(|arg| !rolls_back && arg.starts_with("--timeout="));
+    let timeout = option.and_then(|at| duration(command.args.remove(at).split_once('=')?.1).ok());
+    let (outputs, guard) = (outputs.clone(), deploying.read_owned().await);
+    let task = tokio::spawn(async move {
+        let _guard = guard;
+        deploy(bundle, command, rolls_back, &outputs).await
+    });
+    let timeout = timeout.unwrap_or(Duration::MAX);
+    let Ok(result) = tokio::time::timeout(timeout, task).await else {
+        let error = format!("cannot apply: timed out after {}; the apply continues", span(timeout));
+        return Err(Problem::with_code(Code::TryAgain, error).hint("woodward revisions"));
+    };
+    result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}
+
+/// Stores the files, applies them, and restores the previous files unless the new ones are to stay.
+async fn deploy(
+    bundle: Bundle,
+    mut command: Command,
+    rolls_back: bool,
+    outputs: &mpsc::Sender<Output>,
+) -> Result<u8, Problem> {
+    let (deploy, lock) = blocking(move || Deploy::begin(&bundle)).await?;
+    let Installation { socket, file, .. } = &deploy.installation;
+    command.args.insert(command.args.len().min(1), format!("--socket={}", socket.display()));
+    command.args.push(file.display().to_string());
+    let (sender, mut receiver) = mpsc::channel(1);
+    let relay = async move {
+        let mut lock = Some(lock);
+        while let Some(output) = receiver.recv().await {
+            // The command prints nothing here until the daemon has read the files.
+            if matches!(output, Output::Stdout(_)) {
+                drop(lock.take());
+            }
+            let _ = outputs.send(output).await;
+        }
+    };
+    let (code, ()) = tokio::join!(async move { execute(command, &sender).await }, relay);
+    let outcome = match code {
+        Ok(0) => Outcome::Live,
+        _ if rolls_back => Outcome::Abandoned,
+        _ => Outcome::NotLive,
+    };
+    if blocking(move || deploy.finish(outcome)).await? {
         let _ = outputs.send(Output::Stderr("the previous files were restored".to_owned())).await;
     }
-    Ok(code)
+    code
 }

@@ -104,18 +104,10 @@ impl<'a> Change<'a> {
 
     /// Records that the result is unknown on the hosts whose steps were running.
     fn mark_interrupted(&mut self) {
-        let invocation = &self.site.invocation;
-        let copies_files = invocation.command == "apply" && !invocation.arguments.is_empty();
+        let is_deploy = matches!(self.site.invocation.command.as_str(), "apply" | "rollback");
+        let command = if is_deploy { "revisions" } else { "status" };
         for (host, progress) in self.hosts.iter().zip(&mut self.progress).filter(|(_, one)| one.is_running) {
-            let name = &host.name;
-            let hint = match copies_files {
-                true => format!(
-                    "the new files may still be installed on {name}, even with --rollback; \
-                     check woodward status -H {name}, and {}",
-                    how_to_go_back(name)
-                ),
-                false => format!("woodward status -H {name}"),
-            };
+            let hint = format!("woodward {command} -H {}", host.name);
             let error = "the command was interrupted, and the operation may continue on the host";
             progress.problem = Some(Problem::with_code(Code::TryAgain, error).hint(hint));
         }
@@ -242,11 +234,6 @@ async fn next_signal(signals: Option<&SignalPipe>) -> Option<Signal> {
     Signal::try_from(i32::from(reader.read_u8().await.ok()?)).ok()
 }
 
-/// Returns the advice for undoing an apply that has copied files to `host`.
-fn how_to_go_back(host: &str) -> String {
-    format!("go back by applying the previous file: woodward apply PREVIOUS_FILE -H {host}")
-}
-
 /// Prints to standard output. A closed pipe must not end a change halfway with the exit code 0, so errors are ignored.
 pub(super) fn print(text: &str) {
     let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes());
@@ -270,12 +257,12 @@ async fn perform(host: String, link: Link, steps: Vec<Step>, json: bool) -> (usi
         if let (_, Some(mut problem)) = running.finish().await {
             // The daemon does not know that its files were replaced.
             if matches!(step.request, Request::Apply(..))
-                && let Some(hint) = problem.hint.as_mut().filter(|hint| hint.contains("apply --undo"))
+                && let Some(hint) = problem.hint.as_mut()
+                && ["apply --undo", "woodward rollback"].iter().any(|command| hint.contains(command))
             {
-                let back = how_to_go_back(&host);
                 *hint = format!(
-                    "apply --undo would leave the new files installed on {host}; \
-                     fix the cause and apply again, or {back}"
+                    "a rollback would leave the new files installed on {host}; fix the cause and apply again, \
+                     or go back by applying the previous file: woodward apply PREVIOUS_FILE -H {host}"
                 );
             }
             return (done, Some(problem));

@@ -10,6 +10,7 @@ mod invocation;
 mod is_up;
 mod output;
 mod plan;
+mod revisions;
 mod site;
 mod status;
 mod survey;
@@ -26,10 +27,12 @@ use invocation::Invocation;
 use site::Site;
 
 /// The commands that only read.
-const QUERIES: [&str; 6] = ["status", "is-up", "logs", "events", "why", "incidents"];
+const QUERIES: [&str; 7] = ["status", "is-up", "logs", "events", "why", "incidents", "revisions"];
 /// The commands that change something, host by host.
-const CHANGES: [&str; 10] =
-    ["start", "stop", "restart", "reload", "signal", "hold", "release", "apply", "upgrade", "shutdown"];
+const CHANGES: [&str; 11] = [
+    "start", "stop", "restart", "reload", "signal", "hold", "release", "apply", "rollback", "upgrade",
+    "shutdown",
+];
 /// The commands that run here and show the daemons of all hosts together.
 const CONSOLES: [&str; 2] = ["top", "web"];
 /// The commands that run here and connect the terminal to a service on one host.
@@ -80,6 +83,10 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
                 .action(ArgAction::SetTrue),
         );
     }
+    if name == "rollback" {
+        let digest = companion("digest", "Go to the revision with this digest on every host");
+        options.push(digest.value_name("DIGEST").conflicts_with("to"));
+    }
     if name == "upgrade" {
         options.push(
             companion("json", "Print the plan and the results as JSON lines").action(ArgAction::SetTrue),
@@ -128,7 +135,8 @@ fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
             "logs" | "events" => output::merge(&site).await,
             "why" => output::explain(&site).await,
             "incidents" => output::incidents(&site).await,
-            "apply" => apply::run(&site).await,
+            "revisions" => revisions::list(&site).await,
+            "apply" | "rollback" => apply::run(&site).await,
             _ => plan::run(&site).await,
         }
     });

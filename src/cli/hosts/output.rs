@@ -25,6 +25,9 @@ use crate::util::report::{self, Code, Failure};
 const BATCH_TIME: Duration = Duration::from_millis(100);
 const MAX_BATCH: usize = 10_000;
 
+/// The output of a command on a host, and why the command failed.
+pub(super) type Response = (String, Option<Problem>);
+
 /// Starts `invocation` on each host that has some of its paths. A host that is unreachable has a problem instead.
 async fn start(
     site: &Site,
@@ -47,11 +50,7 @@ async fn start(
 }
 
 /// Runs `invocation` on the hosts, and returns each host's output and problem.
-async fn collect(
-    site: &Site,
-    hosts: &[Surveyed],
-    invocation: &Invocation,
-) -> Vec<(String, (String, Option<Problem>))> {
+async fn collect(site: &Site, hosts: &[Surveyed], invocation: &Invocation) -> Vec<(String, Response)> {
     let finish = |(host, running): (String, Result<Running, Problem>)| async move {
         match running {
             Ok(running) => (host, running.finish().await),
@@ -61,9 +60,12 @@ async fn collect(
     concurrently(start(site, hosts, invocation).await.into_iter().map(finish)).await
 }
 
-/// Prints the output of each host under its name.
+/// Runs the command, and prints the output of each host under its name.
 pub(super) async fn pages(site: &Site, hosts: &[Surveyed]) -> Code {
-    let all = collect(site, hosts, &site.invocation).await;
+    print_pages(site, &collect(site, hosts, &site.invocation).await)
+}
+
+pub(super) fn print_pages(site: &Site, all: &[(String, Response)]) -> Code {
     for (number, (host, (text, problem))) in all.iter().enumerate() {
         let is_only_host = site.is_single && all.len() == 1 && site.hosts[0] == *host;
         if !(text.is_empty() || is_only_host || site.invocation.has("svg")) {
@@ -89,7 +91,7 @@ pub(super) async fn explain(site: &Site) -> Result<Code, Failure> {
         return Ok(pages(site, &hosts).await);
     }
     let all = collect(site, &hosts, &site.invocation).await;
-    let object = |(host, (text, problem)): &(String, (String, Option<Problem>))| {
+    let object = |(host, (text, problem)): &(String, Response)| {
         let explanations = match serde_json::from_str(text) {
             Ok(Value::Array(several)) => several,
             one => one.into_iter().collect(),

@@ -34,6 +34,8 @@ pub(super) struct Site {
     pub parallel: Option<usize>,
     pub keep_going: bool,
     pub json: bool,
+    /// The revision that `rollback --digest` names.
+    pub digest: Option<String>,
     /// The name under which requests are recorded on the hosts.
     pub operator: String,
     groups: Groups,
@@ -71,6 +73,7 @@ impl Site {
             parallel: matches.try_get_one::<u16>("parallel").ok().flatten().map(|count| usize::from(*count)),
             keep_going: flag("keep-going"),
             json: flag("json"),
+            digest: matches.try_get_one::<String>("digest").ok().flatten().cloned(),
             operator: format!("{user}@{}", Options::of_this_process().host),
             groups,
         })

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use base64ct::{Base64, Encoding};
 use nix::unistd::{AccessFlags, access};
+use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, normalize};
 use crate::control::client::Client;
@@ -28,8 +29,8 @@ use crate::util::input;
 use crate::util::report::Code;
 
 /// The contents and the permissions of files, by their real paths. `None` stands for a file that does not exist.
-#[derive(Clone, Debug, Default)]
-struct FileSet(BTreeMap<PathBuf, Option<(Vec<u8>, u32)>>);
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct FileSet(pub BTreeMap<PathBuf, Option<(Vec<u8>, u32)>>);
 
 /// A bundle that has passed the check.
 pub(crate) struct Installation {
@@ -39,10 +40,14 @@ pub(crate) struct Installation {
     pub file: PathBuf,
     /// What will change, as lines of text.
     pub summary: Vec<String>,
-    run: PathBuf,
-    running: Option<Plan>,
-    new: FileSet,
-    old: FileSet,
+    pub(super) run: PathBuf,
+    pub(super) tree: String,
+    /// The hash of the tree's files.
+    version: u64,
+    /// All files of the bundle, the ones that differ from the disk, and the contents that these replace.
+    pub(super) staged: FileSet,
+    pub(super) new: FileSet,
+    pub(super) old: FileSet,
 }
 
 impl Installation {
@@ -80,7 +85,7 @@ impl Installation {
             _ => {}
         }
         let (mut new, mut old, mut summary) = (FileSet::default(), FileSet::default(), Vec::new());
-        for (path, content) in staged.0 {
+        for (path, content) in staged.0.clone() {
             let before = read_if_exists(&path).map_err(|error| cannot_write(&path, &error))?;
             let action = match (&before, &content) {
                 (Some((before, _)), Some((after, _))) if before == after => continue,
@@ -102,36 +107,21 @@ impl Installation {
         if summary.is_empty() {
             summary.push(format!("{} is up to date", file.display()));
         }
-        Ok(Installation { socket, file, summary, run, running, new, old })
+        let (tree, version) = (plan.tree.id.to_string(), plan.version);
+        Ok(Installation { socket, file, summary, run, tree, version, staged, new, old })
     }
 
-    /// Writes the files. If one cannot be written, the others are restored.
-    pub(crate) fn store(&self) -> Result<(), Problem> {
-        self.new.write().inspect_err(|_| drop(self.old.write()))
-    }
-
-    /// Restores the previous files if the daemon still runs the previous tree, because it refused the new one or rolled it
-    /// back. Returns whether it did.
-    pub(crate) fn restore_if_unused(&self) -> Result<bool, Problem> {
-        let Some(applied) = Applied::kept(&self.run) else { return Ok(false) };
-        let now = running_plan(&applied, &self.file);
-        if now.is_none() && applied.sources().iter().any(|source| source.file == self.file) {
-            // It is not known which files are in effect.
-            return Ok(false);
-        }
-        if self.old.0.is_empty()
-            || now.as_ref().map(|plan| &plan.version) != self.running.as_ref().map(|plan| &plan.version)
-        {
-            return Ok(false);
-        }
-        self.old.write().map(|()| true)
+    /// Returns whether the daemon's configuration was read from these files.
+    pub(super) fn is_in_effect(&self) -> bool {
+        let running = Applied::kept(&self.run).and_then(|applied| running_plan(&applied, &self.file));
+        running.is_some_and(|plan| plan.version == self.version)
     }
 }
 
 /// A daemon, and the place of a tree's file.
-struct Destination {
+pub(super) struct Destination {
     socket: PathBuf,
-    run: PathBuf,
+    pub run: PathBuf,
     /// The daemon's `trees` setting.
     trees: PathBuf,
     applied: Applied,
@@ -139,7 +129,7 @@ struct Destination {
 }
 
 impl Destination {
-    fn find(bundle: &Bundle) -> Result<Destination, Problem> {
+    pub(super) fn find(bundle: &Bundle) -> Result<Destination, Problem> {
         let socket = bundle.socket.clone().or_else(|| target::Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
         let name = bundle.name.display();
@@ -275,7 +265,7 @@ fn read_if_exists(path: &Path) -> io::Result<Option<(Vec<u8>, u32)>> {
     }
 }
 
-fn cannot_write(path: &Path, error: &io::Error) -> Problem {
+pub(super) fn cannot_write(path: &Path, error: &io::Error) -> Problem {
     let message = format!("cannot write {}: {}", path.display(), describe_io_error(error));
     match error.kind() {
         ErrorKind::PermissionDenied => Problem::with_code(Code::NotPermitted, message)
@@ -286,7 +276,7 @@ fn cannot_write(path: &Path, error: &io::Error) -> Problem {
 
 impl FileSet {
     /// Makes the disk match this set. It tries every file, and returns the first error.
-    fn write(&self) -> Result<(), Problem> {
+    pub(super) fn write(&self) -> Result<(), Problem> {
         let results = self.0.iter().map(|(path, content)| {
             let written = match content {
                 Some((bytes, mode)) => replace(path, bytes, *mode),

@@ -10,6 +10,7 @@
 //! through the [`gateway`] instead.
 
 pub(crate) mod bundle;
+pub(crate) mod deploy;
 pub(crate) mod gateway;
 pub(crate) mod install;
 pub(crate) mod link;

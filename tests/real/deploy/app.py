@@ -16,8 +16,11 @@ def sql(statement: str) -> str:
 
 
 def application(_environment: object, respond: Callable[[str, list[tuple[str, str]]], object]) -> list[bytes]:
-    """Answers with the release of this process and the number of migrations in the database."""
-    body = f"{RELEASE} {sql('SELECT count(*) FROM migrations')}".encode()
+    """Answers with the release of this process and the number of migrations, or fails if the release's own migration is missing."""
+    migrations = sql("SELECT release FROM migrations").split()
+    if RELEASE not in migrations:
+        raise LookupError(f"{RELEASE} is served without its migration")
+    body = f"{RELEASE} {len(migrations)}".encode()
     respond("200 OK", [("Content-Length", str(len(body)))])
     return [body]
 
@@ -26,6 +29,9 @@ def migrate() -> None:
     sql("CREATE TABLE IF NOT EXISTS migrations (release text)")
     if RELEASE == "bad-migration":
         sql("ALTER TABLE missing ADD COLUMN price int")
+    while os.path.exists(f"{RELEASE}.slow"):
+        print("rewriting a large table", flush=True)
+        time.sleep(0.1)
     sql(f"INSERT INTO migrations VALUES ('{RELEASE}')")
 
 

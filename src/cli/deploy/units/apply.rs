@@ -8,6 +8,7 @@
 //! 4. Rename the files into place and run `daemon-reload`.
 //! 5. Enqueue all restarts at once, so that systemd orders them as one transaction and adds the units that
 //!    follow through `PartOf=`.
+//! 6. Have the daemon of each supervised unit that kept running apply the tree file.
 //!
 //! systemd stores the restart marks, so an interrupted apply can be finished by the next one without a state
 //! file.
@@ -22,6 +23,7 @@ use super::install::{check_name_conflicts, units_to_disable};
 use super::render_args::RenderArgs;
 use super::render_args::strict_failure;
 use super::summary::Report;
+use super::supervised::Supervised;
 use crate::tools::systemd::Rendered;
 use crate::tools::systemd::systemctl::{Manager, unit_patterns};
 use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
@@ -35,7 +37,8 @@ use crate::util::report::{self, Code, Failure, print_stderr};
 ///
 /// Prints the plan, then carries it out. Only units whose change requires a restart
 /// are restarted, along with the units that systemd restarts with them. Stopped
-/// units stay stopped.
+/// units stay stopped. In a supervised unit, the daemon applies the tree file as a
+/// new revision.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -69,7 +72,7 @@ struct ChangeRow {
 
 /// Runs `woodward units apply`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let _wait = WaitMonitor::for_systemd("apply the units", &args.timeout);
+    let wait = WaitMonitor::for_systemd("apply the units", &args.timeout);
     let rendered = args.asked.render()?;
     rendered.warnings.iter().for_each(print_stderr);
     if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
@@ -81,8 +84,13 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
     let mut place = if args.dry_run { UnitDir::open_read_only(&dir)? } else { UnitDir::open(&dir)? };
     let steps = place.steps(&rendered.plan.tree.id, &files)?;
-    let forecast = predict_changes(args, &rendered, &manager, &place, &files, &steps)?;
-    let told = format_forecast(&rendered.plan.tree.id, &forecast, args.json)?;
+    let (forecast, running) = predict_changes(args, &rendered, &manager, &place, &files, &steps)?;
+    let supervised = Supervised::find(&manager, &files, &running, &rendered.options.source)?;
+    let mut deploys = Vec::new();
+    for one in &supervised {
+        deploys.extend(one.predict()?.map(|summary| (one.unit.as_str(), summary)));
+    }
+    let told = format_forecast(&rendered.plan.tree.id, &forecast, &deploys, args.json)?;
     let heard = args.dry_run || print_plan(&told);
     if args.dry_run {
         report::print(&told);
@@ -103,6 +111,10 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     if manager.is_running() {
         let done = manager.daemon_reload().and_then(|()| start_and_restart(&manager, &forecast));
         done.map_err(|failure| failure.hint(recovery_hint(&forecast)))?;
+    }
+    for one in &supervised {
+        wait.waiting_for(format!("{} to apply the tree", one.unit));
+        one.apply()?;
     }
     Ok(if heard { Code::Done } else { Code::Failed })
 }
@@ -129,7 +141,7 @@ pub(super) fn print_plan(text: &str) -> bool {
     }
 }
 
-/// Predicts what writing `files` would do to the active units.
+/// Predicts what writing `files` would do to the active units. Also returns the units that keep running.
 fn predict_changes(
     args: &Args,
     rendered: &Rendered,
@@ -137,7 +149,7 @@ fn predict_changes(
     place: &UnitDir,
     files: &[File],
     steps: &[Step],
-) -> Result<Forecast, Failure> {
+) -> Result<(Forecast, BTreeSet<String>), Failure> {
     let there: Vec<(&str, String)> = steps
         .iter()
         .filter(|step| step.what != manifest::What::New)
@@ -150,7 +162,10 @@ fn predict_changes(
     let new = Model::of(files.iter().map(|file| (file.name.as_str(), file.text.as_str())), &instances);
     let root = rendered.rendering.units.first().map(|unit| unit.name.clone());
     let wanted = root.into_iter().filter(|_| args.now).collect();
-    Ok(forecast_with_pending(&old, &new, &active, &marked, &wanted))
+    let forecast = forecast_with_pending(&old, &new, &active, &marked, &wanted);
+    let interrupted = [forecast.of(What::Stop), forecast.of(What::Restart)].concat();
+    let running = active.into_iter().filter(|unit| !interrupted.contains(&unit.as_str())).collect();
+    Ok((forecast, running))
 }
 
 /// The current state of a tree's units in systemd.
@@ -226,9 +241,20 @@ pub(super) fn start_and_restart(manager: &Manager, forecast: &Forecast) -> Resul
     Ok(())
 }
 
-/// Formats the forecast as a table or as JSON.
-pub(super) fn format_forecast(tree: &str, forecast: &Forecast, json: bool) -> Result<String, Failure> {
-    let consequences: Vec<ChangeRow> = forecast.fates.iter().map(change_row).collect();
+/// Formats the forecast as a table or as JSON. `deploys` has the supervised units whose services change, each with a summary.
+pub(super) fn format_forecast(
+    tree: &str,
+    forecast: &Forecast,
+    deploys: &[(&str, String)],
+    json: bool,
+) -> Result<String, Failure> {
+    let fates = forecast.fates.iter().filter(|fate| deploys.iter().all(|(unit, _)| *unit != fate.unit));
+    let deploy = |(unit, summary): &(&str, String)| ChangeRow {
+        unit: (*unit).to_owned(),
+        what: "deploys",
+        because: format!("its services change: {summary}"),
+    };
+    let consequences: Vec<ChangeRow> = fates.map(change_row).chain(deploys.iter().map(deploy)).collect();
     if json {
         let text = serde_json::to_string_pretty(&consequences)
             .map_err(|error| Failure::new(Code::Failed, format!("cannot write the report: {error}")))?;
@@ -237,6 +263,9 @@ pub(super) fn format_forecast(tree: &str, forecast: &Forecast, json: bool) -> Re
     let count = |what| forecast.of(what).len();
     let [stop, restart, start] = [What::Stop, What::Restart, What::Start].map(count);
     let mut out = format!("{tree}: {restart} restart, {start} start, {stop} stop");
+    if !deploys.is_empty() {
+        out += &format!(", {} deploy", deploys.len());
+    }
     out += if consequences.is_empty() { "; nothing changes\n" } else { "\n" };
     let wide = consequences.iter().map(|consequence| width(&consequence.unit)).max().unwrap_or(0);
     for ChangeRow { unit, what, because } in consequences {

@@ -20,6 +20,7 @@ mod package;
 mod remove;
 mod render_args;
 mod summary;
+mod supervised;
 mod switch;
 
 use std::process::ExitCode;

@@ -48,7 +48,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         Model::of(files.iter().map(|(name, text)| (name.as_str(), text.as_str())), &instances)
     };
     let forecast = forecast_with_pending(&model(&old), &model(&new), &active, &marked, &BTreeSet::new());
-    print_plan(&format_forecast("units", &forecast, false)?);
+    print_plan(&format_forecast("units", &forecast, &[], false)?);
     stop_and_mark(&manager, &forecast)?;
     manager.daemon_reload()?;
     start_and_restart(&manager, &forecast)?;

@@ -1,0 +1,110 @@
+//! Keeps a host's files in step with its revisions while several `apply -H` commands overlap.
+//!
+//! A lock covers the time from storing the files until the daemon has read them, so no deploy submits another's files. The
+//! deploys then go on side by side, because a fix must be able to supersede a release that hangs. The files on disk belong to
+//! the newest deploy. It inherits the files to go back to from the deploy that it overtook, whose own files may be bad too.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::bundle::Bundle;
+use super::install::{Destination, FileSet, Installation, cannot_write};
+use crate::control::message::Problem;
+use crate::os::clock;
+use crate::util::atomic_file;
+
+/// Files that are stored, and whose apply has no outcome yet.
+pub(crate) struct Deploy {
+    pub installation: Installation,
+}
+
+/// How the apply of a [`Deploy`] has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Live,
+    /// The revision was refused, has failed or was superseded. Its files stay only if the daemon runs them.
+    NotLive,
+    /// Like `NotLive`, but `--rollback` was given, so the files must not stay.
+    Abandoned,
+}
+
+/// The record of a tree's newest unfinished deploy, in the run state.
+#[derive(Serialize, Deserialize)]
+struct Newest {
+    /// The PID and the start time of its bridge.
+    bridge: (i32, u64),
+    /// The files to go back to.
+    previous: FileSet,
+}
+
+impl Deploy {
+    /// Checks and stores the files. Other deploys wait until the returned lock is dropped.
+    pub(crate) fn begin(bundle: &Bundle) -> Result<(Deploy, File), Problem> {
+        let lock = lock(&Destination::find(bundle)?.run)?;
+        let deploy = Deploy { installation: Installation::prepare(bundle)? };
+        let Installation { old, new, .. } = &deploy.installation;
+        let overtaken = deploy.newest();
+        let mut previous = old.clone();
+        previous.0.extend(overtaken.iter().flat_map(|overtaken| overtaken.previous.0.clone()));
+        new.write()
+            .and_then(|()| deploy.record(&Newest { bridge: this_process(), previous }))
+            .inspect_err(|_| drop(old.write()))?;
+        Ok((deploy, lock))
+    }
+
+    /// Leaves the files that the next boot should start. Returns whether the previous files were restored.
+    pub(crate) fn finish(&self, outcome: Outcome) -> Result<bool, Problem> {
+        let Installation { run, staged, .. } = &self.installation;
+        let _lock = lock(run)?;
+        let is_in_effect = || outcome != Outcome::Abandoned && self.installation.is_in_effect();
+        match self.newest() {
+            Some(Newest { bridge, previous }) if bridge == this_process() => {
+                let _ = fs::remove_file(self.record_path());
+                let restores = outcome != Outcome::Live && !is_in_effect() && !previous.0.is_empty();
+                if restores { previous.write().map(|()| true) } else { Ok(false) }
+            }
+            // If the later deploy fails, it goes back to this revision.
+            Some(mut later) if outcome == Outcome::Live => {
+                later.previous.0.extend(staged.0.clone());
+                self.record(&later).map(|()| false)
+            }
+            // A later deploy has failed, and has restored the files from before both.
+            None if is_in_effect() => staged.write().map(|()| false),
+            _ => Ok(false),
+        }
+    }
+
+    /// Returns the tree's newest unfinished deploy, unless its bridge was killed.
+    fn newest(&self) -> Option<Newest> {
+        let newest: Newest = serde_json::from_slice(&fs::read(self.record_path()).ok()?).ok()?;
+        (clock::started(newest.bridge.0) == newest.bridge.1).then_some(newest)
+    }
+
+    fn record(&self, newest: &Newest) -> Result<(), Problem> {
+        let path = self.record_path();
+        let json = serde_json::to_vec(newest).map_err(io::Error::from);
+        json.and_then(|json| atomic_file::replace_unsynced(&path, json, atomic_file::PRIVATE))
+            .map_err(|error| cannot_write(&path, &error))
+    }
+
+    fn record_path(&self) -> PathBuf {
+        self.installation.run.join(format!("copying-{}.json", self.installation.tree))
+    }
+}
+
+fn this_process() -> (i32, u64) {
+    let pid = nix::unistd::getpid().as_raw();
+    (pid, clock::started(pid))
+}
+
+/// Waits for the lock on the tree files of the daemon whose run state is in `run`.
+fn lock(run: &Path) -> Result<File, Problem> {
+    let path = run.join("copying.lock");
+    // The file is opened only for reading, because root may have created it for a daemon of another user.
+    let file = File::options().read(true).custom_flags(nix::libc::O_CREAT).mode(0o644).open(&path);
+    file.and_then(|file| file.lock().map(|()| file)).map_err(|error| cannot_write(&path, &error))
+}
