@@ -17,11 +17,14 @@ mod inspect {
     pub(super) mod events;
     pub(super) mod is_up;
     pub(super) mod logs;
+    pub(super) mod revisions;
     pub(super) mod status;
     pub(super) mod why;
 }
 mod running {
     pub(super) mod command;
+    mod follow;
+    pub(super) mod rollback;
     pub(super) mod run;
 }
 
@@ -52,6 +55,8 @@ Usage: woodward run [OPTIONS] FILE...
        woodward why [PATH]...
        woodward logs|events [-f] [-n N] [--since TIME] [--until TIME] [PATH]...
        woodward start|stop|restart|reload [OPTIONS] PATH...|--all
+       woodward revisions [TREE [NUMBER]]
+       woodward rollback [--to NUMBER] [OPTIONS] [TREE]
        woodward attach [--read-only] [--send TEXT] [--control-keys] PATH
        woodward exec [--no-tty] PATH -- COMMAND [ARGS]...
 
@@ -64,6 +69,7 @@ start, stop, restart, reload:
                 -m TEXT (the reason), --no-wait, --timeout TIME,
                 --arg NAME=VALUE (start), --only (restart),
                 --dry-run (stop, restart), --save (stop)
+rollback:       -m TEXT, --dry-run, --no-wait, --timeout TIME
 attach, exec:   --timeout TIME
 All commands that talk to the daemon take --socket PATH. All but attach and
 exec take --json.
@@ -106,6 +112,8 @@ fn dispatch(name: &str, args: Arguments) -> Result<ExitCode, Failure> {
         "stop" => control("stop", args, &[], &["dry-run", "save"])?,
         "restart" => control("restart", args, &[], &["dry-run", "only"])?,
         "reload" => control("reload", args, &[], &[])?,
+        "revisions" => inspect::revisions::run(parse_revisions(args)?),
+        "rollback" => running::rollback::run(parse_rollback(args)?),
         "attach" => control::attach::run(parse_attach(args)?),
         "exec" => control::exec::run(parse_exec(args)?),
         "--help" | "-h" | "help" => {
@@ -257,6 +265,40 @@ fn parse_logs(args: Arguments) -> Result<inspect::logs::Args, Failure> {
 fn parse_events(args: Arguments) -> Result<inspect::events::Args, Failure> {
     let inspect::logs::Args { paths, follow, lines, filter, json, state, target } = parse_logs(args)?;
     Ok(inspect::events::Args { paths, follow, lines, filter, json, state, target })
+}
+
+fn parse_revisions(args: Arguments) -> Result<inspect::revisions::Args, Failure> {
+    let line = parse_client(args, &[], &[])?;
+    let usage = || {
+        Failure::usage("cannot read the command line: expected a tree and a number")
+            .hint("woodward revisions [TREE [NUMBER]]")
+    };
+    let mut operands = line.paths().into_iter();
+    let (tree, number) =
+        (operands.next(), operands.next().map(|text| text.parse().map_err(|_| usage())).transpose()?);
+    match operands.next() {
+        Some(_) => Err(usage()),
+        None => Ok(inspect::revisions::Args { tree, number, json: line.has("json"), target: target(&line) }),
+    }
+}
+
+fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
+    let line = parse_client(args, &["to", "message", "timeout"], &["dry-run", "no-wait"])?;
+    let mut operands = line.paths();
+    if operands.len() > 1 {
+        return Err(Failure::usage("cannot read the command line: expected one TREE")
+            .hint("woodward rollback [TREE]"));
+    }
+    Ok(running::rollback::Args {
+        tree: operands.pop(),
+        to: line.text("to"),
+        dry_run: line.has("dry-run"),
+        message: line.text("message"),
+        no_wait: line.has("no-wait"),
+        timeout: Timeout { timeout: line.last("timeout", duration)? },
+        json: line.has("json"),
+        target: target(&line),
+    })
 }
 
 /// Returns the only operand, which is the path of a service.

@@ -25,6 +25,8 @@ use crate::runtime::apply::{Refused, Reload, Wanted};
 use crate::runtime::faults::{Done, Fault, FaultError};
 use crate::runtime::view::{Row, View};
 use crate::runtime::{Closed, Handle, InstanceError, ServiceAction, ServiceActionError, Who};
+#[cfg(feature = "full")]
+use crate::runtime::{apply::Operation, changes::Terms};
 
 /// The operations that the server needs from a running daemon.
 pub trait DaemonApi: Clone + Send + Sync + 'static {
@@ -292,17 +294,21 @@ impl DaemonApi for Handle {
 
     #[cfg(feature = "full")]
     async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
-        self.remove_tree(tree, dry, &[], who).await
+        self.submit(Operation::Remove(tree), Terms { who, dry, ..Terms::default() }).into_reloads(dry).await
     }
 
     #[cfg(feature = "full")]
     async fn unfinished(&self, tree: String) -> Vec<String> {
-        self.unfinished(tree).await
+        self.unfinished_paths(&tree).await.unwrap_or_default()
     }
 
     #[cfg(feature = "full")]
     async fn roll_back(&self, trees: Vec<String>, who: Who) -> Result<Vec<Reload>, Refused> {
-        self.roll_back(&trees, who).await
+        if !self.can_undo(&trees) {
+            let trees = trees.join(", ");
+            return Err(Refused::Broken(format!("cannot undo: the last change was not applied to {trees}")));
+        }
+        self.change(Wanted::Before, false, who).await
     }
 
     fn set_values(&self, path: &str) -> Vec<(String, Option<String>)> {

@@ -37,6 +37,8 @@
 //! | `GET /v1/cluster/fence` | The result of testing a node's fence agents, without switching its power |
 //! | `POST /v1/cluster/move`, `drain`, `undrain`, `maintenance`, `forgive`, `stop`, `start`, `confirm` `?group=&node=…` | Responds once the command is stored in the cluster state |
 //! | `POST /v1/apply?file=&undo=&remove=&rollback=&dry_run=&expect=` | JSON lines: the forecast, events as they happen, then the outcomes |
+//! | `GET /v1/revisions?tree=&number=` | The revisions of a tree, or one with its difference from the one before it |
+//! | `POST /v1/rollback?tree=&to=` | Like `apply`, for an earlier revision |
 //! | `POST /v1/set?path=&set.KEY=&save=` | Like `apply`, for the resource limits of a running service |
 //! | `POST /v1/upgrade` | Switches the daemon and the keeper to a new binary |
 //! | `POST /v1/signal`, `reload` `?path=…` | Sends a signal to a service, or makes it reload its configuration |
@@ -69,6 +71,7 @@ pub mod places;
 #[cfg(feature = "full")]
 pub(crate) mod request_size;
 pub mod resolve;
+mod revisions;
 mod server;
 mod show;
 #[cfg(feature = "full")]
@@ -86,8 +89,8 @@ mod upgrade;
 mod uptime;
 #[cfg(feature = "full")]
 pub mod usage;
-pub(crate) mod waiting;
 
+pub(crate) use crate::runtime::waiting;
 /// The name of [`DaemonApi`] in version 0.1.
 #[cfg(feature = "full")]
 #[doc(hidden)]

@@ -54,7 +54,6 @@ impl Params {
 
     /// Removes a comma-separated list, each of whose items must be valid. Unlike in [`Params::parsed`], an empty value is an
     /// error, so that a precondition is not dropped because a script's variable was empty.
-    #[cfg(feature = "full")]
     pub(super) fn take_list(
         &mut self,
         name: &str,

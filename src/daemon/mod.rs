@@ -21,6 +21,7 @@ mod member;
 mod signals;
 mod startup;
 mod status;
+mod terminal;
 pub(crate) mod trees;
 pub(crate) mod trial;
 
@@ -32,9 +33,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
+use nix::unistd::Gid;
 use sd_notify::NotifyState;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+use tokio::sync::oneshot;
 use tokio::task::spawn;
 use woodward_engine::Exit;
 use woodward_engine::effect::TreeEnd;
@@ -49,7 +52,7 @@ use crate::runtime::faults::Faults;
 use crate::runtime::own_unit::OwnUnit;
 use crate::runtime::task::Tasks;
 use crate::runtime::{self, Ends, KernelConfig};
-use crate::settings::{Chaos, Flag};
+use crate::settings::{Chaos, Flag, Setting, Settings};
 use crate::util::report::{Code, Failure, print_stderr};
 use member::{Joined, Member};
 use signals::handle_signals;
@@ -158,7 +161,6 @@ async fn supervise(
     opened_record: &OnceCell<Record>,
 ) -> Result<u8, Failure> {
     let running = trees_running.get();
-    let cannot = |what: &str, e: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {e}"));
     let signals = os.signals();
     let InitialTrees { plans, warnings, applied, is_successor, saved } = load_initial_trees(&args, running)?;
     if !running {
@@ -166,23 +168,8 @@ async fn supervise(
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));
         trees::pinned_directory(&plans).inspect(|warning| print_stderr(warning));
     }
-    let (loaded, settings_error) = load_settings(&args, is_successor)?;
-    let settings = loaded.settings.clone();
-    let mut refused = Vec::from_iter(settings_error.into_iter().chain(loaded.ignored().cloned()));
-    let group = match socket_group(&settings) {
-        Err(failure) if is_successor => {
-            refused.push(failure.message);
-            None
-        }
-        group => group?,
-    };
-    #[cfg(feature = "full")]
-    let (settings, invalid_alert_settings) = {
-        let mut settings = settings;
-        let disabled = alerts::disable_invalid(&mut settings);
-        refused.extend(disabled.iter().cloned());
-        (settings, loaded.ignored().cloned().chain(disabled).collect())
-    };
+    let checked = check_settings(&args, is_successor)?;
+    let (settings, group) = (checked.settings, checked.group);
     if !running {
         trees::check_strict_groups(&plans, &settings)?;
     }
@@ -190,21 +177,8 @@ async fn supervise(
     let directory = directory::prepare(&plans, &settings, !running && !is_successor)?;
     let member = member::prepare(&plans, &settings, args.trees.at.as_deref(), os, &args.run).await?;
     let evict_within = settings.evict_within();
-    let places = Places { settings: settings.clone(), ..Places::new(args.run.clone(), args.history.clone()) };
-    let record = Record::open(places, Some(os.clone()));
-    let record = record.map_err(|e| cannot("keep records", e))?;
-    let _ = opened_record.set(record.clone());
-    // A subscriber is already set only if this runs twice in one process, as in a test.
-    let _ = tracing::dispatcher::set_global_default(record.diagnostics());
-    for why in refused {
-        record.fact(FactLine::note(clock::wall(), 0, "", 0, "settings_refused", why));
-    }
-    record.keep();
-    let listener = bind(&args.socket, group).map_err(|e| {
-        let code = if matches!(e, BindError::Running { .. }) { Code::TryAgain } else { Code::NotPermitted };
-        Failure::new(code, e.to_string())
-    })?;
-    let listener = UnixListener::from_std(listener).map_err(|e| cannot("listen", e))?;
+    let record = open_record(&args, &settings, os, opened_record, checked.refused)?;
+    let listener = listen(&args, group)?;
     let notify = NotifyServer::open(os, &args.run.join("notify"), report_unauthorized(record.clone()));
     let notify = notify.map_err(|e| cannot("listen for sd_notify", e))?;
 
@@ -222,7 +196,7 @@ async fn supervise(
     };
     #[cfg(feature = "full")]
     let (watch, alert_tester) =
-        alerts::watch(&settings, os, &kernel_config.record, member.is_some(), invalid_alert_settings)?;
+        alerts::watch(&settings, os, &kernel_config.record, member.is_some(), checked.invalid_alerts)?;
     let (upgrades, upgrade_requests) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
     trees_running.set(true);
@@ -235,10 +209,10 @@ async fn supervise(
     let directory = directory::connect(directory, &handle, cluster.clone());
     #[cfg(feature = "full")]
     let own_unit = OwnUnit::new(os.clone());
-    let known = Arc::new((args.set.clone(), loaded.said.clone()));
+    let known = Arc::new((args.set.clone(), checked.said.clone()));
     let server_config = ServerConfig {
         group,
-        settings: effective_settings(&args, loaded.said),
+        settings: effective_settings(&args, checked.said),
         upgrades: Some(upgrades),
         #[cfg(feature = "full")]
         cluster: cluster.clone(),
@@ -253,19 +227,8 @@ async fn supervise(
     spawn(trim_memory_after_changes(handle.clone()));
     let notifier = args.notified.then(|| spawn(notify_service_manager(handle.clone(), os.clone())));
 
-    let end = tokio::select! {
-        // If the trees have terminated, their result takes precedence over any other branch that is ready.
-        biased;
-        ends = ended => {
-            let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot continue: the daemon's main task (the dispatcher) failed"))?;
-            DaemonExit::Code(exit_code(&ends))
-        }
-        file = wait_for_upgrade(upgrade_requests, os) => DaemonExit::Replaced(file),
-        _ = signal_handler => return Err(Failure::new(Code::TryAgain, "cannot continue: the keeper (the parent process of all services) has exited")),
-        () = cluster_failed(&mut joined) => {
-            return Err(Failure::new(Code::TryAgain, "cannot continue: this node's cluster task failed"));
-        }
-    };
+    let end =
+        wait_for_exit(ended, wait_for_upgrade(upgrade_requests, os), signal_handler, &mut joined).await?;
     if let DaemonExit::Code(_) = end {
         os.notify(&[NotifyState::Stopping]);
         notify.close();
@@ -283,12 +246,115 @@ async fn supervise(
         directory.finish().await;
     }
     handle.record().close().await;
-    match end {
-        DaemonExit::Code(code) => {
-            #[cfg(feature = "full")]
-            own_unit.stop().await;
-            Ok(code)
+    let code = finish(end, &handle, os).await;
+    #[cfg(feature = "full")]
+    own_unit.stop().await;
+    Ok(code)
+}
+
+fn cannot(what: &str, error: std::io::Error) -> Failure {
+    Failure::new(Code::TryAgain, format!("cannot {what}: {error}"))
+}
+
+/// The settings that a daemon runs with.
+struct CheckedSettings {
+    settings: Settings,
+    /// Each setting as it was read, with its origin.
+    said: Vec<Setting>,
+    /// The Unix group that may use the control socket.
+    group: Option<Gid>,
+    /// Why settings are not in effect.
+    refused: Vec<String>,
+    #[cfg(feature = "full")]
+    invalid_alerts: Vec<String>,
+}
+
+/// Loads the settings, and leaves out those that are invalid but not worth stopping for.
+fn check_settings(args: &Args, is_successor: bool) -> Result<CheckedSettings, Failure> {
+    let (loaded, settings_error) = load_settings(args, is_successor)?;
+    let settings = loaded.settings.clone();
+    let mut refused = Vec::from_iter(settings_error.into_iter().chain(loaded.ignored().cloned()));
+    let group = match socket_group(&settings) {
+        Err(failure) if is_successor => {
+            refused.push(failure.message);
+            None
         }
+        group => group?,
+    };
+    #[cfg(feature = "full")]
+    let (settings, invalid_alerts) = {
+        let mut settings = settings;
+        let disabled = alerts::disable_invalid(&mut settings);
+        refused.extend(disabled.iter().cloned());
+        (settings, loaded.ignored().cloned().chain(disabled).collect())
+    };
+    Ok(CheckedSettings {
+        settings,
+        said: loaded.said,
+        group,
+        refused,
+        #[cfg(feature = "full")]
+        invalid_alerts,
+    })
+}
+
+/// Opens the store of events and output, and records the settings that were `refused`.
+fn open_record(
+    args: &Args,
+    settings: &Settings,
+    os: &Os,
+    opened_record: &OnceCell<Record>,
+    refused: Vec<String>,
+) -> Result<Record, Failure> {
+    let places = Places { settings: settings.clone(), ..Places::new(args.run.clone(), args.history.clone()) };
+    let record = Record::open(places, Some(os.clone()));
+    let record = record.map_err(|e| cannot("keep records", e))?;
+    let _ = opened_record.set(record.clone());
+    // A subscriber is already set only if this runs twice in one process, as in a test.
+    let _ = tracing::dispatcher::set_global_default(record.diagnostics());
+    for why in refused {
+        record.fact(FactLine::note(clock::wall(), 0, "", 0, "settings_refused", why));
+    }
+    record.keep();
+    Ok(record)
+}
+
+/// Binds the control socket.
+fn listen(args: &Args, group: Option<Gid>) -> Result<UnixListener, Failure> {
+    let listener = bind(&args.socket, group).map_err(|e| {
+        let code = if matches!(e, BindError::Running { .. }) { Code::TryAgain } else { Code::NotPermitted };
+        Failure::new(code, e.to_string())
+    })?;
+    UnixListener::from_std(listener).map_err(|e| cannot("listen", e))
+}
+
+/// Waits until the daemon has a reason to exit.
+async fn wait_for_exit(
+    ended: oneshot::Receiver<Ends>,
+    upgrade: impl Future<Output = Successor>,
+    signal_handler: impl Future<Output = ()>,
+    joined: &mut Option<Joined>,
+) -> Result<DaemonExit, Failure> {
+    let end = tokio::select! {
+        // If the trees have terminated, their result takes precedence over any other branch that is ready.
+        biased;
+        ends = ended => {
+            let ends = ends.map_err(|_| Failure::new(Code::TryAgain, "cannot continue: the daemon's main task (the dispatcher) failed"))?;
+            DaemonExit::Code(exit_code(&ends))
+        }
+        file = upgrade => DaemonExit::Replaced(file),
+        _ = signal_handler => return Err(Failure::new(Code::TryAgain, "cannot continue: the keeper (the parent process of all services) has exited")),
+        () = cluster_failed(joined) => {
+            return Err(Failure::new(Code::TryAgain, "cannot continue: this node's cluster task failed"));
+        }
+    };
+    Ok(end)
+}
+
+/// Returns the exit code, or hands over to the successor and exits.
+async fn finish(end: DaemonExit, handle: &runtime::Handle, os: &Os) -> u8 {
+    match end {
+        DaemonExit::Code(code) => code,
         DaemonExit::Replaced(successor) => {
             handle.record().save_line_times();
             if successor.is_first_release {

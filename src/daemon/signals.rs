@@ -5,7 +5,7 @@
 //! |---|---|
 //! | SIGTERM, SIGINT, SIGPWR, SIGRTMIN+3 | Starts an orderly shutdown. A second signal kills everything. |
 //! | SIGQUIT | Forwarded to the essential services that handle it. If none does, it acts like SIGTERM. |
-//! | SIGHUP | Forwarded to the essential services that handle it. Every tree file is applied again. |
+//! | SIGHUP | Forwarded to the essential services that handle it. Every tree file is applied again, unless the signal comes from a closed terminal. |
 //! | SIGTSTP, SIGTTIN, SIGTTOU, SIGCONT, a terminal's SIGWINCH | Ignored, because services have their own sessions and no controlling terminal. |
 //! | any other | Forwarded to the main process of each running essential service. If there is none, it is dropped, which is recorded once. |
 //!
@@ -25,8 +25,11 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::task::{spawn, spawn_blocking};
 use woodward_engine::spec;
 
+use super::terminal::Terminal;
 use crate::os::{Os, clock};
 use crate::record::fact::FactLine;
+use crate::runtime::apply::{Operation, Wanted};
+use crate::runtime::changes::Terms;
 use crate::runtime::view::State;
 use crate::runtime::{Handle, Who};
 use crate::settings::{self, Flag, Loaded, Setting};
@@ -93,6 +96,7 @@ pub(super) async fn handle_signals(
     leave: Option<impl Future<Output = ()> + Unpin>,
     known: Arc<(Vec<Flag>, Vec<Setting>)>,
 ) {
+    let terminal = Terminal::watch(os.keeper());
     loop {
         match signals.recv().await {
             Some(signal) if is_shutdown(signal) => break,
@@ -100,7 +104,7 @@ pub(super) async fn handle_signals(
                 if init {
                     forward(&handle, libc::SIGHUP).await;
                 }
-                drop(spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone())));
+                drop(spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone(), terminal.clone())));
             }
             Some(signal) if forward(&handle, signal).await => break,
             Some(_) => {}
@@ -163,23 +167,39 @@ fn stopping_services(handle: &Handle) -> String {
 
 /// Handles SIGHUP: applies every tree again from the file it was last read from, prints the result and
 /// notifies the service manager.
-async fn apply_on_sighup(handle: Handle, os: Os, known: Arc<(Vec<Flag>, Vec<Setting>)>) {
+async fn apply_on_sighup(
+    handle: Handle,
+    os: Os,
+    known: Arc<(Vec<Flag>, Vec<Setting>)>,
+    terminal: Option<Terminal>,
+) {
+    if let Some(terminal) = terminal
+        && terminal.has_hung_up().await
+    {
+        let text =
+            "the terminal was closed; the trees keep running, and their files are not applied".to_owned();
+        handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "signal", text));
+        return handle.record().keep();
+    }
     // systemd ignores a `RELOADING=1` whose timestamp is older than its signal.
     let now = NotifyState::monotonic_usec_now();
     os.notify(&[Some(NotifyState::Reloading), now.ok()].into_iter().flatten().collect::<Vec<_>>());
-    match handle.apply(None, Vec::new(), false, Who { by: "SIGHUP".to_owned(), text: None }).await {
-        Ok(reloads) => {
-            for reload in reloads {
-                print_stderr(format_args!("applied {}: {}", reload.forecast.tree, reload.forecast.count()));
-                if let Some(done) = reload.done {
-                    // A tree that terminates in the meantime reports that itself.
-                    let _ = done.await;
-                }
-            }
+    let terms = Terms { who: Who { by: "SIGHUP".to_owned(), text: None }, ..Terms::default() };
+    let mut following = handle.submit(Operation::Wanted(Wanted::File(None, Vec::new())), terms);
+    let result = match following.switched().await {
+        Ok(forecasts) => {
+            forecasts.iter().for_each(|it| print_stderr(format_args!("applied {}: {}", it.tree, it.count())));
+            following.finished().await
         }
-        Err(refused) => {
-            print_stderr(&refused);
-            let text = refused.to_string();
+        Err(refusal) => Err(refusal),
+    };
+    match result {
+        Ok(outcomes) => {
+            outcomes.iter().flat_map(|outcome| &outcome.failure).for_each(|it| print_stderr(&it.message))
+        }
+        Err(refusal) => {
+            let text = refusal.failure.message;
+            print_stderr(&text);
             let last = text.lines().last().unwrap_or_default().to_owned();
             handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "apply_refused", last));
             handle.record().keep();

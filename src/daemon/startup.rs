@@ -9,7 +9,7 @@ use nix::unistd::Gid;
 use super::Args;
 use super::trees::{self, cannot_run_with_settings};
 use crate::plan::{Plan, accounts};
-use crate::runtime::applied::{Applied, Source};
+use crate::runtime::applied::{Applied, Source, StartCommand};
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::saved::Saved;
 use crate::settings::{self, Loaded, Setting, Settings};
@@ -44,23 +44,46 @@ fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>),
     trees::read(files, &applied.options_as_seen())
 }
 
-/// Loads the trees. A daemon that follows another under the same keeper uses the saved copy of the applied
-/// files; any other daemon reads the files on disk.
+/// Loads the trees. A daemon that follows another uses the saved copy of the applied files, and so does one whose
+/// command line is that of the services that it finds running. Any other daemon reads the files on disk.
 ///
-/// Services that are found running are compared with the files as in an apply. The files are then read with
+/// Services that are found running are then compared with the files as in an apply. The files are then read with
 /// the environment and host name that the run started with, so that a different login or systemd invocation
 /// restarts nothing.
 pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTrees, Failure> {
     let earlier = Applied::kept(&args.run);
     if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
         let (plans, _) = load_applied_trees(applied)?;
+        let mut applied = applied.clone();
+        if applied.start_command().is_none() {
+            applied = applied.started_by(start_command(args));
+            // If saving fails, the next daemon finds out again.
+            let _ = applied.keep();
+        }
         return Ok(InitialTrees {
             plans,
             warnings: Vec::new(),
-            applied: applied.clone(),
+            applied,
             is_successor: true,
             saved: Saved::resume(args.history.as_deref(), &args.run),
         });
+    }
+    let command = start_command(args);
+    let is_takeover =
+        |earlier: &&Applied| running && earlier.was_started_by(&command, args.trees.at.as_deref());
+    if let Some(earlier) = earlier.as_ref().filter(is_takeover)
+        && let Ok((plans, _)) = load_applied_trees(earlier)
+    {
+        let applied = earlier.clone().taken_over().started_by(command);
+        if applied.differs_from_disk() {
+            print_stderr(
+                "the files have changed, but the last applied configuration stays in effect; to change that, run woodward apply",
+            );
+        }
+        // If saving fails, the next daemon takes over in the same way.
+        let _ = applied.keep();
+        let saved = Saved::open(args.history.as_deref(), &args.run);
+        return Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved });
     }
     let options = match earlier.as_ref().filter(|_| running) {
         Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
@@ -88,7 +111,7 @@ pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTr
         vars,
     };
     let sources = args.trees.files.iter().zip(&plans).zip(vars).map(of).collect();
-    let applied = Applied::new(Some(args.run.clone()), &options, sources);
+    let applied = Applied::new(Some(args.run.clone()), &options, sources).started_by(command);
     let applied = match &earlier {
         Some(earlier) => applied.after(earlier, &plans),
         None => applied,
@@ -103,6 +126,17 @@ pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTr
         print_stderr(message);
     }
     Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
+}
+
+/// Returns what `woodward run` was told to start.
+fn start_command(args: &Args) -> StartCommand {
+    let files: Vec<PathBuf> = args.trees.files.iter().map(|file| trees::absolute(file)).collect();
+    let directory = settings::load(&args.set).ok().map(|loaded| trees::absolute(&loaded.settings.trees));
+    let is_all = |directory: &PathBuf| {
+        files.iter().all(|file| file.parent() == Some(directory))
+            && trees::installed_tree_files(directory).is_ok_and(|installed| installed == files)
+    };
+    StartCommand { directory: directory.filter(is_all), files, vars: args.trees.vars.clone() }
 }
 
 /// Returns the variables for a tree file: those of the command line, overridden by the saved ones.

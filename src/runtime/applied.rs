@@ -6,9 +6,9 @@
 //! generations that still run an earlier plan. If a daemon dies during an apply, the next one restarts those
 //! generations and so completes the apply.
 //!
-//! The copy belongs to one keeper. A new `woodward run` reads the files on disk. If it finds services of an
-//! earlier run, it uses that run's environment and host name, and restarts the services whose configuration
-//! differs.
+//! A new `woodward run` that finds services of an earlier run continues with the copy if it has the same command
+//! line. Otherwise it reads the files on disk with that run's environment and host name, and restarts the
+//! services whose configuration differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,12 +16,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::changes::store::Snapshot;
 use super::set;
 use crate::os::clock;
 use crate::plan::{Plan, WorkerPlan, diff};
 use crate::tree::files::{Files, Seen};
 use crate::tree::{self, Options};
-use crate::util::atomic_file;
+use crate::util::values::encoding::{from_path, to_path};
+use crate::util::{atomic_file, input};
 
 const FILE: &str = "applied.json";
 
@@ -34,6 +36,24 @@ pub struct Source {
     pub file: PathBuf,
     /// The `--var` arguments, in the order given.
     pub vars: Vec<(String, String)>,
+}
+
+/// The trees that `woodward run` was told to start.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct StartCommand {
+    /// The absolute paths of the tree files.
+    pub files: Vec<PathBuf>,
+    /// The `trees` directory, if the files are all those in it.
+    pub directory: Option<PathBuf>,
+    pub vars: Vec<(String, String)>,
+}
+
+impl StartCommand {
+    /// Returns whether this command would read `file` if it ran again.
+    pub(super) fn reads(&self, file: &Path) -> bool {
+        self.files.iter().any(|given| given == file)
+            || self.directory.is_some() && self.directory.as_deref() == file.parent()
+    }
 }
 
 /// The configuration that an undo restores.
@@ -55,6 +75,12 @@ pub struct Applied {
     environment: BTreeMap<String, String>,
     host: String,
     init: bool,
+    /// The command line of the run. Earlier versions do not store it.
+    #[serde(default)]
+    start: Option<StartCommand>,
+    /// Whether an earlier daemon has run this configuration.
+    #[serde(skip)]
+    is_continued: bool,
     /// The path of the subtree that is run, or `None` for the whole tree.
     #[serde(default)]
     at: Option<String>,
@@ -93,6 +119,8 @@ impl Applied {
             environment: options.environment.clone(),
             host: options.host.clone(),
             init: options.init,
+            start: None,
+            is_continued: false,
             at: options.at.clone(),
             sources,
             seen: options.files.seen(),
@@ -134,7 +162,7 @@ impl Applied {
         self
     }
 
-    /// Assigns this configuration to the current keeper. It is used when the files on disk cannot be loaded.
+    /// Assigns this configuration to the current keeper.
     pub fn taken_over(self) -> Applied {
         Applied { keeper: keeper_identity(), ..self }
     }
@@ -153,13 +181,87 @@ impl Applied {
     /// Loads the saved configuration from the run state. Returns `None` if it is missing or unreadable.
     pub fn kept(run: &Path) -> Option<Applied> {
         let kept: Applied = serde_json::from_slice(&std::fs::read(run.join(FILE)).ok()?).ok()?;
-        Some(Applied { run: Some(run.to_path_buf()), ..kept })
+        Some(Applied { run: Some(run.to_path_buf()), is_continued: true, ..kept })
     }
 
     /// Returns whether a daemon of the current keeper wrote this configuration, in which case it is still in
     /// effect.
     pub fn is_ours(&self) -> bool {
         self.keeper == keeper_identity()
+    }
+
+    /// Stores the command line of the run.
+    pub(crate) fn started_by(self, command: StartCommand) -> Applied {
+        Applied { start: Some(command), ..self }
+    }
+
+    pub(crate) fn start_command(&self) -> Option<&StartCommand> {
+        self.start.as_ref()
+    }
+
+    /// Returns whether `command` is the one that has started this run.
+    pub(crate) fn was_started_by(&self, command: &StartCommand, at: Option<&str>) -> bool {
+        let is_same = match &self.start {
+            Some(own) => {
+                own.vars == command.vars
+                    && (own.files == command.files
+                        || own.directory.is_some() && own.directory == command.directory)
+            }
+            // The command line of an earlier version is unknown, but one that asks for nothing new is no deploy.
+            None => {
+                command.vars.is_empty()
+                    && command.files.iter().all(|file| self.sources.iter().any(|source| source.file == *file))
+            }
+        };
+        is_same && self.at.as_deref() == at
+    }
+
+    /// Returns whether any of the files has been edited or removed.
+    pub(crate) fn differs_from_disk(&self) -> bool {
+        let is_override = |path: &Path| self.set.keys().any(|file| set::layer_of(file) == path);
+        let mut files = self.seen.contents().map(|(path, content)| (to_path(path), content));
+        files
+            .any(|(path, content)| !is_override(&path) && input::read(&path).ok().as_deref() != Some(content))
+    }
+
+    pub(super) fn is_continued(&self) -> bool {
+        self.is_continued
+    }
+
+    /// Returns the files and variables of a tree.
+    pub(super) fn snapshot(&self, tree: &str) -> Option<Snapshot> {
+        let source = self.sources.iter().find(|source| source.id == tree)?;
+        let mut seen = self.seen.clone();
+        self.needed.get(tree).inspect(|needed| seen.retain(&|path| needed.contains(path)));
+        Some(Snapshot::new(source.clone(), seen))
+    }
+
+    /// Finds out which files belong to which tree, and returns the snapshot of each.
+    pub(super) fn narrow_snapshots(&mut self) -> Vec<Snapshot> {
+        for source in self.sources.iter().filter(|_| self.sources.len() > 1) {
+            self.needed.insert(source.id.clone(), files_of(source, self.options_as_seen()).paths());
+        }
+        self.sources.iter().filter_map(|source| self.snapshot(&source.id)).collect()
+    }
+
+    /// Returns the files and variables that a tree had before the last apply, if that apply has changed it.
+    pub(super) fn snapshot_for_undo(&self, tree: &str) -> Option<Snapshot> {
+        let (sources, options) = self.undo_state().filter(|_| self.can_undo(tree))?;
+        let source = sources.iter().find(|source| source.id == tree)?;
+        Some(Snapshot::new(source.clone(), files_of(source, options)))
+    }
+
+    /// Returns the options for reading a snapshot, with `overrides` in place of its own runtime overrides.
+    pub(super) fn options_for(&self, snapshot: &Snapshot, overrides: Option<String>) -> Options {
+        let Snapshot { source, seen, .. } = snapshot;
+        let had_overrides = seen.paths().contains(&from_path(&set::layer_of(&source.file)));
+        let overrides = Some(overrides.unwrap_or_default()).filter(|text| had_overrides || !text.is_empty());
+        let set = overrides.map(|text| (source.file.clone(), text)).into_iter().collect();
+        Options {
+            vars: source.vars.clone(),
+            files: Files::as_seen(seen.clone()).with(layers(&set)),
+            ..self.options()
+        }
     }
 
     /// Returns the source of each tree.
@@ -283,7 +385,7 @@ impl Applied {
 
     /// Stores a new tree, or a new plan of a known one, as it was read with `options`.
     pub(super) fn store_tree(&mut self, source: Source, options: &Options) {
-        let read = options.files.seen();
+        let read = options.files.used();
         self.needed.insert(source.id.clone(), read.paths());
         match self.sources.iter_mut().find(|old| old.id == source.id) {
             Some(old) => *old = source,
@@ -330,6 +432,13 @@ impl Applied {
         // Only the owner may read the file, because it contains the values of environment files.
         atomic_file::replace_unsynced(&run.join(FILE), serde_json::to_vec(self)?, atomic_file::PRIVATE)
     }
+}
+
+/// Returns the files among those of `options` that a tree is read from.
+fn files_of(source: &Source, options: Options) -> Seen {
+    let options = Options { vars: source.vars.clone(), ..options };
+    drop(tree::load(&source.file, &options));
+    options.files.used()
 }
 
 fn layers(set: &BTreeMap<PathBuf, String>) -> BTreeMap<PathBuf, (PathBuf, String)> {

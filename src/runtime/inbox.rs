@@ -94,8 +94,9 @@ pub(super) enum ApplyStep {
     /// Forgets a removed tree. The answer is `false` if it has not stopped.
     Forget { tree: String, answer: oneshot::Sender<bool> },
     /// Lists the paths of a tree that an apply has started and that have not come up.
-    #[cfg(feature = "full")]
     Unfinished { tree: String, answer: oneshot::Sender<Vec<String>> },
+    /// Lists those of these one-shots whose next start will be skipped, because they have run for an earlier change.
+    AlreadyRun { paths: Vec<String>, answer: oneshot::Sender<Vec<String>> },
 }
 
 /// The reply channel of [`Input::StartInstance`]. It carries the engine's reply and the path of the new

@@ -15,7 +15,9 @@
 //! | [`faults`] | Injects faults for `woodward chaos`. |
 //! | [`groups`] | Starts and stops failover groups on behalf of the cluster. |
 //! | `directory` | Defines what hosts tell each other through etcd about the services that they depend on. |
-//! | [`apply`], [`set`], [`values`] | Change the plan of a running tree. |
+//! | `changes` | Orders all changes, gives each revision its number and outcome, and stores the revisions. |
+//! | [`apply`], [`set`], [`values`] | Read, prepare and switch the plan of a running tree. |
+//! | `waiting` | Finds the child that keeps another child from starting. |
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
 //! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
 //! | `saved` | Keeps the stops and variables that survive a reboot and a failover. |
@@ -28,6 +30,7 @@ pub mod applied;
 pub mod apply;
 pub(crate) mod apply_first;
 pub(crate) mod branch;
+pub(crate) mod changes;
 pub(crate) mod command;
 mod compact_view;
 mod compat;
@@ -57,6 +60,7 @@ pub mod task;
 #[cfg(test)]
 mod tests;
 pub mod values;
+pub(crate) mod waiting;
 mod worker;
 
 #[cfg(any(test, fuzzing))]
@@ -102,11 +106,12 @@ pub struct Handle {
     record: Record,
     plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
     applied: Arc<ArcSwap<Applied>>,
-    /// Serializes applies.
-    apply_lock: Arc<tokio::sync::Mutex<()>>,
+    changes: Arc<changes::Changes>,
+    /// See [`apply_first::left_over`].
+    left_over_one_shots: Arc<[(String, i32, u64)]>,
     saved: Arc<saved::Saved>,
-    /// Notified at the start of each apply.
-    apply_started: Arc<tokio::sync::Notify>,
+    /// Notified when an apply or a dry run no longer needs what it has read.
+    apply_finished: Arc<tokio::sync::Notify>,
     faults: Faults,
     groups: Groups,
     /// What this host wants from the service directory.
@@ -210,11 +215,14 @@ pub async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::
 
 /// Like [`start`], with the decisions that operators have saved.
 pub(crate) async fn start_with_saved(
-    config: KernelConfig,
+    mut config: KernelConfig,
     plans: Vec<Plan>,
     saved: saved::Saved,
 ) -> (Handle, oneshot::Receiver<Ends>) {
-    let (handle, ended) = dispatcher::start(config, plans, Arc::new(saved)).await;
+    let (changes, snapshots) =
+        changes::Changes::open(&mut config.applied, config.run.clone(), saved.state_directory());
+    let (handle, ended) = dispatcher::start(config, plans, Arc::new(saved), Arc::new(changes)).await;
+    handle.resume_changes(snapshots);
     tokio::spawn(handle.clone().tidy_saved());
     (handle, ended)
 }
@@ -332,8 +340,7 @@ impl Handle {
     /// Waits until the next apply or dry run has been read and handed to the engine, which takes a lot of
     /// memory for large trees.
     pub(crate) async fn wait_for_next_apply(&self) {
-        self.apply_started.notified().await;
-        drop(self.apply_lock.lock().await);
+        self.apply_finished.notified().await;
     }
 
     /// Signals or reloads a service. If the reload is a command, this waits for the command to exit.

@@ -38,6 +38,21 @@ pub(super) fn explain(forecast: &mut Forecast, old: &[WrittenKey], new: &[Writte
     }
 }
 
+/// Returns each key that differs between two trees, with its path. A child that only one tree has is listed by its `id`.
+pub(super) fn between(old: &[WrittenKey], new: &[WrittenKey]) -> Vec<(String, ChangedValue)> {
+    let (old, new) = (by_path(old), by_path(new));
+    let paths: BTreeMap<_, _> = old.iter().chain(&new).collect();
+    let of_path = |path: &&str| {
+        let id = |keys: Option<&Keys<'_>>| keys.map(|_| crate::record::format::leaf(path).to_owned());
+        let values = match (old.get(path), new.get(path)) {
+            (Some(old), Some(new)) => differing(old, new),
+            (old, new) => vec![ChangedValue { key: "id".to_owned(), from: id(old), to: id(new) }],
+        };
+        values.into_iter().map(|value| ((*path).to_owned(), value)).collect::<Vec<_>>()
+    };
+    paths.into_keys().flat_map(of_path).collect()
+}
+
 fn by_path(written: &[WrittenKey]) -> BTreeMap<&str, Keys<'_>> {
     let mut paths: BTreeMap<&str, Keys<'_>> = BTreeMap::new();
     for one in written {

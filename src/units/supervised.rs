@@ -154,7 +154,9 @@ pub(super) fn add_process_lines(
         let value = escape::word(&format!("{name}={value}"));
         set(unit, "Environment", &value, "", "the tree was read with this variable");
     }
-    set(unit, "ExecReload", "/bin/kill -HUP $MAINPID", "", "applies the tree file again");
+    let apply = escape::command("", &[options.program.display().to_string(), "apply".to_owned()]);
+    let rule = "applies the tree file again, and fails if the deploy fails";
+    set(unit, "ExecReload", &format!("{apply} --keeper $MAINPID"), "", rule);
     let sweep = woodward_command("sweep", at, false, options);
     set(unit, "ExecStopPost", &sweep, "", "kills leftover processes after a stop, but not after a failure");
     if comes_back {

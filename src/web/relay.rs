@@ -230,12 +230,16 @@ pub async fn changes(endpoints: &[Endpoint]) -> Value {
     let (there, away) = client::hear(&endpoints.iter().collect::<Vec<_>>()).await;
     for endpoint in &there {
         let trees = &endpoint.daemon.trees;
-        all.push(match dry_run(endpoint).await {
-            Ok(steps) => json!({ "trees": trees, "forecasts": steps, "problem": null }),
-            Err(problem) => {
-                json!({ "trees": trees, "forecasts": [], "problem": strip_source_lines(problem) })
-            }
-        });
+        let (forecasts, problem) = match dry_run(endpoint).await {
+            Ok(steps) => (steps, None),
+            Err(problem) => (Vec::new(), Some(strip_source_lines(problem))),
+        };
+        // A daemon of an earlier release has no revisions.
+        let revisions: Vec<Value> =
+            client::ask(Method::GET, &endpoint.socket, "/v1/revisions").await.unwrap_or_default();
+        all.push(
+            json!({ "trees": trees, "forecasts": forecasts, "problem": problem, "revisions": revisions }),
+        );
     }
     all.extend(away.map(|problem| json!({ "trees": [], "forecasts": [], "problem": problem })));
     Value::Array(all)

@@ -192,8 +192,10 @@ fn the_next_run_stops_a_service_removed_from_the_file() {
     let mut bed = Bed::up(&stable_tree(&["a", "b"]));
     let (kept, dropped) = (bed.pid("t/a"), bed.pid("t/b"));
     kill_keeper(&mut bed, true);
-    bed.write("tree.toml", &stable_tree(&["a"]));
-    run_again(&mut bed);
+    // The same command line would only take over.
+    let file = bed.write("other.toml", &stable_tree(&["a"]));
+    bed.run(&[file]);
+    bed.wait_until_up();
     bed.wait("the end of b", |_| !is_alive(dropped));
     assert_eq!(bed.pid("t/a"), kept);
     bed.stop();

@@ -174,7 +174,8 @@ fn a_service_removed_from_the_file_is_stopped() {
     let (kept, dropped) = (bed.pid("t/a"), bed.pid("t/c"));
     bed.kill_keeper();
     let tree = three_services();
-    let file = bed.write("tree.toml", tree.rsplit_once("[[child]]").expect("three children").0);
+    // The same command line would only take over.
+    let file = bed.write("other.toml", tree.rsplit_once("[[child]]").expect("three children").0);
     bed.run(&[file.as_os_str()]);
     bed.wait("the end of c", |_| !is_alive(dropped));
     bed.wait_until_up();

@@ -298,7 +298,8 @@ fn a_new_run_restarts_adopted_services_that_have_changed() {
     let before = running(&bed);
     bed.kill_keeper();
     let file = bed.write("tree.toml", &tree("", &[sleeper("a", 1000), sleeper("b", 1001)]));
-    bed.run(&[file.as_os_str()]);
+    // The same command line would only take over.
+    bed.run(&[file.as_os_str(), "--var=host=other".as_ref()]);
     bed.wait("the new daemon to answer", |bed| bed.client(&["status", "--json"]).status.success());
     bed.wait("b to restart", |bed| running(bed).get("t/b").is_some_and(|b| *b != before["t/b"]));
     assert_eq!(running(&bed)["t/a"], before["t/a"]);

@@ -113,16 +113,19 @@ fn a_repeated_apply_succeeds_only_when_the_service_is_up() {
 }
 
 #[test]
-fn apply_reports_that_a_daemon_crash_has_cancelled_the_rollback() {
+fn a_rollback_order_survives_a_daemon_crash() {
     let bed = pool(1, "");
     std::thread::scope(|scope| {
-        let first = scope.spawn(|| apply(&bed, &["--var", "r=9", "--rollback"], 75));
+        let first = scope.spawn(|| apply(&bed, &["--var", "r=9", "--rollback"], 1));
         bed.wait("the new release to start", |bed| bed.read("began").contains("release 9"));
+        // The client can follow only a revision whose number it has received.
+        bed.wait("the switch", |bed| bed.client_ok(&["revisions"]).contains("switching"));
+        bed.client_ok(&["upgrade"]);
         kill_the_daemon(&bed);
-        let text = first.join().expect("the apply is interrupted");
-        assert!(text.contains("no rollback") && text.contains("woodward apply --undo"), "{text}");
+        bed.write("fail", "");
+        let text = first.join().expect("the apply fails");
+        assert!(text.contains("revision 2 of t: t/w0 failed") && text.contains("; rolled back"), "{text}");
     });
-    apply(&bed, &["--undo"], 0);
     assert_eq!(bed.read("began"), "release 1\nrelease 9\nrelease 1\n");
     bed.stop();
 }

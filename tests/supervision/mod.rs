@@ -24,6 +24,7 @@ mod operator;
 mod output;
 mod probes;
 mod readiness;
+mod revisions;
 mod saved;
 mod scheduled_jobs;
 mod services;

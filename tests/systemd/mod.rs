@@ -206,8 +206,12 @@ fn systemctl_reload_applies_what_has_changed_and_nothing_else() {
     assert_eq!((bed.property("MainPID"), bed.pid("t/b")), (main, b));
     bed.wait("[ $(systemctl show woodward -P ActiveState) = active ]");
     // A broken tree file changes nothing.
-    bed.sh("echo nonsense >> /etc/woodward/trees/t.toml; systemctl reload woodward");
+    assert!(!bed.succeeds("echo nonsense >> /etc/woodward/trees/t.toml; systemctl reload woodward"));
     bed.wait("journalctl -u woodward | grep -q 'nothing was changed'");
+    // A release that does not come up fails the reload too, and the unit stays active.
+    bed.sh("sed -i '$d; s/2000/never/' /etc/woodward/trees/t.toml");
+    assert!(!bed.succeeds("systemctl reload woodward"));
+    bed.wait("journalctl -u woodward | grep -q 't/a is parked'");
     assert_eq!(bed.pid("t/b"), b);
     assert!(bed.succeeds("systemctl -q is-active woodward"));
 }

@@ -8,7 +8,7 @@ use crate::util::report::Code;
 
 /// The headings of `woodward --help`, each with its commands.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run", &["run", "apply", "shutdown", "upgrade"]),
+    ("Run", &["run", "apply", "revisions", "rollback", "shutdown", "upgrade"]),
     (
         "Inspect",
         &["status", "why", "incidents", "logs", "events", "top", "web", "availability", "metrics", "is-up"],
@@ -35,8 +35,12 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("apply", "Show what an edited file would change", "shop.toml --dry-run"),
     ("apply", "Apply exactly what that dry run showed, or fail", "shop.toml --expect 9c1185a5c5e9fc54"),
     ("apply", "Apply it, and roll back if a service fails to start", "shop.toml --rollback"),
-    ("apply", "Return to the previous configuration", "--undo"),
+    ("apply", "Undo the last apply of a tree", "--undo shop"),
     ("apply", "Copy a file to a group of hosts, check it on all, then apply it", "shop.toml -H shops"),
+    ("revisions", "See what was changed, by whom, and with what result", "shop"),
+    ("revisions", "Show how one revision differs from the one before it", "shop 13"),
+    ("rollback", "Return to the last earlier revision that was live", "shop"),
+    ("rollback", "Show what a return to revision 12 would restart", "shop --to 12 --dry-run"),
     ("shutdown", "Stop all services and the daemon", ""),
     ("shutdown", "Shut down the daemon that runs the tree shop", "shop"),
     ("upgrade", "Switch to the binary that you have just installed", ""),

@@ -6,6 +6,7 @@ pub(super) mod incidents;
 pub(super) mod is_up;
 pub(super) mod logs;
 pub(super) mod metrics;
+pub(super) mod revisions;
 pub(super) mod status;
 #[cfg(feature = "top")]
 pub(super) mod top;

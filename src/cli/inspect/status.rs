@@ -177,7 +177,8 @@ fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
         } else {
             let away = cluster::remote_group_lines(client, endpoint);
             if away.is_empty() || !report.rows.is_empty() {
-                pages.push(draw(args, endpoint, &report, client.endpoints().len() > 1));
+                let page = draw(args, endpoint, &report, client.endpoints().len() > 1);
+                pages.push(page + &super::revisions::in_effect(client, endpoint, None));
             }
             if !away.is_empty() {
                 let lines = away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
@@ -274,8 +275,9 @@ fn details(
     let verdict = report.iter().next().map_or_else(Verdict::unknown, |top| top.verdict.clone());
     let away = cluster::locate_remote(client, endpoint, path);
     let away = away.map_or(String::new(), |(_, line)| wrap_hanging(&line).join("\n") + "\n\n");
+    let revision = super::revisions::in_effect(client, endpoint, Some(path));
     let warnings = storage_warnings(client, endpoint).map_or(String::new(), |text| format!("\n{text}"));
-    Ok(away + &detail::format_detail(&shown, &verdict, &subtree, looks) + &warnings)
+    Ok(away + &detail::format_detail(&shown, &verdict, &subtree, looks) + &revision + &warnings)
 }
 
 /// Returns a line for everything that a daemon cannot read or keep. The lines are not wrapped, because they may contain a command.

@@ -115,6 +115,9 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         ));
     }
     output(&why)?;
+    if !args.json && !args.svg {
+        report::print(&super::revisions::in_effect(&client, endpoint, Some(&path)));
+    }
     Ok(Code::Done)
 }
 

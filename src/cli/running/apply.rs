@@ -6,27 +6,16 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use crate::cli::deploy::cluster::locate_remote;
+pub(in crate::cli) use super::follow::{Output, send_and_follow};
+use crate::cli::inspect::revisions::daemon_of;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
 use crate::control::offline;
-use crate::control::target::{Target, invalid_response};
-use crate::control::waiting::describe;
-use crate::daemon::trees::literal_tree_id;
-use crate::daemon::trees::{absolute, through_links, variable};
-use crate::os::clock;
-use crate::plan::diff::Effect;
-use crate::runtime::apply::{Forecast, PathForecast, What};
-use crate::runtime::apply_first;
-use crate::runtime::values::ChangedValue;
-use crate::runtime::view::{Kind, Row, State};
-use crate::ui::progress::ProgressPrinter;
-use crate::ui::style::{Style, WIDTH};
-use crate::ui::wait::{self, Timeout, WaitMonitor};
+use crate::control::target::Target;
+use crate::daemon::existing::keeper_of;
+use crate::daemon::trees::{absolute, literal_tree_id, through_links, variable};
+use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
-
-/// The summary names at most this many services that are not up.
-const MAX_NAMED: usize = 3;
 
 /// Apply an edited or new tree file, restarting only what changed
 ///
@@ -35,11 +24,11 @@ const MAX_NAMED: usize = 3;
 /// to start is parked, and the rest of the tree keeps running.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Tree file [default: the files of all running trees]
+    /// Tree file, or with --undo a tree [default: all running trees]
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     /// Restore the configuration from before the last apply
-    #[arg(long, conflicts_with_all = ["file", "vars"])]
+    #[arg(long, conflicts_with = "vars")]
     undo: bool,
     /// Undo the apply if a service fails to start or the timeout expires
     #[arg(long, conflicts_with_all = ["undo", "no_wait"])]
@@ -73,6 +62,9 @@ pub struct Args {
     /// Print the forecast, events and outcome as JSON lines
     #[arg(long)]
     json: bool,
+    /// Use only the daemon of the `woodward run` with this process ID
+    #[arg(long, value_name = "PID")]
+    keeper: Option<i32>,
     #[command(flatten)]
     target: Target,
 }
@@ -103,181 +95,24 @@ fn apply(args: &Args) -> Result<Code, Failure> {
     send_and_follow(&client, daemons, &expecting(args, args.dry_run), &output, &wait)
 }
 
-/// Options for printing the progress of an apply.
-pub(in crate::cli) struct Output {
-    pub json: bool,
-    pub wait: bool,
-    pub several_trees: bool,
-}
-
-/// Sends the request to these daemons, and prints each forecast, the events and the outcome.
-pub(in crate::cli) fn send_and_follow(
-    client: &Client,
-    endpoints: Vec<&Endpoint>,
-    uri: &str,
-    output: &Output,
-    wait: &WaitMonitor,
-) -> Result<Code, Failure> {
-    let mut worst = Code::Done;
-    for endpoint in endpoints {
-        let style = Style::for_stdout();
-        let mut printer: Option<ProgressPrinter> = None;
-        let mut forecasts: Vec<Forecast> = Vec::new();
-        let mut running: Vec<(String, bool)> = Vec::new();
-        let mut inactive: Vec<(String, String)> = Vec::new();
-        let (mut is_rolling_back, mut has_outcome) = (false, false);
-        wait.waiting_for("the daemon to read the tree files and run `before_apply`, after any earlier apply");
-        let streamed = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |json| {
-            let step: Step = serde_json::from_str(json).map_err(|error| invalid_response(&error))?;
-            has_outcome |= matches!(step, Step::Outcome { .. });
-            let text = match step {
-                Step::Forecast(forecast) => {
-                    let mut text = printer.as_mut().map(ProgressPrinter::close_line).unwrap_or_default();
-                    if forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !is_rolling_back {
-                        is_rolling_back = true;
-                        text.push_str("the apply failed; rolling back\n");
-                    }
-                    if output.several_trees {
-                        text.push_str(&format!("{}:\n", forecast.tree));
-                    }
-                    text.push_str(&format_forecast(&forecast));
-                    forecasts.push(forecast);
-                    wait.waiting_for_paths(
-                        &endpoint.socket,
-                        forecasts.iter().map(|one| one.tree.clone()).collect(),
-                    );
-                    style.for_locale(&text)
-                }
-                Step::Fact(fact) if fact.flag(apply_first::KEY) => {
-                    wait.waiting_for(format!("{} to finish", fact.path));
-                    style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
-                }
-                step => {
-                    let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
-                    let printer = printer
-                        .get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
-                    // Without a heading, the lines would appear to come from the release that was just restored.
-                    let heading = match &step {
-                        Step::Outcome { lines, .. } if is_rolling_back && !lines.is_empty() => {
-                            style.for_locale(&printer.close_line()) + "last output of the failed release:\n"
-                        }
-                        _ => String::new(),
-                    };
-                    let text = heading + &printer.step(&step, clock::wall());
-                    match step {
-                        Step::Outcome { path, row: Some(row), problem, .. }
-                            if output.wait && row.state == State::Up =>
-                        {
-                            // A running root does not mean that its services are up, so the summary is made below.
-                            let text =
-                                text.strip_suffix(&format!("{path} is up\n")).unwrap_or(&text).to_owned();
-                            running.push((path, problem.is_none()));
-                            text
-                        }
-                        Step::Outcome { path, problem: None, .. } if output.wait && !output.json => {
-                            // The tree may be a failover group that runs elsewhere, which is looked up below.
-                            let last = text.trim_end().rfind('\n').map_or(0, |at| at + 1);
-                            inactive.push((path, text[last..].to_owned()));
-                            text[..last].to_owned()
-                        }
-                        // A standby node has no row for the tree.
-                        Step::Outcome { path, row: None, problem: None, .. } if !uri.contains("&remove=") => {
-                            text.replace(
-                                &format!("{path} is gone"),
-                                &format!("{path} does not run on this host now"),
-                            )
-                        }
-                        _ => text,
-                    }
-                }
-            };
-            wait::print(&if output.json { format!("{json}\n") } else { text });
-            Ok(())
-        });
-        if let Some(digest) = forecasts
-            .last()
-            .and_then(|last| last.digest.as_ref())
-            .filter(|_| !output.json && uri.starts_with("/v1/apply"))
-        {
-            wait::print(&format!("to apply exactly this, add --expect {digest}\n"));
-        }
-        for (tree, succeeded) in running.iter().filter(|_| !output.json) {
-            let forecast = forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
-            wait::print(&style.for_locale(&final_summary(client, endpoint, tree, forecast)));
-        }
-        for (tree, summary) in inactive {
-            let elsewhere = locate_remote(client, endpoint, &tree);
-            let standby = |(_, line)| format!("applied on this standby node only; {line}\n");
-            wait::print(&elsewhere.map_or(summary, standby));
-        }
-        // A failure in one daemon must not keep the request from reaching the others.
-        let ended = match streamed {
-            Ok(()) if printer.is_none() && !uri.contains("dry_run=true") => {
-                let error = "cannot get the result of apply: lost the connection to the daemon";
-                Err(Failure::new(Code::TryAgain, error).hint("check the result with woodward status"))
-            }
-            Ok(()) => printer.map_or(Ok(()), ProgressPrinter::finish),
-            Err(problem) => Err(problem.into()),
-        };
-        if let Err(mut failure) = ended {
-            if uri.contains("&rollback=true")
-                && !uri.contains("dry_run=true")
-                && !forecasts.is_empty()
-                && !has_outcome
-            {
-                failure = explain_interrupted_rollback(failure, is_rolling_back);
-            }
-            failure.report();
-            worst = if worst == Code::Done { failure.code } else { worst };
-        }
-    }
-    Ok(worst)
-}
-
-/// Adds to `failure` what happened to `--rollback` when the daemon was lost. The next daemon only completes a
-/// rollback that had already begun.
-fn explain_interrupted_rollback(mut failure: Failure, is_rolling_back: bool) -> Failure {
-    if is_rolling_back {
-        failure.message.push_str("; the rollback had begun, and the next daemon continues it");
-        return failure.hint("check the result with woodward status");
-    }
-    failure.message.push_str("; the new configuration stays in effect, and no rollback was done");
-    failure.hint(
-        "repeat the command to wait for the result and roll back on failure, or revert now with woodward apply --undo",
-    )
-}
-
-/// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not up.
-fn final_summary(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&Forecast>) -> String {
-    let Ok(rows) = client.get::<Vec<Row>>(endpoint, &format!("/v1/status/{}", encode(tree))) else {
-        return String::new();
-    };
-    let pending = forecast.into_iter().flat_map(|forecast| &forecast.paths).filter_map(pending_change);
-    let down: Vec<&Row> =
-        rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.is_as_planned()).collect();
-    let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
-    let summary = match down.len() {
-        0 => format!("{tree} is up\n"),
-        1..=MAX_NAMED => format!("{tree} is running, but {}\n", named.join("; ")),
-        all => format!("{tree} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
-    };
-    pending.chain([summary]).collect()
-}
-
-/// Returns a line that names the changed keys that take effect only after a restart, if there are any.
-fn pending_change(path: &PathForecast) -> Option<String> {
-    let pending = path.changed.iter().filter(|changed| changed.change.effect != Effect::Now);
-    let keys: Vec<&str> = pending.map(|changed| changed.change.key.as_str()).collect();
-    (path.what == What::Stay && path.generation != 0 && !keys.is_empty())
-        .then(|| format!("not in effect until woodward restart {}: {}\n", path.path, keys.join(", ")))
-}
-
 /// Returns the daemons to send the request to: the one that runs the tree, or all of them if no file was
 /// given.
 fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoint>, Failure> {
-    let all: Vec<&Endpoint> = client.endpoints().iter().collect();
+    let mut all: Vec<&Endpoint> = client.endpoints().iter().collect();
+    if let Some(keeper) = args.keeper {
+        all.retain(|endpoint| i32::try_from(endpoint.daemon.pid).is_ok_and(|pid| keeper_of(pid) == keeper));
+        if all.is_empty() {
+            let error = format!("cannot apply: no daemon of a woodward with pid {keeper} responds");
+            return Err(
+                Failure::new(Code::NoDaemon, error).hint("list the running trees with woodward status")
+            );
+        }
+    }
     if args.undo && all.len() > 1 {
-        return daemons_with_undo(client, args, all);
+        return match tree_to_undo(args) {
+            Some(tree) => Ok(vec![daemon_of(client, Some(&tree))?.0]),
+            None => daemon_with_undo(client, args, all),
+        };
     }
     if let Some(tree) = &args.remove {
         let owner = all.iter().find(|endpoint| endpoint.daemon.trees.contains(tree));
@@ -327,8 +162,8 @@ fn ambiguous_daemon_error(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
         ))
 }
 
-/// Returns the daemons that have an apply to undo. If there are none, returns the error of the first daemon.
-fn daemons_with_undo<'c>(
+/// Returns the only daemon that has an apply to undo. If there is none, returns the error of the first daemon.
+fn daemon_with_undo<'c>(
     client: &Client,
     args: &Args,
     all: Vec<&'c Endpoint>,
@@ -341,10 +176,22 @@ fn daemons_with_undo<'c>(
             _ => able.push(endpoint),
         }
     }
+    if able.len() > 1 {
+        let trees: Vec<&str> =
+            able.iter().flat_map(|endpoint| &endpoint.daemon.trees).map(String::as_str).collect();
+        let error = format!("cannot undo: several trees have an apply to undo: {}", trees.join(", "));
+        return Err(Failure::usage(error).hint("name the tree: woodward apply --undo TREE"));
+    }
     match refused.filter(|_| able.is_empty()) {
         Some(problem) => Err(problem.into()),
         None => Ok(able),
     }
+}
+
+/// Returns the tree that `--undo` was given, by its name or by its file.
+fn tree_to_undo(args: &Args) -> Option<String> {
+    let given = args.file.as_ref().filter(|_| args.undo)?;
+    Some(literal_tree_id(given).unwrap_or_else(|| given.to_string_lossy().into_owned()))
 }
 
 /// Builds the request URI, with the digests that the apply must match.
@@ -367,6 +214,7 @@ fn uri(args: &Args, dry_run: bool) -> String {
     uri.extend(args.unset.iter().map(|name| format!("&unset.{}=", encode(name))));
     if args.undo {
         uri.push_str("&undo=true");
+        uri.extend(tree_to_undo(args).map(|tree| format!("&tree={}", encode(&tree))));
     }
     if args.rollback {
         uri.push_str("&rollback=true");
@@ -375,121 +223,11 @@ fn uri(args: &Args, dry_run: bool) -> String {
     if let Some(tree) = &args.remove {
         uri.push_str(&format!("&remove={}", encode(tree)));
     }
-    if let Some(file) = &args.file {
+    if let Some(file) = args.file.as_ref().filter(|_| !args.undo) {
         uri.push_str(&format!("&file={}", encode(&absolute(&through_links(file)).to_string_lossy())));
     }
     for (name, value) in &args.vars {
         uri.push_str(&format!("&var.{}={}", encode(name), encode(value)));
     }
     uri
-}
-
-/// Formats a forecast as four groups: stay, restart, start and stop. Each group shows its number of services,
-/// even if that is zero, and lists the paths that are affected.
-fn format_forecast(forecast: &Forecast) -> String {
-    let mut out = String::new();
-    for what in What::ALL {
-        out.push_str(&format!("{what} {}\n", forecast.number(what)));
-        for path in forecast.paths.iter().filter(|path| path.what == what) {
-            let why = reason(path);
-            if (what == What::Stay || path.supervisor) && why.is_empty() && path.values.is_empty() {
-                continue;
-            }
-            out.push_str(format!("  {}  {why}", path.path).trim_end());
-            out.push('\n');
-            path.values.iter().for_each(|value| out.push_str(&format_changed_value(value)));
-        }
-    }
-    out
-}
-
-/// Formats a changed value, such as `memory_max  "1G" -> "2G"`. Long values are printed on separate lines.
-fn format_changed_value(value: &ChangedValue) -> String {
-    let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "(not set)".to_owned());
-    let (from, to) = (text(&value.from), text(&value.to));
-    match value.key.len() + from.chars().count() + to.chars().count() < WIDTH - 10 {
-        true => format!("    {}  {from} -> {to}\n", value.key),
-        false => format!("    {}\n      - {from}\n      + {to}\n", value.key),
-    }
-}
-
-/// Returns why the apply affects a path, such as `command (acs.toml:12)` or `restarts with acs/naming`.
-fn reason(path: &PathForecast) -> String {
-    let mut reasons: Vec<String> = path.with.iter().map(|with| format!("restarts with {with}")).collect();
-    for changed in &path.changed {
-        let place = changed.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
-        let then = match (path.what, changed.change.effect) {
-            (What::Restart, _) | (_, Effect::Now) => "",
-            (_, Effect::NextStart) => " at the next start",
-            (_, Effect::Restart) => " at the next start: not restarted now",
-        };
-        reasons.push(format!("{}{place}{then}", changed.change.key));
-    }
-    if path.in_turn {
-        reasons.push("restarted one at a time, while the others keep running".to_owned());
-    }
-    reasons.join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::diff::Change;
-    use crate::runtime::apply::Changed;
-
-    fn path(path: &str, what: What, with: Option<&str>, keys: &[(&str, Effect)]) -> PathForecast {
-        let changed = keys.iter().map(|(key, effect)| Changed {
-            change: Change { key: (*key).to_owned(), effect: *effect },
-            place: Some("acs.toml:12".to_owned()),
-        });
-        PathForecast {
-            path: path.to_owned(),
-            supervisor: path == "acs",
-            what,
-            with: with.map(str::to_owned),
-            changed: changed.collect(),
-            values: Vec::new(),
-            generation: 1,
-            in_turn: false,
-        }
-    }
-
-    #[test]
-    fn old_and_new_values_are_shown() {
-        let value = |key: &str, from: Option<&str>, to: &str| ChangedValue {
-            key: key.to_owned(),
-            from: from.map(str::to_owned),
-            to: Some(to.to_owned()),
-        };
-        assert_eq!(format_changed_value(&value("nice", None, "5")), "    nice  (not set) -> 5\n");
-        let long = "x".repeat(60);
-        assert_eq!(
-            format_changed_value(&value("command", Some("[\"a\"]"), &long)),
-            format!("    command\n      - [\"a\"]\n      + {long}\n")
-        );
-    }
-
-    #[test]
-    fn all_four_groups_are_shown_even_if_empty() {
-        let paths = vec![
-            path("acs", What::Stay, None, &[("intensity", Effect::Now)]),
-            path("acs/naming", What::Restart, None, &[("command", Effect::Restart)]),
-            path("acs/cdb", What::Restart, Some("acs/naming"), &[]),
-            path("acs/log", What::Stay, None, &[]),
-            path("acs/held", What::Stay, None, &[("command", Effect::Restart)]),
-            path("acs/new", What::Start, None, &[]),
-        ];
-        let shown = format_forecast(&Forecast { tree: "acs".to_owned(), paths, digest: None });
-        let expected = "stay 2
-  acs  intensity (acs.toml:12)
-  acs/held  command (acs.toml:12) at the next start: not restarted now
-restart 2
-  acs/naming  command (acs.toml:12)
-  acs/cdb  restarts with acs/naming
-start 1
-  acs/new
-stop 0
-";
-        assert_eq!(shown, expected);
-    }
 }

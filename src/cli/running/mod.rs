@@ -2,6 +2,8 @@
 
 pub(super) mod apply;
 pub(super) mod command;
+mod follow;
+pub(super) mod rollback;
 pub(super) mod run;
 pub(super) mod shutdown;
 pub(super) mod upgrade;

@@ -6,12 +6,13 @@ mod guarantee;
 mod reload;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::broadcast::{self, error::TryRecvError};
 use tokio::sync::mpsc::Sender;
-use tokio::task::spawn;
+use tokio::task::{JoinError, JoinHandle, spawn};
 use woodward_engine::effect::ErrorKind;
 use woodward_engine::{Reply, Verb};
 
@@ -87,6 +88,41 @@ impl ChildCommand {
         })
     }
 
+    /// Sends the command to the daemon. `stores` is whether it changes a saved stop.
+    async fn carry_out(
+        self,
+        daemon: impl DaemonApi,
+        path: String,
+        who: Who,
+        stores: bool,
+    ) -> Result<Reply, CommandError> {
+        let runtime = daemon.runtime();
+        match self {
+            ChildCommand::SavedStop => match runtime {
+                Some(runtime) => runtime.stop_and_save(&path, who).await.map_err(CommandError::Saving),
+                None => Err(Closed.into()),
+            },
+            ChildCommand::Engine(_, Verb::Start) if stores => match runtime {
+                Some(runtime) => runtime.start_and_unsave(&path, who).await.map_err(CommandError::Saving),
+                None => Err(Closed.into()),
+            },
+            ChildCommand::Engine(_, verb) => {
+                daemon.request(&path, verb, who).await.map_err(CommandError::from)
+            }
+            ChildCommand::Instance(args) => {
+                daemon.start_instance(&path, &args, who).await.map_err(CommandError::Instance)
+            }
+            ChildCommand::ServiceAction(_, ServiceAction::Reload) => {
+                let reloaded = reload::reload(&daemon, &path, &who).await;
+                reloaded.map(|()| Reply::Ok).map_err(CommandError::ServiceAction)
+            }
+            ChildCommand::ServiceAction(_, action) => match daemon.act(&path, action, who).await {
+                Ok(()) => Ok(Reply::Ok),
+                Err(error) => Err(CommandError::ServiceAction(error)),
+            },
+        }
+    }
+
     fn name(&self) -> &'static str {
         match self {
             ChildCommand::Engine(verb, _) | ChildCommand::ServiceAction(verb, _) => verb,
@@ -125,10 +161,46 @@ enum CommandError {
     Saving(Failure),
 }
 
+impl CommandError {
+    /// Returns the error for the client. `about` is the child that the command is about, and `path` the requested one.
+    fn into_problem(self, verb: &str, about: &str, path: &str) -> Problem {
+        match self {
+            CommandError::ServiceAction(error @ ServiceActionError::NoReload(_)) => {
+                Problem::with_code(Code::Usage, error.to_string())
+                    .hint("add reload = { signal = \"SIGHUP\" } to the service in the tree file")
+            }
+            CommandError::ServiceAction(error @ ServiceActionError::NoWorker(_)) => {
+                Problem::with_code(Code::Usage, error.to_string())
+                    .hint("name a service that has a pid in woodward status")
+            }
+            CommandError::ServiceAction(
+                error @ (ServiceActionError::NotRunning { .. } | ServiceActionError::Failed { .. }),
+            ) => Problem::with_code(Code::Failed, error.to_string()).hint(format!("woodward why {about}")),
+            CommandError::Instance(InstanceError::Closed(_))
+            | CommandError::ServiceAction(ServiceActionError::Closed(_)) => {
+                Problem::with_code(Code::TryAgain, format!("cannot {verb} {about}: the daemon is stopping"))
+            }
+            CommandError::Instance(error @ InstanceError::Arguments { .. }) => {
+                Problem::with_code(Code::Usage, error.to_string())
+                    .hint(format!("woodward start {path} --arg NAME=VALUE"))
+            }
+            CommandError::Saving(failure) => super::revisions::problem(failure),
+        }
+    }
+}
+
 impl From<Closed> for CommandError {
     fn from(closed: Closed) -> CommandError {
         CommandError::Instance(InstanceError::Closed(closed))
     }
+}
+
+/// The events of one command.
+struct Events {
+    facts: broadcast::Receiver<Arc<FactLine>>,
+    /// The paths whose events are forwarded.
+    concerned: HashSet<String>,
+    told: OutcomeSoFar,
 }
 
 /// Runs one command and streams its progress to the client.
@@ -173,80 +245,97 @@ impl<H: DaemonApi> CommandTask<H> {
         }
 
         // Subscribe before sending the request, so that its first event is not missed.
-        let mut facts = self.daemon.follow_facts();
+        let facts = self.daemon.follow_facts();
         // Even without waiting for the services, success must mean that the stored decision has changed.
         let runtime = self.daemon.runtime();
         let stores = matches!(wish, ChildCommand::SavedStop)
             || (verb == "start"
                 && runtime.as_ref().is_some_and(|runtime| runtime.has_saved_stop(&self.path)));
-        let daemon = self.daemon.clone();
-        let path = self.path.clone();
-        let request = spawn(async move {
-            match wish {
-                ChildCommand::SavedStop => match runtime {
-                    Some(runtime) => runtime.stop_and_save(&path, who).await.map_err(CommandError::Saving),
-                    None => Err(Closed.into()),
-                },
-                ChildCommand::Engine(_, Verb::Start) if stores => match runtime {
-                    Some(runtime) => runtime.start_and_unsave(&path, who).await.map_err(CommandError::Saving),
-                    None => Err(Closed.into()),
-                },
-                ChildCommand::Engine(_, verb) => {
-                    daemon.request(&path, verb, who).await.map_err(CommandError::from)
-                }
-                ChildCommand::Instance(args) => {
-                    daemon.start_instance(&path, &args, who).await.map_err(CommandError::Instance)
-                }
-                ChildCommand::ServiceAction(_, ServiceAction::Reload) => {
-                    let reloaded = reload::reload(&daemon, &path, &who).await;
-                    reloaded.map(|()| Reply::Ok).map_err(CommandError::ServiceAction)
-                }
-                ChildCommand::ServiceAction(_, action) => match daemon.act(&path, action, who).await {
-                    Ok(()) => Ok(Reply::Ok),
-                    Err(error) => Err(CommandError::ServiceAction(error)),
-                },
+        let request = spawn(wish.carry_out(self.daemon.clone(), self.path.clone(), who, stores));
+        let told = OutcomeSoFar { promise, ..OutcomeSoFar::default() };
+        let mut events = Events { facts, concerned, told };
+        let reply = match self.wait_for_reply(request, &mut events, wait, stores).await {
+            Ok(reply) => reply,
+            Err(problem) => return self.send(&self.outcome(&self.path, problem, Vec::new())).await,
+        };
+        let answer = reply.as_ref().ok().and_then(|reply| reply.as_ref().ok());
+        let succeeded = matches!(answer, Some(Reply::Ok | Reply::Ignored));
+        // The supervisor is itself stopping, and takes the child down with it.
+        let stops_with_supervisor = verb == "stop" && answer == Some(&Reply::Error(ErrorKind::Noproc));
+        let broken = self.wait_for_guarantee(&mut events, wait, succeeded, stops_with_supervisor).await;
+        let told = events.told;
+        let about = told.instance.as_deref().unwrap_or(&self.path);
+        let problem = match reply {
+            Ok(Ok(_)) if stops_with_supervisor => None,
+            Ok(Ok(_)) if succeeded && verb == "release" => self.still_held(),
+            Ok(Ok(_)) if succeeded => broken,
+            Ok(Ok(reply)) => self.refusal(verb, about, &reply, &told),
+            Ok(Err(error)) => Some(error.into_problem(verb, about, &self.path)),
+            Err(_) => Some(Problem::with_code(
+                Code::Failed,
+                format!("cannot {verb} {about}: the daemon lost the request"),
+            )),
+        };
+        let lines = match (&problem, &told.failed) {
+            (Some(_), Some((path, generation))) => {
+                last_lines(&self.daemon, path, *generation, LAST_LINES).await
             }
-        });
-        let mut told = OutcomeSoFar { promise, ..OutcomeSoFar::default() };
+            _ => Vec::new(),
+        };
+        self.send(&self.outcome(about, problem, lines)).await;
+    }
+
+    /// Forwards events until the request has its reply. If the command is over earlier, returns its problem instead, which is
+    /// `None` for a request that was accepted and that the client does not wait for.
+    async fn wait_for_reply(
+        &self,
+        request: JoinHandle<Result<Reply, CommandError>>,
+        Events { facts, concerned, told }: &mut Events,
+        wait: bool,
+        stores: bool,
+    ) -> Result<Result<Result<Reply, CommandError>, JoinError>, Option<Problem>> {
         let mut checks =
             tokio::time::interval_at(tokio::time::Instant::now() + BLOCKED_INTERVAL, BLOCKED_INTERVAL);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut blocked = None;
         let under_way = tokio::time::sleep(REFUSAL_TIMEOUT);
         tokio::pin!(request, under_way);
-        let reply = loop {
+        loop {
             tokio::select! {
                 biased;
                 fact = facts.recv() => match fact {
                     // A refused request produces no event, so any event means that it was accepted.
-                    Ok(fact) if !wait && is_about(&fact, &concerned) && (!stores || fact.is(FactKind::Saved)) => break None,
-                    Ok(fact) => self.forward_event(&fact, &concerned, &mut told).await,
+                    Ok(fact) if !wait && is_about(&fact, concerned) && (!stores || fact.is(FactKind::Saved)) => return Err(None),
+                    Ok(fact) => self.forward_event(&fact, concerned, told).await,
                     Err(broadcast::error::RecvError::Lagged(count)) => self.send(&Step::skipped(count)).await,
-                    Err(broadcast::error::RecvError::Closed) => break Some(request.await),
+                    Err(broadcast::error::RecvError::Closed) => return Ok(request.await),
                 },
-                reply = &mut request => break Some(reply),
-                () = &mut under_way, if !wait && !stores => break None,
-                _ = checks.tick(), if starts && wait => {
+                reply = &mut request => return Ok(reply),
+                () = &mut under_way, if !wait && !stores => return Err(None),
+                _ = checks.tick(), if told.promise.is_some() && wait => {
                     if self.sender.is_closed() {
-                        return;
+                        return Err(None);
                     }
                     // Require two matching checks, because one could fall between two steps of another
                     // request.
                     let before = blocked.take();
                     blocked = told.promise.as_ref().and_then(|promise| promise.blocked(&self.daemon.view()));
                     if blocked.is_some() && blocked == before {
-                        return self.send(&self.outcome(&self.path, blocked, Vec::new())).await;
+                        return Err(blocked);
                     }
                 }
             }
-        };
-        let Some(reply) = reply else {
-            return self.send(&self.outcome(&self.path, None, Vec::new())).await;
-        };
-        let answer = reply.as_ref().ok().and_then(|reply| reply.as_ref().ok());
-        let succeeded = matches!(answer, Some(Reply::Ok | Reply::Ignored));
-        // The supervisor is itself stopping, and takes the child down with it.
-        let stops_with_supervisor = verb == "stop" && answer == Some(&Reply::Error(ErrorKind::Noproc));
+        }
+    }
+
+    /// Forwards events until the command has achieved what it guarantees. Returns the problem if it cannot.
+    async fn wait_for_guarantee(
+        &self,
+        Events { facts, concerned, told }: &mut Events,
+        wait: bool,
+        succeeded: bool,
+        stops_with_supervisor: bool,
+    ) -> Option<Problem> {
         let generation = self.running_generation();
         let mut broken = None;
         loop {
@@ -255,7 +344,7 @@ impl<H: DaemonApi> CommandTask<H> {
             let view = self.daemon.view();
             loop {
                 match facts.try_recv() {
-                    Ok(fact) => self.forward_event(&fact, &concerned, &mut told).await,
+                    Ok(fact) => self.forward_event(&fact, concerned, told).await,
                     Err(TryRecvError::Lagged(count)) => self.send(&Step::skipped(count)).await,
                     Err(TryRecvError::Empty | TryRecvError::Closed) => break,
                 }
@@ -286,54 +375,7 @@ impl<H: DaemonApi> CommandTask<H> {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let about = told.instance.as_deref().unwrap_or(&self.path);
-        let problem = match reply {
-            Ok(Ok(_)) if stops_with_supervisor => None,
-            Ok(Ok(_)) if succeeded && verb == "release" => self.still_held(),
-            Ok(Ok(_)) if succeeded => broken,
-            Ok(Ok(reply)) => self.refusal(verb, about, &reply, &told),
-            Ok(Err(CommandError::ServiceAction(
-                error @ (ServiceActionError::NoReload(_) | ServiceActionError::NoWorker(_)),
-            ))) => {
-                let hint = match &error {
-                    ServiceActionError::NoReload(_) => {
-                        "add reload = { signal = \"SIGHUP\" } to the service in the tree file"
-                    }
-                    _ => "name a service that has a pid in woodward status",
-                };
-                Some(Problem::with_code(Code::Usage, error.to_string()).hint(hint))
-            }
-            Ok(Err(CommandError::ServiceAction(
-                error @ (ServiceActionError::NotRunning { .. } | ServiceActionError::Failed { .. }),
-            ))) => Some(
-                Problem::with_code(Code::Failed, error.to_string()).hint(format!("woodward why {about}")),
-            ),
-            Ok(Err(
-                CommandError::Instance(InstanceError::Closed(_))
-                | CommandError::ServiceAction(ServiceActionError::Closed(_)),
-            )) => Some(Problem::with_code(
-                Code::TryAgain,
-                format!("cannot {verb} {about}: the daemon is stopping"),
-            )),
-            Ok(Err(CommandError::Instance(error @ InstanceError::Arguments { .. }))) => Some(
-                Problem::with_code(Code::Usage, error.to_string())
-                    .hint(format!("woodward start {} --arg NAME=VALUE", self.path)),
-            ),
-            Ok(Err(CommandError::Saving(failure))) => {
-                Some(Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) })
-            }
-            Err(_) => Some(Problem::with_code(
-                Code::Failed,
-                format!("cannot {verb} {about}: the daemon lost the request"),
-            )),
-        };
-        let lines = match (&problem, &told.failed) {
-            (Some(_), Some((path, generation))) => {
-                last_lines(&self.daemon, path, *generation, LAST_LINES).await
-            }
-            _ => Vec::new(),
-        };
-        self.send(&self.outcome(about, problem, lines)).await;
+        broken
     }
 
     /// Returns the generation of the requested child while it is running.

@@ -25,8 +25,8 @@ use crate::control::api::DaemonApi;
 use crate::control::bind::SocketFileGuard;
 use crate::control::message::Problem;
 use crate::control::{
-    apply, chaos, cluster, commands, follow, impact, incidents, request_size, show, shutdown, stream,
-    test_alert, upgrade, uptime, usage,
+    apply, chaos, cluster, commands, follow, impact, incidents, request_size, revisions, show, shutdown,
+    stream, test_alert, upgrade, uptime, usage,
 };
 use crate::util::report::Code;
 
@@ -64,6 +64,8 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/logs/stores", get(follow::log_stores::<H>))
         .route("/v1/upgrade", post(upgrade::upgrade::<H>))
         .route("/v1/apply", post(apply::apply::<H>))
+        .route("/v1/revisions", get(revisions::list::<H>))
+        .route("/v1/rollback", post(revisions::roll_back::<H>))
         .route("/v1/set", post(apply::set::<H>))
         .route("/v1/attach", post(stream::routes::upgrade::<H>))
         .route("/v1/exec", post(stream::routes::upgrade::<H>))

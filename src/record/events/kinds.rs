@@ -199,6 +199,9 @@ kinds! {
     Evidence "evidence" Notice
         "Diagnostics are being collected from a hung service"
         "The `before_kill` hook runs before the service is stopped or killed. `woodward why` shows its output.";
+    "revision" Notice
+        "A revision of a tree has an outcome"
+        "The message says whether the revision went live, or what else an operator should know about it. For all revisions, run: woodward revisions @WOODWARD_PATH@.";
     Saved "saved" Notice
         "A persistent stop or variable was saved or removed"
         "A saved stop keeps a service stopped, and a saved variable keeps its value, even after a reboot or a failover. `woodward start` removes a saved stop, and `woodward apply --unset` removes a saved variable.";

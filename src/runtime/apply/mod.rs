@@ -1,4 +1,5 @@
-//! Applies a new plan to a running tree.
+//! The steps of a change: reading its files, preparing it, and handing it to the dispatcher. `changes` decides when each
+//! step runs.
 //!
 //! The client supplies only a file name and variables. The daemon reads the file as its own user, with the
 //! environment and host name that `woodward run` started with. Earlier variables stay in effect unless they
@@ -9,6 +10,7 @@
 //! dispatcher sees it. The dispatcher then saves a copy ([`super::applied`]) and hands the plan to the
 //! engine.
 
+mod batch;
 pub(super) mod digest;
 mod proposal;
 mod result;
@@ -21,14 +23,21 @@ use tokio::sync::oneshot;
 use tokio::task::{spawn, spawn_blocking};
 use woodward_engine::{Reply, Verb};
 
+use super::changes::machine::{Cause, Revision};
+use super::changes::{Terms, notice};
 use super::inbox::{ApplyStep, Input};
 use super::set::{self, Set};
-use super::{Handle, Who, apply_first, command, values};
+use super::{Handle, Who, command, values};
+use crate::os::clock;
+use crate::record::fact::FactLine;
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::input::{READ_TIMEOUT, hang};
+pub(super) use batch::Batch;
+pub(crate) use batch::Operation;
+pub(crate) use proposal::Purpose;
 use proposal::source_of;
-pub(super) use proposal::{Proposal, Purpose, TreeChange};
+pub(super) use proposal::{Proposal, TreeChange};
 pub(super) use result::ApplyResponse;
 pub use result::{Changed, Forecast, PathForecast, Refused, Reload, What};
 
@@ -47,13 +56,23 @@ pub enum Wanted {
     Set(Set),
 }
 
-/// A requested change, or one of the runtime's own.
-#[derive(Clone)]
-enum Change {
-    Wanted(Wanted),
-    /// The applied files of these trees, with exactly these variables. With `Purpose::Set`, no hooks run.
-    #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build cannot unset variables"))]
-    Variables(Vec<super::applied::Source>, Purpose),
+/// Returns the event which records that a change has taken effect. `counts` says what it does to the services.
+pub(super) fn applied_event(tree: &str, counts: &str, revision: Option<&Revision>, who: &Who) -> FactLine {
+    let what = match revision.map(|it| (it.configuration.cause, it.configuration.source)) {
+        Some((_, Some(source))) => format!("rolled back to revision {source}"),
+        Some((Cause::Undo, _)) => "undone".to_owned(),
+        _ => "applied".to_owned(),
+    };
+    let number = revision.map(|it| format!("; revision {}", it.number)).unwrap_or_default();
+    let by = if who.by.is_empty() { String::new() } else { format!("; by {who}") };
+    let event = FactLine::note(clock::wall(), 0, tree, 0, "applied", format!("{what}: {counts}{number}{by}"));
+    match revision {
+        Some(it) => {
+            event.with("revision", it.number).with("cause", serde_json::json!(it.configuration.cause))
+        }
+        None => event,
+    }
+    .wanted_by(who)
 }
 
 impl Handle {
@@ -70,84 +89,20 @@ impl Handle {
 
     /// Like [`Handle::apply`], but for any kind of change.
     pub async fn change(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
-        self.change_as_previewed(wanted, dry, &[], who).await
+        self.submit(Operation::Wanted(wanted), Terms { who, dry, ..Terms::default() }).into_reloads(dry).await
     }
 
-    /// Like [`Handle::change`], but refuses unless the change has one of the digests in `expect`, if there are any.
-    pub(crate) async fn change_as_previewed(
-        &self,
-        wanted: Wanted,
-        dry: bool,
-        expect: &[String],
-        who: Who,
-    ) -> Result<Vec<Reload>, Refused> {
-        if !dry && matches!(wanted, Wanted::File(..)) {
-            // logrotate and operators send SIGHUP to make woodward reopen its log files.
-            self.record().look_at_files();
-        }
-        // Applies must not overlap, because each one is compared with the running plans.
-        let _turn = self.apply_lock.lock().await;
-        self.change_locked(Change::Wanted(wanted), dry, expect, who).await
-    }
-
-    /// Replaces the variables of trees, without picking up edits of their files.
+    /// Returns whether the last apply has changed one of these trees.
     #[cfg(feature = "full")]
-    pub(super) async fn rebind(
-        &self,
-        sources: Vec<super::applied::Source>,
-        purpose: Purpose,
-        dry: bool,
-        expect: &[String],
-        who: Who,
-    ) -> Result<Vec<Reload>, Refused> {
-        let _turn = self.apply_lock.lock().await;
-        self.change_locked(Change::Variables(sources, purpose), dry, expect, who).await
+    pub(crate) fn can_undo(&self, trees: &[String]) -> bool {
+        trees.iter().any(|tree| self.applied.load().can_undo(tree))
     }
 
-    /// Undoes the last apply, provided that it changed one of these trees.
-    #[cfg(feature = "full")]
-    pub(crate) async fn roll_back(&self, trees: &[String], who: Who) -> Result<Vec<Reload>, Refused> {
-        let _turn = self.apply_lock.lock().await;
-        if !trees.iter().any(|tree| self.applied.load().can_undo(tree)) {
-            return Err(Refused::Broken(format!(
-                "cannot undo: the last change was not applied to {}",
-                trees.join(", ")
-            )));
-        }
-        self.change_locked(Change::Wanted(Wanted::Before), false, &[], who).await
-    }
-
-    /// Returns the paths of a tree that an apply has started and that have not come up.
-    #[cfg(feature = "full")]
-    pub(crate) async fn unfinished(&self, tree: String) -> Vec<String> {
+    /// Returns the paths of a tree that an apply has started and that have not come up, or `None` if the daemon is stopping.
+    pub(crate) async fn unfinished_paths(&self, tree: &str) -> Option<Vec<String>> {
         let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Unfinished { tree, answer })));
-        answered.await.unwrap_or_default()
-    }
-
-    /// Stops a tree and removes it from the daemon.
-    #[cfg(feature = "full")]
-    pub(crate) async fn remove_tree(
-        &self,
-        tree: String,
-        dry: bool,
-        expect: &[String],
-        who: Who,
-    ) -> Result<Vec<Reload>, Refused> {
-        let _turn = self.apply_lock.lock().await;
-        let applied = self.applied.load_full();
-        if source_of(&applied, &tree).is_none() || applied.sources().len() == 1 {
-            let why = "it is already being removed, or it is the only remaining tree";
-            return Err(Refused::Broken(format!("cannot remove {tree}: {why}")));
-        }
-        let mut removal = [(tree, None)];
-        self.require_digest(expect, &mut removal, &mut [], &who).await?;
-        let [(tree, expected)] = removal;
-        let mut reloads = vec![self.remove_tree_locked(tree, dry, expected, who).await?];
-        if dry {
-            digest::publish(&mut reloads);
-        }
-        Ok(reloads)
+        self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Unfinished { tree: tree.to_owned(), answer })));
+        answered.await.ok()
     }
 
     /// Previews the removals and proposals of a request, and refuses unless they have one of the digests in `expect`. Each
@@ -164,7 +119,7 @@ impl Handle {
         }
         let mut digests = Vec::new();
         for (tree, expected) in removals {
-            *expected = self.remove_tree_locked(tree.clone(), true, None, who.clone()).await?.forecast.digest;
+            *expected = self.remove_tree(tree.clone(), true, None, who.clone()).await?.forecast.digest;
             digests.extend(expected.clone());
         }
         for proposal in proposals {
@@ -174,8 +129,8 @@ impl Handle {
         digest::check_request(&digests, expect)
     }
 
-    /// Removes a tree. The caller holds the apply lock.
-    async fn remove_tree_locked(
+    /// Takes a tree out of the configuration, and stops it.
+    async fn remove_tree(
         &self,
         tree: String,
         dry: bool,
@@ -207,158 +162,124 @@ impl Handle {
         Ok(Reload { forecast, done: Some(done) })
     }
 
-    /// Reads, validates and applies a change. The caller holds the apply lock.
-    async fn change_locked(
-        &self,
-        change: Change,
-        dry: bool,
-        expect: &[String],
-        who: Who,
-    ) -> Result<Vec<Reload>, Refused> {
-        self.apply_started.notify_one();
-        let is_undo = matches!(change, Change::Wanted(Wanted::Before));
-        let skips_hooks = matches!(change, Change::Variables(_, Purpose::Set));
-        let applied = self.applied.load_full();
-        let earlier = applied.clone();
-        let plans = self.plans();
-        let save = match &change {
-            Change::Wanted(Wanted::Set(set)) if set.save && !dry => Some(set.path.clone()),
-            _ => None,
-        };
-        let limits = match &change {
-            Change::Wanted(Wanted::Set(set)) if !dry => Some(set.clone()),
-            _ => None,
-        };
-        let saved = self.saved.clone();
-        let read = move || match change {
-            Change::Wanted(wanted) => proposal::read_with_saved(&wanted, &applied, &plans, &saved),
-            Change::Variables(sources, purpose) => proposal::rebind(sources, purpose, &applied, &plans),
-        };
-        let mut proposals = spawn_blocking(read).await.map_err(|_| Refused::Closed)??;
-        for id in proposals.iter().map(|proposal| &proposal.source.id) {
-            if source_of(&earlier, id).is_none()
-                && self.plan_headers().iter().any(|plan| *plan.tree.id == **id)
-            {
-                let why = "it is being removed; try again when it has stopped";
-                return Err(Refused::Broken(format!("cannot apply {id}: {why}")));
-            }
+    /// Runs the `before_apply` commands and the one-shots with `apply_first` of the change `id`.
+    pub(super) async fn prepare(&self, id: u64, batch: &mut Batch) -> Result<(), Refused> {
+        if batch.skips_hooks {
+            return Ok(());
         }
-        if is_undo && proposals.len() == earlier.sources().len() {
-            let running = self.plans();
-            if !proposals.iter().any(|proposal| proposal.changes_anything(&earlier, &running)) {
-                return Err(Refused::NothingBefore);
-            }
+        self.changes.waiting_for(id, "`before_apply`".to_owned());
+        self.run_before_apply_hooks(batch).await?;
+        for proposal in batch.proposals.iter_mut().filter(|proposal| !proposal.is_joined) {
+            self.run_one_shots_first(id, proposal, &batch.terms.who).await?;
         }
-        self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
-        // Undoing the addition of a tree removes it.
-        let is_kept = |id: &String| !is_undo || proposals.iter().any(|proposal| proposal.source.id == *id);
-        let ids = earlier.sources().iter().map(|source| source.id.clone());
-        let mut removals: Vec<_> = ids.filter(|id| !is_kept(id)).map(|id| (id, None)).collect();
-        self.require_digest(expect, &mut removals, &mut proposals, &who).await?;
-        if !dry && save.is_none() && !skips_hooks {
-            self.run_before_apply_hooks(&proposals, &who).await?;
-            for proposal in &mut proposals {
-                proposal.already_run = self.apply_first(proposal, &who).await?;
-            }
-            if removals.len() + proposals.len() > 1 {
-                // The commands may have run for minutes, and no tree should change if a later one would be refused.
-                self.require_digest(expect, &mut removals, &mut proposals, &who).await?;
-            }
+        if batch.removals.len() + batch.proposals.len() > 1 {
+            // The commands may have run for minutes, and no tree should change if a later one would be refused.
+            let Batch { terms, removals, proposals, .. } = batch;
+            self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
         }
-        let _trial = match limits.zip(proposals.first()) {
-            Some((set, proposal)) => self.try_limits(&set, &proposal.plan).await?,
+        Ok(())
+    }
+
+    /// Hands the trees of the change `id` to the dispatcher, one after the other. Returns what it does to each.
+    pub(super) async fn switch(&self, id: u64, batch: Batch) -> Result<Vec<Forecast>, Refused> {
+        let Batch { earlier, removals, proposals, is_undo, limits, terms: Terms { who, .. }, .. } = batch;
+        let _trial = match limits.as_ref().zip(proposals.first()) {
+            Some((set, proposal)) => self.try_limits(set, &proposal.plan).await?,
             None => None,
         };
         let running = self.plans();
+        let last_generation = self.view.load().rows().map(|row| row.generation).max().unwrap_or(0);
         let mut changed = false;
-        let mut reloads: Vec<Reload> = Vec::new();
-        let after = |refused: Refused, done: &[Reload]| match refused {
-            Refused::Outdated { .. } if !dry => Refused::Outdated {
-                applied: done.iter().map(|reload| reload.forecast.tree.clone()).collect(),
-            },
+        let mut forecasts: Vec<Forecast> = Vec::new();
+        let after = |refused: Refused, done: &[Forecast]| match refused {
+            Refused::Outdated { .. } => {
+                Refused::Outdated { applied: done.iter().map(|forecast| forecast.tree.clone()).collect() }
+            }
             other => other,
         };
         for (tree, expected) in removals {
-            let removed = self.remove_tree_locked(tree, dry, expected, who.clone()).await;
-            reloads.push(removed.map_err(|refused| after(refused, &reloads))?);
+            let removed = self.remove_tree(tree, false, expected, who.clone()).await;
+            let reload = removed.map_err(|refused| after(refused, &forecasts))?;
+            forecasts.push(reload.forecast.clone());
+            self.report_switch(id, reload, last_generation, false).await;
             changed = true;
         }
         for proposal in proposals {
-            // The first tree of an undo restores the saved files of all trees, so the undo state must be
-            // saved at that point.
-            let is_news = is_undo || proposal.changes_anything(&earlier, &running);
+            // An undo can itself be undone, so the state of all trees is saved before the first one changes.
+            let is_news = !proposal.is_joined && (is_undo || proposal.changes_anything(&earlier, &running));
             let tree_change = match (is_news, changed) {
                 (false, _) => TreeChange::Unchanged,
                 (true, false) => TreeChange::FirstInBatch,
                 (true, true) => TreeChange::LaterInBatch,
             };
-            let proposal = Proposal { tree_change, ..proposal };
             changed |= is_news;
-            let (old_keys, new_keys) = (proposal.written_before.clone(), proposal.written.clone());
-            let (answer, answered) = oneshot::channel();
-            self.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
-            let response = answered.await.map_err(|_| Refused::Closed)?;
-            let (mut forecast, done) = response.map_err(|refused| after(refused, &reloads))?;
-            // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
-            let explained = spawn_blocking(move || {
-                old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys));
-                forecast
-            });
-            reloads.push(Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done });
-        }
-        if dry {
-            digest::publish(&mut reloads);
+            if let Some(revision) = proposal.revision.as_ref().filter(|_| proposal.is_joined) {
+                let counts = format!("the same as revision {}, which is under way", revision.number);
+                self.record.fact(applied_event(&proposal.source.id, &counts, None, &who));
+            }
+            let is_joined = proposal.is_joined;
+            let reload = self.propose(Proposal { tree_change, ..proposal }, is_joined, &who).await;
+            let mut reload = reload.map_err(|refused| after(refused, &forecasts))?;
+            reload.forecast.digest = None;
+            forecasts.push(reload.forecast.clone());
+            self.report_switch(id, reload, last_generation, limits.is_some()).await;
         }
         self.finish_failover(&running).await;
-        if let Some(path) = save {
-            self.save_overrides(&path).await?;
+        if let Some(set) = limits.filter(|set| set.save) {
+            self.save_overrides(&set.path).await?;
         }
-        Ok(reloads)
+        Ok(forecasts)
+    }
+
+    /// Applies or previews a proposal, and adds the old and new values to its forecast.
+    async fn propose(&self, proposal: Proposal, dry: bool, who: &Who) -> Result<Reload, Refused> {
+        let (old_keys, new_keys) = (proposal.written_before.clone(), proposal.written.clone());
+        let (answer, answered) = oneshot::channel();
+        self.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
+        let (mut forecast, done) = answered.await.map_err(|_| Refused::Closed)??;
+        // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
+        let explained = spawn_blocking(move || {
+            old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys));
+            forecast
+        });
+        Ok(Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done })
     }
 
     /// Runs the `before_apply` commands of each running tree in which something is started, stopped or
     /// restarted. If there are several trees, all are previewed first, so that a refusal comes before any
     /// command has run and any tree has changed.
-    async fn run_before_apply_hooks(&self, proposals: &[Proposal], who: &Who) -> Result<(), Refused> {
+    async fn run_before_apply_hooks(&self, batch: &mut Batch) -> Result<(), Refused> {
         let plans = self.plan_headers();
         let mut due = Vec::new();
-        for proposal in proposals {
+        for proposal in batch.proposals.iter().filter(|proposal| !proposal.is_joined) {
             let running = plans.iter().find(|plan| plan.tree.id == proposal.plan.tree.id);
             let with_hooks = running.filter(|plan| !plan.before_apply.is_empty());
-            if with_hooks.is_some() || proposals.len() > 1 {
-                let forecast = self.preview(proposal, who).await?;
+            if with_hooks.is_some() || batch.proposals.len() > 1 {
+                let forecast = self.preview(proposal, &batch.terms.who).await?;
                 due.extend(with_hooks.filter(|_| forecast.paths.iter().any(|path| path.what != What::Stay)));
             }
         }
+        // The commands often need the very service that the failed release has broken.
+        let is_going_back = batch.cause != Cause::Apply;
+        let within =
+            batch.terms.timeout.filter(|_| is_going_back).map_or(HOOK_TIMEOUT, |it| it.min(HOOK_TIMEOUT));
         for plan in due {
-            let done = command::run_all(&self.os, "+before_apply", &plan.before_apply, HOOK_TIMEOUT).await;
+            let done = command::run_all(&self.os, "+before_apply", &plan.before_apply, within).await;
             let hide = |text: String| crate::util::secrets::hide(&plan.secrets, &text);
-            done.map_err(|(command, why)| Refused::Hook {
-                tree: plan.tree.id.to_string(),
-                command: hide(command),
-                why: hide(why),
-            })?;
+            let Err((command, why)) = done.map_err(|(command, why)| (hide(command), hide(why))) else {
+                continue;
+            };
+            if !is_going_back {
+                return Err(Refused::Hook { tree: plan.tree.id.to_string(), command, why });
+            }
+            let text = format!("`before_apply` failed, but going back continues: `{command}`: {why}");
+            batch.notices.push(notice(&plan.tree.id, text));
         }
         Ok(())
     }
 
-    /// Runs the one-shots with `apply_first`, and returns their paths. An undo skips them: an old migration
-    /// must not run against a newer schema, and its failure must not keep the old release down.
-    async fn apply_first(&self, proposal: &Proposal, who: &Who) -> Result<Vec<String>, Refused> {
-        let marked = apply_first::marked(&proposal.written);
-        if marked.is_empty() || proposal.purpose == Purpose::Set {
-            return Ok(Vec::new());
-        }
-        // This preview is taken after the `before_apply` commands, which may have run for minutes.
-        let due = apply_first::due(&marked, &proposal.plan, &self.preview(proposal, who).await?);
-        for path in due.iter().filter(|_| proposal.purpose == Purpose::Files) {
-            self.run_first(&proposal.plan, path, who).await?;
-        }
-        Ok(due)
-    }
-
     /// Returns what a proposal would do, or why it would be refused.
-    async fn preview(&self, proposal: &Proposal, who: &Who) -> Result<Forecast, Refused> {
+    pub(super) async fn preview(&self, proposal: &Proposal, who: &Who) -> Result<Forecast, Refused> {
         let (answer, answered) = oneshot::channel();
         let asked = Box::new(proposal.clone());
         self.inbox.post(Input::Apply { proposal: asked, dry: true, who: who.clone(), answer });

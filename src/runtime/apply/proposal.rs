@@ -6,6 +6,8 @@ use std::sync::Arc;
 use super::{Refused, Wanted};
 use crate::plan::{Plan, diff, sockets};
 use crate::runtime::applied::{Applied, Source};
+use crate::runtime::changes::machine::Revision;
+use crate::runtime::changes::store::Snapshot;
 use crate::runtime::saved::{Saved, overlay};
 use crate::runtime::set::{self, Set};
 use crate::tree::{self, Options, WrittenKey};
@@ -18,7 +20,7 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) source: Source,
     pub(in crate::runtime) options: Options,
     /// The keys that its files set for each path.
-    pub(super) written: Arc<Vec<WrittenKey>>,
+    pub(in crate::runtime) written: Arc<Vec<WrittenKey>>,
     /// The keys that the files of the running tree set. It is `None` for a new tree.
     pub(super) written_before: Option<Arc<Vec<WrittenKey>>>,
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
@@ -27,13 +29,19 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) tree_change: TreeChange,
     /// One-shots with `apply_first` that the engine is not to run.
     pub(in crate::runtime) already_run: Vec<String>,
+    /// One-shots that have run for an earlier change, and that the engine has to run for this one.
+    pub(in crate::runtime) not_run: Vec<String>,
+    /// The revision that this proposal creates or joins.
+    pub(in crate::runtime) revision: Option<Revision>,
+    /// Whether that revision is already in effect.
+    pub(super) is_joined: bool,
     /// The digest that this tree must have when it is applied.
     pub(in crate::runtime) expected: Option<String>,
 }
 
 /// Why a tree was read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::runtime) enum Purpose {
+pub(crate) enum Purpose {
     Files,
     Undo,
     Set,
@@ -66,6 +74,9 @@ impl Proposal {
             purpose,
             tree_change: TreeChange::Unchanged,
             already_run: Vec::new(),
+            not_run: Vec::new(),
+            revision: None,
+            is_joined: false,
             expected: None,
         }
     }
@@ -176,9 +187,11 @@ pub(super) fn source_of<'a>(applied: &'a Applied, path: &str) -> Option<&'a Sour
 
 /// Returns the proposals that restore every tree to its state before the last apply.
 fn undo_proposals(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
-    let (sources, options) = applied.undo_state().ok_or(Refused::NothingBefore)?;
+    let (sources, _) = applied.undo_state().ok_or(Refused::NothingBefore)?;
     let read = |source: &Source| {
-        let options = Options { vars: source.vars.clone(), ..options.clone() };
+        // Each tree has options of its own, which record the files that it reads.
+        let (_, options) = applied.undo_state().ok_or(Refused::NothingBefore)?;
+        let options = Options { vars: source.vars.clone(), ..options };
         let reading = tree::read(&source.file, &options);
         let errors = || reading.diagnostics.iter().map(|said| format!("{said}\n")).collect::<String>();
         let plan = reading.plan.ok_or_else(|| Refused::Broken(errors() + "cannot undo"))?;
@@ -189,6 +202,32 @@ fn undo_proposals(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
         })
     };
     sources.iter().map(read).collect()
+}
+
+/// Returns the proposal that restores a revision. The limits of `woodward set` stay, unless they do not fit the revision.
+pub(super) fn restore(
+    snapshot: &Snapshot,
+    applied: &Applied,
+    running: &[Arc<Plan>],
+) -> Result<Proposal, Refused> {
+    let Snapshot { source, .. } = snapshot;
+    let limits = source_of(applied, &source.id).map(|now| applied.override_layer(&now.file));
+    let (mut options, mut overrides) = (applied.options_for(snapshot, limits), None);
+    let mut reading = tree::read(&source.file, &options);
+    if reading.plan.is_none() {
+        (options, overrides) = (applied.options_for(snapshot, None), Some(None));
+        reading = tree::read(&source.file, &options);
+    }
+    let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
+    let plan = reading.plan.ok_or_else(|| {
+        Refused::Broken(format!(
+            "{errors}cannot roll back {}: the revision is invalid now; nothing was changed",
+            source.id
+        ))
+    })?;
+    let proposal =
+        Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Undo);
+    Ok(Proposal { overrides, ..proposal }.with_old_keys(applied, running))
 }
 
 /// Removes the locations from keys that were read from a saved copy, since the files on disk may differ.

@@ -12,8 +12,10 @@ use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, 
 use super::super::Who;
 use super::super::applied::Source;
 use super::super::apply::{
-    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, TreeChange, What, digest,
+    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, TreeChange, What,
+    applied_event, digest,
 };
+use super::super::changes::machine::Revision;
 use super::super::groups::Happening;
 use super::super::running_plan::{RunningPlan, WorkerRef};
 use super::super::table::KeyedPlan;
@@ -49,7 +51,17 @@ impl Dispatcher {
 
     fn try_to_apply(&mut self, proposal: Proposal, dry: bool, who: Who) -> ApplyResponse {
         let Proposal {
-            plan, source, options, overrides, purpose, tree_change, already_run, expected, ..
+            plan,
+            source,
+            options,
+            overrides,
+            purpose,
+            tree_change,
+            already_run,
+            not_run,
+            expected,
+            revision,
+            ..
         } = proposal;
         let id = plan.tree.id.to_string();
         let is_new = !self.configuration.plans.load().iter().any(|plan| *plan.tree.id == *id);
@@ -125,10 +137,10 @@ impl Dispatcher {
             .iter()
             .filter(|_| is_new && plan.failover.is_none())
             .map(|worker| (worker.path.clone(), Trial::Next));
-        self.engine.expect_trials(
-            started.chain(already_run.into_iter().map(|path| (path, Trial::AlreadyRun))).collect(),
-        );
-        let done = self.switch_to_plan(renewal, instances, &forecast);
+        let not_run = not_run.into_iter().map(|path| (path, Trial::Next));
+        let already_run = already_run.into_iter().map(|path| (path, Trial::AlreadyRun));
+        self.engine.expect_trials(started.chain(not_run).chain(already_run).collect());
+        let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
         self.engine.expect_trials(Vec::new());
         Ok((forecast, Some(done)))
     }
@@ -148,6 +160,7 @@ impl Dispatcher {
         renewal: KeyedPlan,
         instances: Vec<ReplannedInstance>,
         forecast: &Forecast,
+        revision: Option<&Revision>,
     ) -> oneshot::Receiver<Reply> {
         let (plan, tree) = (renewal.plan().clone(), renewal.tree());
         let id: Box<str> = tree.id.clone();
@@ -181,10 +194,7 @@ impl Dispatcher {
             .filter(|(_, keys): &(String, Vec<String>)| !keys.is_empty())
             .collect();
         let who = self.requests.requester.clone().unwrap_or_default();
-        let by = if who.by.is_empty() { String::new() } else { format!("; by {who}") };
-        let text = format!("applied: {}{by}", forecast.count());
-        let fact = FactLine::note(clock::wall(), 0, &id, 0, "applied", text);
-        self.record.fact(fact.wanted_by(&who));
+        self.record.fact(applied_event(&id, &forecast.count(), revision, &who));
         self.replan_live(&id);
         if self.is_group(&id) {
             self.groups.report(&id, 0, Happening::Replanned);

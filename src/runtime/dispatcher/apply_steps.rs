@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 use woodward_engine::effect::TreeEnd;
+use woodward_engine::trial::Trial;
 use woodward_engine::{Exit, Gen, Incident};
 
 use super::super::Who;
@@ -41,7 +42,12 @@ impl Dispatcher {
             ApplyStep::Forget { tree, answer } => {
                 let _ = answer.send(self.forget_tree(&tree));
             }
-            #[cfg(feature = "full")]
+            ApplyStep::AlreadyRun { mut paths, answer } => {
+                paths.retain(|path| {
+                    self.engine.find(path).is_some_and(|id| self.engine.trial(id) == Trial::AlreadyRun)
+                });
+                let _ = answer.send(paths);
+            }
             ApplyStep::Unfinished { tree, answer } => {
                 let rows = self.engine.rows().into_iter().filter(|row| self.engine.is_unfinished(row.path));
                 let paths = rows.map(|row| self.engine.path(row.path));

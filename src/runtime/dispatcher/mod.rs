@@ -92,6 +92,7 @@ pub(super) async fn start(
     config: KernelConfig,
     plans: Vec<Plan>,
     saved: Arc<Saved>,
+    changes: Arc<super::changes::Changes>,
 ) -> (Handle, oneshot::Receiver<Ends>) {
     let plans: Vec<_> = plans.into_iter().map(|plan| Arc::new(RunningPlan::new(plan))).collect();
     let handle = Handle {
@@ -102,9 +103,10 @@ pub(super) async fn start(
         record: config.record.clone(),
         plans: Arc::new(ArcSwap::from_pointee(plans.clone())),
         applied: Arc::new(ArcSwap::from_pointee(config.applied.clone())),
-        apply_lock: Arc::default(),
+        changes,
+        left_over_one_shots: super::apply_first::left_over(&config.os),
         saved,
-        apply_started: Arc::default(),
+        apply_finished: Arc::default(),
         faults: config.faults.clone(),
         groups: config.groups.clone(),
         directory: tokio::sync::watch::Sender::default(),

@@ -204,6 +204,10 @@ impl Saved {
         overlay(given, variables(self.known.load().of(tree)))
     }
 
+    pub(super) fn state_directory(&self) -> Option<PathBuf> {
+        self.directory.clone()
+    }
+
     /// Returns whether any tree has a saved decision.
     pub(crate) fn is_used(&self) -> bool {
         let known = self.known.load();

@@ -7,7 +7,8 @@ use super::{Changes, Decision, Decisions, SharedStore, Storage, files, overlay, 
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::runtime::applied::Source;
-use crate::runtime::apply::{Purpose, Refused, Reload};
+use crate::runtime::apply::{Operation, Purpose, Refused};
+use crate::runtime::changes::{Following, Terms};
 use crate::runtime::inbox::Input;
 use crate::runtime::{Handle, Who};
 use crate::util::report::Failure;
@@ -66,9 +67,9 @@ impl Handle {
             let vars = overlay(&kept, variables(decisions.iter()));
             if vars != source.vars {
                 let who = Who { by: "the cluster".to_owned(), text: Some("saved variables".to_owned()) };
-                let applied =
-                    self.rebind(vec![Source { vars, ..source }], Purpose::Set, false, &[], who).await;
-                applied.map_err(|refused| format!("cannot use its saved variables: {refused}"))?;
+                let operation = Operation::Variables(vec![Source { vars, ..source }], Purpose::Set);
+                let applied = self.submit(operation, Terms { who, ..Terms::default() }).switched().await;
+                applied.map_err(|it| format!("cannot use its saved variables: {}", it.failure.message))?;
             }
         }
         self.saved.update(|known| drop(known.shared.insert(group.to_owned(), decisions)));
@@ -110,10 +111,9 @@ impl Handle {
         &self,
         file: Option<&Path>,
         names: &[String],
-        dry: bool,
-        expect: &[String],
-        who: Who,
-    ) -> Result<Vec<Reload>, Refused> {
+        terms: Terms,
+    ) -> Result<Following, Refused> {
+        let (dry, who) = (terms.dry, terms.who.clone());
         let cannot = |why: String| Refused::Broken(format!("cannot unset {}: {why}", names.join(", ")));
         let _turn = self.saved.turn.lock().await;
         let (mut sources, mut removals) = (Vec::new(), Vec::new());
@@ -140,7 +140,8 @@ impl Handle {
         if let Some(name) = unknown.first() {
             return Err(cannot(format!("{name} was not set with --var; nothing was changed")));
         }
-        let reloads = self.rebind(sources, Purpose::Files, dry, expect, who.clone()).await?;
+        let mut following = self.submit(Operation::Variables(sources, Purpose::Files), terms);
+        following.switched().await?;
         for (tree, keys) in
             removals.into_iter().filter(|(_, keys)| !dry && !keys.is_empty()).collect::<Vec<_>>()
         {
@@ -154,7 +155,7 @@ impl Handle {
             })?;
             self.record_saved(&tree, format!("saved variable {} removed by {who}", names.join(", ")), &who);
         }
-        Ok(reloads)
+        Ok(following)
     }
 
     /// Returns the source of the tree that was read from `file`, or the sources of all trees.

@@ -19,6 +19,8 @@ use crate::util::values::encoding::{from_path, to_path};
 #[derive(Clone, Debug, Default)]
 pub struct Files {
     snapshot: Arc<Mutex<Seen>>,
+    /// The paths that were asked for. A snapshot may have more.
+    used: Arc<Mutex<BTreeSet<String>>>,
     /// Whether to read only from the snapshot, never from the disk.
     snapshot_only: bool,
     /// In-memory layers, by tree file. Each has a path and its text, and is applied last.
@@ -86,9 +88,23 @@ impl Files {
         self.lock().clone()
     }
 
+    /// Like [`Files::seen`], but without the parts of an earlier snapshot that have not been read again.
+    pub(crate) fn used(&self) -> Seen {
+        let (mut seen, used) = (self.seen(), self.used.locked());
+        seen.retain(&|path| used.contains(path));
+        seen
+    }
+
+    /// Returns the absolute path under which a file is recorded, and notes that it is used.
+    fn key(&self, path: &Path) -> PathBuf {
+        let key = absolute(path);
+        self.used.locked().insert(from_path(&key));
+        key
+    }
+
     /// Returns the contents of a file.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let key = absolute(path);
+        let key = self.key(path);
         if let Some(text) = self.memory_layer(&key) {
             self.lock().files.insert(from_path(&key), Content::Text(text.to_owned()));
             return Ok(text.to_owned().into_bytes());
@@ -111,7 +127,7 @@ impl Files {
 
     /// Returns the layers of `NAME.toml`, which are `NAME.d/*.toml` in name order.
     pub fn layers(&self, path: &Path) -> Vec<PathBuf> {
-        let key = absolute(path);
+        let key = self.key(path);
         let own = self.memory_layers.get(&key).map(|(layer, _)| layer.clone());
         let whole = |mut layers: Vec<PathBuf>| {
             layers.extend(own.filter(|own| !layers.contains(own)));
@@ -147,7 +163,7 @@ impl Files {
 
     /// Returns `path` with its symbolic links resolved, or unchanged if the file does not exist.
     pub fn itself(&self, path: &Path) -> PathBuf {
-        let key = absolute(path);
+        let key = self.key(path);
         if self.snapshot_only {
             return self.lock().links.get(&from_path(&key)).map_or(key, |itself| to_path(itself));
         }
@@ -178,6 +194,14 @@ impl Seen {
     /// Returns every path about which the snapshot has an entry.
     pub(crate) fn paths(&self) -> BTreeSet<String> {
         self.files.keys().chain(self.layers.keys()).chain(self.links.keys()).cloned().collect()
+    }
+
+    /// Returns the path and contents of each file.
+    pub(crate) fn contents(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.files.iter().map(|(path, content)| match content {
+            Content::Text(text) => (path.as_str(), text.as_bytes()),
+            Content::Bytes(bytes) => (path.as_str(), bytes.as_slice()),
+        })
     }
 
     /// Drops the entries about the paths that `is_needed` rejects.

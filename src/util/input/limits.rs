@@ -44,6 +44,8 @@ pub(crate) const SMALL_REQUEST: Limit = Limit::bytes("small build request size",
 
 /// The path and query of a request. The `http` crate enforces this limit.
 pub(crate) const REQUEST_URL: Limit = Limit::bytes("request URL size", 65_534);
+/// A stored revision, a trace for `replay`, or exported events for `cluster audit`.
+pub(crate) const RECORDING_SIZE: Limit = Limit::bytes("recording size", 256 * MIB);
 
 #[cfg(feature = "full")]
 pub(crate) use full::*;
@@ -53,8 +55,6 @@ pub(crate) use full::*;
 mod full {
     use super::{KIB, Limit, MIB};
 
-    /// A trace for `replay`, or exported events for `cluster audit`.
-    pub(crate) const RECORDING_SIZE: Limit = Limit::bytes("recording size", 256 * MIB);
     /// Files and directories in an ACS configuration database.
     pub(crate) const CDB_ENTRIES: Limit = Limit::count("CDB entries", 200_000);
     /// Nodes in one XML file.

@@ -33,7 +33,6 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Reads a file that woodward has recorded. These are much larger than configuration files.
-#[cfg(feature = "full")]
 pub(crate) fn read_recording(path: &Path) -> io::Result<String> {
     let bytes = read_with(path, limits::RECORDING_SIZE, READ_TIMEOUT, Silence::Wait)?;
     String::from_utf8(bytes).map_err(|_| io::Error::new(ErrorKind::InvalidData, "it is not UTF-8 text"))

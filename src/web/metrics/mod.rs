@@ -27,6 +27,7 @@ use crate::record::condition::{Report, Status};
 use crate::record::format::from_rfc3339;
 use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
+use crate::runtime::changes::Listed;
 pub(crate) use write::Format;
 use write::{MetricType, MetricsWriter};
 
@@ -60,6 +61,7 @@ pub struct DaemonAnswer {
     report: Report,
     usage: Vec<ChildUsage>,
     cluster: Option<ClusterReport>,
+    revisions: Vec<Listed>,
 }
 
 /// Queries one daemon for all data that the metrics need.
@@ -69,6 +71,7 @@ pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
         report: client::ask(Method::GET, &endpoint.socket, "/v1/status").await?,
         usage: query_optional(endpoint, "/v1/usage").await?.unwrap_or_default(),
         cluster: query_optional(endpoint, "/v1/cluster").await?,
+        revisions: query_optional(endpoint, "/v1/revisions").await?.unwrap_or_default(),
     })
 }
 
@@ -144,6 +147,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
             page.sample("_total", &[("tree", tree)], told.daemon.dropped as f64);
         }
     }
+    write_revisions(&mut page, all);
     write_conditions(&mut page, all, absent);
     write_status(&mut page, all);
     write_usage(&mut page, all);
@@ -155,6 +159,16 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
 fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     let tree = path.split('/').next().unwrap_or(path);
     [("tree", tree), ("path", path)].into_iter().chain(more.iter().copied()).collect()
+}
+
+fn write_revisions(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
+    let in_effect = || all.iter().flat_map(|told| &told.revisions).filter(|revision| revision.in_effect);
+    page.family("woodward_revision", MetricType::Gauge, "Number of the revision that is in effect.");
+    in_effect().for_each(|revision| page.sample("", &[("tree", &revision.tree)], revision.number as f64));
+    page.family("woodward_revision_state", MetricType::Gauge, "1 for the state and digest of that revision.");
+    for Listed { tree, state, digest, .. } in in_effect() {
+        page.sample("", &[("tree", tree), ("state", state.name()), ("digest", digest)], 1.0);
+    }
 }
 
 fn write_conditions(page: &mut MetricsWriter, all: &[DaemonAnswer], absent: &Report) {

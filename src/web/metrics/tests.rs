@@ -24,6 +24,7 @@ fn responses(path: &str) -> Told {
         report: serde_json::from_value(serde_json::json!([row])).unwrap(),
         usage: serde_json::from_value(usage).unwrap(),
         cluster: None,
+        revisions: Vec::new(),
     };
     Told {
         all: vec![answer],

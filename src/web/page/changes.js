@@ -1,4 +1,4 @@
-// The view that previews changes to the tree files, applies them and undoes the last apply.
+// The view that previews changes to the tree files, applies them, undoes the last apply and lists the revisions.
 //
 // An apply is sent with the digest of the preview in its dialog. The daemon refuses it if anything has changed
 // since, and the dialog then shows the new preview.
@@ -6,7 +6,7 @@
 import { command, get, hasRole, toProblem } from "./api.js";
 import { confirm, inform, toast } from "./dialog.js";
 import { el, put, redraw } from "./dom.js";
-import { plural } from "./format.js";
+import { dateTime, plural } from "./format.js";
 import { isDown, status } from "./status.js";
 import { button, problemText } from "./widgets.js";
 
@@ -16,7 +16,9 @@ import { button, problemText } from "./widgets.js";
  *   changed: { key: string, effect: "now" | "next_start" | "restart", place: string | null }[],
  *   values?: ValueChange[] }} PathChange */
 /** @typedef {{ tree: string, paths: PathChange[], digest?: string }} Forecast */
-/** @typedef {{ trees: string[], forecasts: Forecast[], problem: Problem | null }} Preview */
+/** @typedef {{ tree: string, number: number, at: string, by: string, state: string, error: string | null, change: string,
+ *   message: string | null, notices: string[] }} Revision */
+/** @typedef {{ trees: string[], forecasts: Forecast[], problem: Problem | null, revisions?: Revision[] }} Preview */
 
 const EFFECTS = { now: "changes immediately", next_start: "changes at its next start", restart: "differs" };
 const OUT_OF_DATE = "cannot apply: the preview is out of date";
@@ -71,6 +73,17 @@ function renderForecasts(forecasts) {
   return [el("p", {}, totals.join(", ")), el("ul", { class: "forecast" }, affected.map(renderPath))];
 }
 
+/** @param {Revision[]} revisions */
+function renderRevisions(revisions) {
+  if (revisions.length === 0) return [];
+  const heading = el("tr", {}, ["Revision", "When", "By", "Result", "Change"].map((text) => el("th", {}, text)));
+  const rows = revisions.map(({ tree, number, at, by, state, error, change, message }) => el("tr", {},
+    [`${tree} ${number}`, dateTime(Date.parse(at)), by, error ? `${state}: ${error}` : state, message ? `${change} “${message}”` : change]
+      .map((text) => el("td", {}, text))));
+  const notices = revisions.flatMap((revision) => revision.notices).map((text) => el("p", { class: "muted" }, `Note: ${text}`));
+  return [el("h3", {}, "Revisions"), el("div", { class: "scrollable" }, el("table", {}, heading, rows)), ...notices];
+}
+
 /**
  * Asks the daemon what an apply or an undo would do.
  *
@@ -123,7 +136,7 @@ export function changesView(signal, onLoad) {
   const body = el("div", {}, el("p", {}, "Reading the tree files …"));
 
   /** Renders the changes for the trees of one daemon. @param {Preview} preview */
-  function renderDaemon({ trees, forecasts, problem }) {
+  function renderDaemon({ trees, forecasts, problem, revisions = [] }) {
     const [name, tree] = [trees.join(", "), trees[0]];
     const hasChanges = affectedPaths(forecasts).length > 0;
     const content = problem ? [problemText(problem), el("p", {}, "Nothing was changed. All services keep running.")]
@@ -132,7 +145,7 @@ export function changesView(signal, onLoad) {
       : tree && el("div", { class: "actions" },
         hasChanges && button("Apply …", () => confirmApply(`Apply ${name}`, { tree }, load), { class: "primary" }),
         button("Undo the last apply …", () => confirmApply(`Undo the last apply of ${name}`, { tree, undo: true }, load)));
-    return el("section", { class: "card padded" }, el("h2", {}, name || "Other trees"), content, buttons);
+    return el("section", { class: "card padded" }, el("h2", {}, name || "Other trees"), content, buttons, renderRevisions(revisions));
   }
 
   async function load() {

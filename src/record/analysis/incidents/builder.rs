@@ -394,7 +394,9 @@ impl Builder {
 
     fn applied(&mut self, fact: &FactLine) {
         let number = self.begin(fact, Kind::Operator, fact.text.clone());
-        self.drafts[number].incident.actions.extend(action(fact, "apply"));
+        let name =
+            fact.word("cause").filter(|cause| matches!(*cause, "undo" | "rollback")).unwrap_or("apply");
+        self.drafts[number].incident.actions.extend(action(fact, name));
         self.last_apply.insert(fact.path.clone(), number);
     }
 

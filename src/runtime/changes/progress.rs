@@ -5,12 +5,12 @@ use std::collections::HashSet;
 
 use woodward_engine::trial::MIN_UPTIME;
 
-use crate::control::waiting::{Blocker, RowIndex, describe, next_change};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::format::from_rfc3339;
 use crate::runtime::apply::{Forecast, What};
 use crate::runtime::view::{Kind, Row, State, View};
+use crate::runtime::waiting::{Blocker, RowIndex, describe, next_change};
 
 /// The progress of an apply.
 pub(super) enum Progress {
@@ -129,7 +129,7 @@ impl<'a> ApplyExpectations<'a> {
     }
 }
 
-fn is_stopped_by_hand(row: &Row) -> bool {
+pub(super) fn is_stopped_by_hand(row: &Row) -> bool {
     row.reason.as_deref().is_some_and(|reason| reason.starts_with("stopped by"))
 }
 

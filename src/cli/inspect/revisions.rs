@@ -1,0 +1,200 @@
+//! `woodward revisions`: lists the configurations that a tree has had, and shows how one differs from the one before it.
+
+use std::process::ExitCode;
+
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::target::{Target, warn_if_silent};
+use crate::os::clock;
+use crate::record::format::{self, printable};
+use crate::runtime::changes::Listed;
+use crate::runtime::changes::machine::Stage;
+use crate::ui::page::columns;
+use crate::ui::style::{Style, blanks, width, wrap};
+use crate::util::report::{self, Code, Failure};
+
+/// A longer result is shortened in the table.
+const RESULT_WIDTH: usize = 32;
+
+/// List the revisions of a tree: what changed, who changed it, and the result
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct Args {
+    /// The tree [default: all running trees]
+    #[cfg_attr(feature = "full", arg(value_name = "TREE"))]
+    pub(in crate::cli) tree: Option<String>,
+    /// Show this revision, and how it differs from the one before it
+    #[cfg_attr(feature = "full", arg(value_name = "NUMBER"))]
+    pub(in crate::cli) number: Option<u64>,
+    /// Print a JSON array with one object per revision
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) json: bool,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) target: Target,
+}
+
+/// Runs the command.
+pub fn run(args: Args) -> ExitCode {
+    report::end(show(&args))
+}
+
+fn show(args: &Args) -> Result<Code, Failure> {
+    let client = args.target.client()?;
+    let mut all: Vec<Listed> = Vec::new();
+    if args.tree.is_some() {
+        let (endpoint, tree) = daemon_of(&client, args.tree.as_deref())?;
+        let number = args.number.map(|number| format!("&number={number}")).unwrap_or_default();
+        all = client.get(endpoint, &format!("/v1/revisions?tree={}{number}", encode(&tree)))?;
+    } else {
+        warn_if_silent(&client, "its revisions are missing");
+        for endpoint in client.endpoints() {
+            all.extend(client.get::<Vec<Listed>>(endpoint, "/v1/revisions")?);
+        }
+    }
+    let trees: Vec<&[Listed]> = all.chunk_by(|one, next| one.tree == next.tree).collect();
+    let text = match (all.first(), args.number) {
+        _ if args.json => format!("{:#}\n", serde_json::json!(all)),
+        (None, _) => "no revisions: the program that embeds woodward defines the tree\n".to_owned(),
+        (Some(revision), Some(_)) => details(revision),
+        _ if trees.len() == 1 => table(&all),
+        _ => trees
+            .iter()
+            .map(|tree| format!("{}:\n{}", tree[0].tree, table(tree)))
+            .collect::<Vec<_>>()
+            .join("\n"),
+    };
+    report::print(&if args.json { text } else { Style::for_stdout().for_locale(&text) });
+    Ok(Code::Done)
+}
+
+/// Returns the daemon that runs a tree, and the tree's name. Without a name, only one tree may be running.
+pub(in crate::cli) fn daemon_of<'c>(
+    client: &'c Client,
+    name: Option<&str>,
+) -> Result<(&'c Endpoint, String), Failure> {
+    let all: Vec<(&Endpoint, &str)> = client
+        .endpoints()
+        .iter()
+        .flat_map(|it| it.daemon.trees.iter().map(move |tree| (it, tree.as_str())))
+        .collect();
+    let found = match (name, all.as_slice(), client.endpoints()) {
+        (None, [only], _) if client.silent().is_none() => Some(*only),
+        (None, ..) => None,
+        (Some(name), _, [only]) if client.silent().is_none() => Some((only, name)),
+        (Some(name), ..) => all.iter().find(|(_, tree)| *tree == name).copied(),
+    };
+    found.map(|(endpoint, tree)| (endpoint, tree.to_owned())).ok_or_else(|| match client.silent() {
+        Some(silent) => silent.clone().into(),
+        None => {
+            let error = name.map_or("cannot tell which tree is meant".to_owned(), |name| {
+                format!("cannot find the tree {name}")
+            });
+            let names: Vec<&str> = all.iter().map(|(_, tree)| *tree).collect();
+            Failure::usage(error).hint(format!("name one of these trees: {}", names.join(", ")))
+        }
+    })
+}
+
+/// Returns the time of day, with the date unless it is today's.
+fn when(revision: &Listed) -> String {
+    let (at, now) = (format::from_rfc3339(&revision.at).unwrap_or_default(), clock::wall());
+    let (zone, today) = (clock::zone(at), format::day(now, clock::zone(now)));
+    match format::day(at, zone) {
+        day if day == today => format::clock(at, zone),
+        day => format!("{day} {}", format::clock(at, zone)),
+    }
+}
+
+fn result(revision: &Listed) -> String {
+    let state = revision.state.name();
+    match &revision.error {
+        Some(error) if revision.state != Stage::Superseded => format!("{state}: {}", printable(error)),
+        _ => state.to_owned(),
+    }
+}
+
+fn change(revision: &Listed) -> String {
+    let message = revision.message.as_ref().map(|message| format!("  \"{message}\"")).unwrap_or_default();
+    printable(format!("{}{message}", revision.change).trim_start()).into_owned()
+}
+
+fn table(revisions: &[Listed]) -> String {
+    let shortened = |text: String| match text.char_indices().nth(RESULT_WIDTH) {
+        Some((at, _)) => format!("{}{}", &text[..at], Style::for_stdout().ellipsis()),
+        None => text,
+    };
+    let mut rows = vec![["#", "when", "by", "result", "change"].map(str::to_owned)];
+    rows.extend(revisions.iter().map(|it| {
+        [it.number.to_string(), when(it), printable(&it.by).into_owned(), shortened(result(it)), change(it)]
+    }));
+    let widths = [0, 1, 2, 3].map(|column| rows.iter().map(|row| width(&row[column])).max().unwrap_or(0));
+    let mut text = String::new();
+    for row in &rows {
+        let mut line = format!("{:>1$}", row[0], widths[0] + 1);
+        for column in 1..4 {
+            line += &format!("  {}{}", row[column], blanks(widths[column] - width(&row[column])));
+        }
+        text += format!("{line}  {}", row[4]).trim_end();
+        text.push('\n');
+    }
+    text + &notices(revisions.iter())
+}
+
+fn details(revision: &Listed) -> String {
+    let Listed { tree, number, digest, by, .. } = revision;
+    let mut text = format!("revision {number} of {tree}\n");
+    let rollback = revision.rolled_back_by.map(|number| format!("revision {number}")).unwrap_or_default();
+    let fields = [
+        ("when", when(revision)),
+        ("by", printable(by).into_owned()),
+        ("change", change(revision)),
+        ("result", result(revision)),
+        ("rollback", rollback),
+        ("digest", digest.clone()),
+    ];
+    text.extend(
+        fields
+            .iter()
+            .filter(|(_, value)| !value.is_empty())
+            .map(|(name, value)| format!("  {name:<10}{value}\n")),
+    );
+    for same_path in revision.difference.chunk_by(|one, next| one.path == next.path) {
+        text += &format!("\n{}\n", same_path[0].path);
+        for it in same_path {
+            let values = match [&it.from, &it.to].map(Option::as_deref) {
+                [None, None] => "differs".to_owned(),
+                values => values.map(|value| value.unwrap_or("(not set)")).join(" -> "),
+            };
+            text += &format!("  {}\n", printable(&format!("{}  {values}", it.key)));
+        }
+    }
+    text
+}
+
+fn paragraph(text: &str) -> String {
+    wrap(&printable(text), columns() - 2).join("\n  ") + "\n"
+}
+
+fn notices<'r>(revisions: impl Iterator<Item = &'r Listed>) -> String {
+    revisions
+        .flat_map(|revision| &revision.notices)
+        .map(|notice| paragraph(&format!("note: {notice}")))
+        .collect()
+}
+
+/// Returns lines that name the revision in effect of the tree that contains `path`, or of every tree of a daemon. They
+/// are empty for a tree that has never been changed, and for a daemon that has no revisions.
+pub(in crate::cli) fn in_effect(client: &Client, endpoint: &Endpoint, path: Option<&str>) -> String {
+    let mut all: Vec<Listed> = client.get(endpoint, "/v1/revisions").unwrap_or_default();
+    all.retain(|it| it.in_effect && path.is_none_or(|path| format::is_within(path, &it.tree)));
+    let lines = all.iter().filter(|it| it.number > 1 || !it.notices.is_empty()).map(|it| {
+        let Listed { tree, number, by, .. } = it;
+        let line = format!(
+            "revision {number} of {tree} ({}, by {by}, {}): {}",
+            it.state.name(),
+            when(it),
+            change(it)
+        );
+        paragraph(&line) + &notices([it].into_iter())
+    });
+    let text: String = lines.collect();
+    if text.is_empty() { text } else { Style::for_stdout().for_locale(&format!("\n{text}")) }
+}

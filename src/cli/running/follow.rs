@@ -1,0 +1,382 @@
+//! Sends a change to a daemon, and prints its forecast, its progress and its outcome.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use http::Method;
+
+use crate::cli::deploy::cluster::locate_remote;
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::{Problem, Step};
+use crate::control::target::invalid_response;
+use crate::control::waiting::describe;
+use crate::os::clock;
+use crate::plan::diff::Effect;
+use crate::record::format::printable;
+use crate::runtime::apply::{Forecast, PathForecast, What};
+use crate::runtime::apply_first;
+use crate::runtime::changes::{FOLLOWED, Listed, NOTICE};
+use crate::runtime::values::ChangedValue;
+use crate::runtime::view::{Kind, Row, State};
+use crate::ui::progress::ProgressPrinter;
+use crate::ui::style::{Style, WIDTH};
+use crate::ui::wait::{self, WaitMonitor};
+use crate::util::report::{self, Code, Failure};
+
+/// The summary names at most this many services that are not up.
+const MAX_NAMED: usize = 3;
+/// How long a client waits for the next daemon.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often it then asks for the outcome.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Options for printing the progress of an apply.
+pub(in crate::cli) struct Output {
+    pub json: bool,
+    pub wait: bool,
+    pub several_trees: bool,
+}
+
+/// Sends the request to these daemons, and prints each forecast, the events and the outcome.
+pub(in crate::cli) fn send_and_follow(
+    client: &Client,
+    endpoints: Vec<&Endpoint>,
+    uri: &str,
+    output: &Output,
+    wait: &WaitMonitor,
+) -> Result<Code, Failure> {
+    let mut worst = Code::Done;
+    for endpoint in endpoints {
+        let style = Style::for_stdout();
+        let mut printer: Option<ProgressPrinter> = None;
+        let mut forecasts: Vec<Forecast> = Vec::new();
+        let mut running: Vec<(String, bool)> = Vec::new();
+        let mut inactive: Vec<(String, String)> = Vec::new();
+        let mut revisions = BTreeMap::new();
+        let (mut is_rolling_back, mut has_outcome) = (false, false);
+        wait.waiting_for("the daemon to read the tree files and run `before_apply`, after any earlier apply");
+        let streamed = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |json| {
+            let step: Step = serde_json::from_str(json).map_err(|error| invalid_response(&error))?;
+            has_outcome |= matches!(step, Step::Outcome { .. });
+            if let Step::Fact(fact) = &step
+                && let (true, Some(number)) = (fact.flag(FOLLOWED), fact.number("revision"))
+            {
+                revisions.insert(fact.path.split('/').next().unwrap_or_default().to_owned(), number);
+            }
+            let text = match step {
+                Step::Forecast(forecast) => {
+                    let mut text = printer.as_mut().map(ProgressPrinter::close_line).unwrap_or_default();
+                    if forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !is_rolling_back {
+                        is_rolling_back = true;
+                        text.push_str("the apply failed; rolling back\n");
+                    }
+                    if output.several_trees {
+                        text.push_str(&format!("{}:\n", forecast.tree));
+                    }
+                    text.push_str(&format_forecast(&forecast));
+                    forecasts.push(forecast);
+                    wait.waiting_for_paths(
+                        &endpoint.socket,
+                        forecasts.iter().map(|one| one.tree.clone()).collect(),
+                    );
+                    style.for_locale(&text)
+                }
+                Step::Fact(fact) if fact.flag(apply_first::KEY) => {
+                    wait.waiting_for(format!("{} to finish", fact.path));
+                    style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
+                }
+                Step::Fact(fact) if fact.flag(FOLLOWED) || fact.flag(NOTICE) => {
+                    let open = printer.as_mut().map(ProgressPrinter::close_line).unwrap_or_default();
+                    let label = if fact.flag(NOTICE) { "note: " } else { "" };
+                    style.for_locale(&format!("{open}{label}{}\n", printable(&fact.text)))
+                }
+                step => {
+                    let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
+                    let printer = printer
+                        .get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
+                    // Without a heading, the lines would appear to come from the release that was just restored.
+                    let heading = match &step {
+                        Step::Outcome { lines, .. } if is_rolling_back && !lines.is_empty() => {
+                            style.for_locale(&printer.close_line()) + "last output of the failed release:\n"
+                        }
+                        _ => String::new(),
+                    };
+                    let text = heading + &printer.step(&step, clock::wall());
+                    match step {
+                        Step::Outcome { path, row: Some(row), problem, .. }
+                            if output.wait && row.state == State::Up =>
+                        {
+                            // A running root does not mean that its services are up, so the summary is made below.
+                            let text =
+                                text.strip_suffix(&format!("{path} is up\n")).unwrap_or(&text).to_owned();
+                            running.push((path, problem.is_none()));
+                            text
+                        }
+                        Step::Outcome { path, problem: None, .. } if output.wait && !output.json => {
+                            // The tree may be a failover group that runs elsewhere, which is looked up below.
+                            let last = text.trim_end().rfind('\n').map_or(0, |at| at + 1);
+                            inactive.push((path, text[last..].to_owned()));
+                            text[..last].to_owned()
+                        }
+                        // A standby node has no row for the tree.
+                        Step::Outcome { path, row: None, problem: None, .. } if !uri.contains("&remove=") => {
+                            text.replace(
+                                &format!("{path} is gone"),
+                                &format!("{path} does not run on this host now"),
+                            )
+                        }
+                        _ => text,
+                    }
+                }
+            };
+            wait::print(&if output.json { format!("{json}\n") } else { text });
+            Ok(())
+        });
+        if let Some(digest) = forecasts
+            .last()
+            .and_then(|last| last.digest.as_ref())
+            .filter(|_| !output.json && uri.starts_with("/v1/apply"))
+        {
+            wait::print(&format!("to apply exactly this, add --expect {digest}\n"));
+        }
+        for (tree, succeeded) in running.iter().filter(|_| !output.json) {
+            let forecast = forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
+            wait::print(&style.for_locale(&final_summary(client, endpoint, tree, forecast)));
+        }
+        for (tree, summary) in inactive {
+            let elsewhere = locate_remote(client, endpoint, &tree);
+            let standby = |(_, line)| format!("applied on this standby node only; {line}\n");
+            wait::print(&elsewhere.map_or(summary, standby));
+        }
+        // A failure in one daemon must not keep the request from reaching the others.
+        let ended = match streamed {
+            Ok(()) if printer.is_none() && !uri.contains("dry_run=true") => {
+                let error = "cannot get the result of apply: lost the connection to the daemon";
+                Err(Failure::new(Code::TryAgain, error)
+                    .hint("repeat the command, which is safe, or check woodward revisions"))
+            }
+            Ok(()) => printer.map_or(Ok(()), ProgressPrinter::finish),
+            Err(problem) => Err(problem.into()),
+        };
+        // Only the daemon that was lost could report whether the variables were saved, or what became of other trees.
+        let is_known =
+            !revisions.is_empty() && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
+        let can_follow = is_known && !has_outcome && output.wait && !uri.contains("&save=true");
+        let followed = can_follow.then(|| follow_again(client, endpoint, &revisions, output)).flatten();
+        if let Err(failure) = followed.unwrap_or(ended) {
+            failure.report();
+            worst = if worst == Code::Done { failure.code } else { worst };
+        }
+    }
+    Ok(worst)
+}
+
+/// Waits for the stored outcome of a revision, after the connection that was to report it has been lost. Returns `None` if
+/// no daemon can tell.
+fn stored_outcome(
+    client: &Client,
+    endpoint: &Endpoint,
+    tree: &str,
+    number: u64,
+) -> Option<Result<(), Failure>> {
+    let mut answered = clock::now();
+    loop {
+        match client.get::<Vec<Listed>>(endpoint, &format!("/v1/revisions?tree={}", encode(tree))) {
+            Ok(all) => {
+                answered = clock::now();
+                let find = |number: u64| all.iter().find(|revision| revision.number == number);
+                let revision = find(number)?;
+                if !revision.pending {
+                    let (Some(error), Some(code)) = (&revision.error, revision.code) else {
+                        return Some(Ok(()));
+                    };
+                    let rollback = match revision.rolled_back_by.and_then(find).map(|it| &it.error) {
+                        Some(None) => "; rolled back to the previous configuration".to_owned(),
+                        Some(Some(also)) => format!("\nthe rollback failed too: {also}"),
+                        None => String::new(),
+                    };
+                    let problem = Problem::new(
+                        code,
+                        format!("cannot apply revision {number} of {tree}: {error}{rollback}"),
+                    );
+                    return Some(Err(problem
+                        .hint(format!("see what runs now with woodward revisions {tree}"))
+                        .into()));
+                }
+            }
+            Err(problem) if problem.code == Code::Usage.number() => return None,
+            Err(_) if clock::now().since(answered) > RECONNECT_TIMEOUT => return None,
+            Err(_) => {}
+        }
+        Client::pause(POLL_INTERVAL);
+    }
+}
+
+/// Follows the revisions of a request through the next daemon. Returns `None` unless the outcome of each is known.
+fn follow_again(
+    client: &Client,
+    endpoint: &Endpoint,
+    revisions: &BTreeMap<String, u64>,
+    output: &Output,
+) -> Option<Result<(), Failure>> {
+    let mut result = Ok(());
+    for (tree, &number) in revisions {
+        report::print_stderr(format_args!(
+            "lost the connection to the daemon; waiting for the outcome of revision {number} of {tree}"
+        ));
+        let outcome = stored_outcome(client, endpoint, tree, number)?;
+        if output.json {
+            let problem = outcome
+                .clone()
+                .err()
+                .map(|it| Problem { hint: it.hint, ..Problem::with_code(it.code, it.message) });
+            let mut line = serde_json::json!(Step::Outcome {
+                path: tree.clone(),
+                row: None,
+                problem,
+                lines: Vec::new()
+            });
+            line["revision"] = number.into();
+            wait::print(&format!("{line}\n"));
+        } else if outcome.is_ok() {
+            wait::print(&final_summary(client, endpoint, tree, None));
+        }
+        result = result.and(outcome);
+    }
+    Some(result)
+}
+
+/// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not up.
+fn final_summary(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&Forecast>) -> String {
+    let Ok(rows) = client.get::<Vec<Row>>(endpoint, &format!("/v1/status/{}", encode(tree))) else {
+        return String::new();
+    };
+    let pending = forecast.into_iter().flat_map(|forecast| &forecast.paths).filter_map(pending_change);
+    let down: Vec<&Row> =
+        rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.is_as_planned()).collect();
+    let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
+    let summary = match down.len() {
+        0 => format!("{tree} is up\n"),
+        1..=MAX_NAMED => format!("{tree} is running, but {}\n", named.join("; ")),
+        all => format!("{tree} is running, but {}; {} more are not up\n", named.join("; "), all - MAX_NAMED),
+    };
+    pending.chain([summary]).collect()
+}
+
+/// Returns a line that names the changed keys that take effect only after a restart, if there are any.
+fn pending_change(path: &PathForecast) -> Option<String> {
+    let pending = path.changed.iter().filter(|changed| changed.change.effect != Effect::Now);
+    let keys: Vec<&str> = pending.map(|changed| changed.change.key.as_str()).collect();
+    (path.what == What::Stay && path.generation != 0 && !keys.is_empty())
+        .then(|| format!("not in effect until woodward restart {}: {}\n", path.path, keys.join(", ")))
+}
+
+/// Formats a forecast as four groups: stay, restart, start and stop. Each group shows its number of services,
+/// even if that is zero, and lists the paths that are affected.
+fn format_forecast(forecast: &Forecast) -> String {
+    let mut out = String::new();
+    for what in What::ALL {
+        out.push_str(&format!("{what} {}\n", forecast.number(what)));
+        for path in forecast.paths.iter().filter(|path| path.what == what) {
+            let why = reason(path);
+            if (what == What::Stay || path.supervisor) && why.is_empty() && path.values.is_empty() {
+                continue;
+            }
+            out.push_str(format!("  {}  {why}", path.path).trim_end());
+            out.push('\n');
+            path.values.iter().for_each(|value| out.push_str(&format_changed_value(value)));
+        }
+    }
+    out
+}
+
+/// Formats a changed value, such as `memory_max  "1G" -> "2G"`. Long values are printed on separate lines.
+fn format_changed_value(value: &ChangedValue) -> String {
+    let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "(not set)".to_owned());
+    let (from, to) = (text(&value.from), text(&value.to));
+    match value.key.len() + from.chars().count() + to.chars().count() < WIDTH - 10 {
+        true => format!("    {}  {from} -> {to}\n", value.key),
+        false => format!("    {}\n      - {from}\n      + {to}\n", value.key),
+    }
+}
+
+/// Returns why the apply affects a path, such as `command (acs.toml:12)` or `restarts with acs/naming`.
+fn reason(path: &PathForecast) -> String {
+    let mut reasons: Vec<String> = path.with.iter().map(|with| format!("restarts with {with}")).collect();
+    for changed in &path.changed {
+        let place = changed.place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
+        let then = match (path.what, changed.change.effect) {
+            (What::Restart, _) | (_, Effect::Now) => "",
+            (_, Effect::NextStart) => " at the next start",
+            (_, Effect::Restart) => " at the next start: not restarted now",
+        };
+        reasons.push(format!("{}{place}{then}", changed.change.key));
+    }
+    if path.in_turn {
+        reasons.push("restarted one at a time, while the others keep running".to_owned());
+    }
+    reasons.join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::diff::Change;
+    use crate::runtime::apply::Changed;
+
+    fn path(path: &str, what: What, with: Option<&str>, keys: &[(&str, Effect)]) -> PathForecast {
+        let changed = keys.iter().map(|(key, effect)| Changed {
+            change: Change { key: (*key).to_owned(), effect: *effect },
+            place: Some("acs.toml:12".to_owned()),
+        });
+        PathForecast {
+            path: path.to_owned(),
+            supervisor: path == "acs",
+            what,
+            with: with.map(str::to_owned),
+            changed: changed.collect(),
+            values: Vec::new(),
+            generation: 1,
+            in_turn: false,
+        }
+    }
+
+    #[test]
+    fn old_and_new_values_are_shown() {
+        let value = |key: &str, from: Option<&str>, to: &str| ChangedValue {
+            key: key.to_owned(),
+            from: from.map(str::to_owned),
+            to: Some(to.to_owned()),
+        };
+        assert_eq!(format_changed_value(&value("nice", None, "5")), "    nice  (not set) -> 5\n");
+        let long = "x".repeat(60);
+        assert_eq!(
+            format_changed_value(&value("command", Some("[\"a\"]"), &long)),
+            format!("    command\n      - [\"a\"]\n      + {long}\n")
+        );
+    }
+
+    #[test]
+    fn all_four_groups_are_shown_even_if_empty() {
+        let paths = vec![
+            path("acs", What::Stay, None, &[("intensity", Effect::Now)]),
+            path("acs/naming", What::Restart, None, &[("command", Effect::Restart)]),
+            path("acs/cdb", What::Restart, Some("acs/naming"), &[]),
+            path("acs/log", What::Stay, None, &[]),
+            path("acs/held", What::Stay, None, &[("command", Effect::Restart)]),
+            path("acs/new", What::Start, None, &[]),
+        ];
+        let shown = format_forecast(&Forecast { tree: "acs".to_owned(), paths, digest: None });
+        let expected = "stay 2
+  acs  intensity (acs.toml:12)
+  acs/held  command (acs.toml:12) at the next start: not restarted now
+restart 2
+  acs/naming  command (acs.toml:12)
+  acs/cdb  restarts with acs/naming
+start 1
+  acs/new
+stop 0
+";
+        assert_eq!(shown, expected);
+    }
+}

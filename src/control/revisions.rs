@@ -1,0 +1,270 @@
+//! `GET /v1/revisions` and `POST /v1/rollback`, and the response to every request that changes a configuration.
+//!
+//! That response is a forecast for each tree, then its events, then its outcome. `runtime::changes` does the work, which
+//! goes on when the client disconnects.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::StatusCode;
+use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
+use tokio::sync::mpsc;
+use tokio::task::spawn;
+
+use super::api::{DaemonApi, last_lines};
+use super::follow;
+use super::message::{Problem, Step};
+use super::params::Params;
+use super::server::{ConnectInfo, Peer, Response, ServerState, State, json};
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::record::format::is_within;
+use crate::runtime::apply::{Operation, Refused};
+use crate::runtime::changes::{Following, NOTICE, Outcome, Refusal, Terms, Update};
+use crate::runtime::{Handle, apply_first};
+use crate::util::report::{Code, Failure};
+use crate::util::values::quantities::duration;
+
+/// How many lines of output a failed one-shot is reported with.
+const LAST_LINES: usize = 10;
+
+pub(super) fn problem(failure: Failure) -> Problem {
+    Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) }
+}
+
+pub(super) fn refused(refused: Refused) -> Problem {
+    problem(Refusal::from(refused).failure)
+}
+
+pub(super) fn runtime(daemon: &impl DaemonApi) -> Result<Handle, Problem> {
+    daemon.runtime().ok_or_else(|| refused(Refused::Closed))
+}
+
+/// Returns the ID of the tree that `name` names, or of the only tree.
+pub(super) fn resolve_tree(daemon: &impl DaemonApi, name: Option<&str>) -> Result<String, Problem> {
+    let plans = daemon.heads();
+    let found = match (name, plans.as_slice()) {
+        (None, [only]) => Some(only),
+        (name, all) => all.iter().find(|plan| name == Some(plan.name()) || name == Some(&*plan.tree.id)),
+    };
+    found.map(|plan| plan.tree.id.to_string()).ok_or_else(|| {
+        let error = name.map_or("cannot tell which tree is meant".to_owned(), |name| {
+            format!("cannot find the tree {name}")
+        });
+        let names: Vec<&str> = plans.iter().map(|plan| plan.name()).collect();
+        Problem::with_code(Code::Usage, error).hint(format!("name one of these trees: {}", names.join(", ")))
+    })
+}
+
+/// `GET /v1/revisions?tree=&number=`.
+pub(super) async fn list<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let (name, number) =
+        (params.take("tree"), params.parsed("number", "a number", |text| text.parse().ok())?);
+    params.finish()?;
+    let runtime = runtime(&server.daemon)?;
+    let trees = match name {
+        None if number.is_none() => {
+            server.daemon.heads().iter().map(|plan| plan.tree.id.to_string()).collect()
+        }
+        // The revisions of a tree remain when it is removed.
+        Some(name) if runtime.has_revisions(&name) => vec![name],
+        name => vec![resolve_tree(&server.daemon, name.as_deref())?],
+    };
+    let mut all = Vec::new();
+    for tree in &trees {
+        all.extend(runtime.revisions(tree, number).await);
+    }
+    if let (Some(number), [tree], true) = (number, trees.as_slice(), all.is_empty()) {
+        let error =
+            format!("cannot show revision {number} of {tree}: it does not exist, or is no longer kept");
+        return Err(Problem::with_code(Code::Usage, error)
+            .hint(format!("list the revisions with woodward revisions {tree}")));
+    }
+    Ok(json(StatusCode::OK, &all))
+}
+
+/// `POST /v1/rollback?tree=&to=&timeout=&dry_run=&expect=&no_wait=`.
+pub(super) async fn roll_back<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let (name, to) =
+        (params.take("tree"), params.parsed("to", "the number of a revision", |text| text.parse().ok())?);
+    let (terms, wait) = parse_terms(&peer, params)?;
+    let tree = resolve_tree(&server.daemon, name.as_deref())?;
+    let following = runtime(&server.daemon)?.submit(Operation::Rollback { tree, to }, terms.clone());
+    respond(server.daemon, following, terms, wait).await
+}
+
+/// Parses the parameters that all changes have. Also returns whether the client waits for the outcome.
+pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, bool), Problem> {
+    let is_digest =
+        |text: &str| text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    let (dry, wait) = (params.flag("dry_run")?, !params.flag("no_wait")?);
+    let timeout = params.parsed("timeout", "a duration such as 30s", |text| duration(text).ok())?;
+    let expect = params.take_list("expect", "a digest of 16 hexadecimal digits from a dry run", is_digest)?;
+    let who = peer.requester(&mut params);
+    params.finish()?;
+    Ok((Terms { who, dry, expect, timeout, ..Terms::default() }, wait))
+}
+
+/// Streams the updates of a change. A refusal that comes before any other update is the response itself.
+pub(super) async fn respond<H: DaemonApi>(
+    daemon: H,
+    mut following: Following,
+    terms: Terms,
+    wait: bool,
+) -> Result<Response, Problem> {
+    let first = match following.next().await {
+        Update::Finished(Err(refusal)) => return Err(problem(refusal.failure)),
+        first => first,
+    };
+    let (sender, response) = follow::json_lines_response();
+    let relay =
+        Relay { daemon, sender, trees: Vec::new(), facts: None, output: HashMap::new(), one_shot: None };
+    spawn(relay.run(first, following, terms, wait));
+    Ok(response)
+}
+
+/// Passes the updates of one change to its client.
+struct Relay<H> {
+    daemon: H,
+    sender: mpsc::Sender<Bytes>,
+    /// The trees that the change has switched, whose events are forwarded.
+    trees: Vec<String>,
+    facts: Option<broadcast::Receiver<Arc<FactLine>>>,
+    /// For each tree, the last lines of the service that has failed.
+    output: HashMap<String, Vec<Line>>,
+    /// The path and generation of the latest one-shot that has run first.
+    one_shot: Option<(String, u64)>,
+}
+
+impl<H: DaemonApi> Relay<H> {
+    async fn run(mut self, mut update: Update, mut following: Following, terms: Terms, wait: bool) {
+        let result = loop {
+            match update {
+                Update::Event(event) => {
+                    if event.flag(apply_first::KEY) {
+                        self.one_shot = Some((event.path.clone(), event.generation));
+                    }
+                    self.send(&Step::Fact(event)).await;
+                }
+                Update::Switched { forecasts, revisions, events, facts } => {
+                    self.forward_queued_facts().await;
+                    for forecast in forecasts {
+                        self.trees.push(forecast.tree.clone());
+                        self.send(&Step::Forecast(forecast)).await;
+                    }
+                    for event in events {
+                        self.send(&Step::Fact(event)).await;
+                    }
+                    if !wait && !terms.dry {
+                        break Ok(self.accept(&revisions, &terms).await);
+                    }
+                    self.facts = self.facts.take().or(facts);
+                }
+                Update::Output(tree, lines) => drop(self.output.insert(tree, lines)),
+                Update::Finished(result) => break result,
+            }
+            let Some(next) = self.next(&mut following).await else { return };
+            update = next;
+        };
+        self.forward_queued_facts().await;
+        let outcomes = match result {
+            Ok(outcomes) => outcomes,
+            Err(refusal) => vec![self.explain(refusal).await],
+        };
+        for Outcome { tree, revision, failure } in outcomes {
+            let row = self.daemon.view().row(&tree).cloned().map(Box::new);
+            let lines = self.output.remove(&tree).filter(|_| failure.is_some()).unwrap_or_default();
+            let step = Step::Outcome { path: tree, row, problem: failure.map(problem), lines };
+            self.send(&Numbered { step, revision }).await;
+        }
+    }
+
+    /// Returns the outcomes for a client that does not wait. Its variables are saved at once.
+    #[cfg_attr(not(feature = "full"), allow(unused, reason = "the small build cannot save variables"))]
+    async fn accept(&mut self, revisions: &HashMap<String, u64>, terms: &Terms) -> Vec<Outcome> {
+        let accepted = |tree: &String| Outcome {
+            tree: tree.clone(),
+            revision: revisions.get(tree).copied(),
+            failure: None,
+        };
+        let mut outcomes: Vec<Outcome> = self.trees.iter().map(accepted).collect();
+        #[cfg(feature = "full")]
+        if let Some(runtime) = self.daemon.runtime().filter(|_| !terms.save.is_empty()) {
+            runtime.save_after_success(&terms.save, &terms.who, &mut outcomes).await;
+        }
+        outcomes
+    }
+
+    /// Returns the outcome of a change that was refused after its response had begun.
+    async fn explain(&mut self, refusal: Refusal) -> Outcome {
+        let mut tree = self.trees.first().cloned().unwrap_or_default();
+        if let Some((path, generation)) = self.one_shot.take() {
+            path.split('/').next().unwrap_or_default().clone_into(&mut tree);
+            self.output.insert(tree.clone(), last_lines(&self.daemon, &path, generation, LAST_LINES).await);
+        }
+        Outcome { tree, revision: None, failure: Some(refusal.failure) }
+    }
+
+    /// Forwards the events of the trees until the next update. Returns `None` if the client has disconnected.
+    async fn next(&mut self, following: &mut Following) -> Option<Update> {
+        loop {
+            let fact = async {
+                match self.facts.as_mut() {
+                    Some(facts) => facts.recv().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let fact = tokio::select! {
+                biased;
+                update = following.next() => return Some(update),
+                () = self.sender.closed() => return None,
+                fact = fact => fact,
+            };
+            match fact {
+                Ok(fact) => self.forward(&fact).await,
+                Err(RecvError::Lagged(count)) => self.send(&Step::skipped(count)).await,
+                Err(RecvError::Closed) => self.facts = None,
+            }
+        }
+    }
+
+    async fn forward_queued_facts(&mut self) {
+        // Only the events that are queued now are forwarded, so that a busy tree cannot delay the outcome.
+        for _ in 0..self.facts.as_ref().map_or(0, broadcast::Receiver::len) {
+            match self.facts.as_mut().map(broadcast::Receiver::try_recv) {
+                Some(Ok(fact)) => self.forward(&fact).await,
+                Some(Err(TryRecvError::Lagged(count))) => self.send(&Step::skipped(count)).await,
+                _ => return,
+            }
+        }
+    }
+
+    async fn forward(&self, fact: &FactLine) {
+        // These events are sent to the client of their own change only.
+        let is_private = fact.flag(apply_first::KEY) || fact.flag(NOTICE);
+        if !is_private && self.trees.iter().any(|tree| is_within(&fact.path, tree)) {
+            self.send(&Step::Fact(fact.clone())).await;
+        }
+    }
+
+    async fn send(&self, line: &(impl serde::Serialize + Sync)) {
+        // A client that has disconnected is not an error.
+        let _ = self.sender.send(follow::json_line(line)).await;
+    }
+}
+
+/// An outcome with the number of its revision, for which the released [`Step`] has no field.
+#[derive(serde::Serialize)]
+struct Numbered {
+    #[serde(flatten)]
+    step: Step,
+    revision: Option<u64>,
+}

@@ -1,0 +1,144 @@
+//! Describes revisions for clients.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::machine::{Cause, Machine, Revision, Stage};
+use super::report;
+use super::store::{Snapshot, Store, digest_of};
+use crate::record::format::rfc3339;
+use crate::runtime::applied::Applied;
+use crate::runtime::{Handle, values};
+use crate::tree;
+use crate::util::input::hang;
+use crate::util::secrets::hide_value;
+
+/// How long a query waits for a step that is being stored.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A revision, as `GET /v1/revisions` returns it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Listed {
+    pub tree: String,
+    pub number: u64,
+    /// A digest of the files and variables. It is empty if the files were invalid.
+    pub digest: String,
+    pub state: Stage,
+    pub cause: Cause,
+    pub rollback_to: Option<u64>,
+    pub by: String,
+    pub message: Option<String>,
+    pub at: String,
+    /// How it differs from the configuration before it, in a few words.
+    pub change: String,
+    pub in_effect: bool,
+    /// Whether the revision or its automatic rollback is under way.
+    pub pending: bool,
+    pub error: Option<String>,
+    /// The exit code of the command that has asked for it, once it has an outcome.
+    pub code: Option<u8>,
+    pub rolled_back_by: Option<u64>,
+    /// For the revision in effect, what would be lost or different after a reboot.
+    pub notices: Vec<String>,
+    /// The difference from the revision before it. It is filled only if one revision is requested.
+    pub difference: Vec<Difference>,
+}
+
+/// A variable, file or key that differs between two revisions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Difference {
+    /// The path of a service or supervisor. It is that of the tree for variables and files.
+    pub path: String,
+    pub key: String,
+    pub from: Option<String>,
+    pub to: Option<String>,
+}
+
+fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
+    let Revision { number, configuration, origin, fault, .. } = revision.clone();
+    Listed {
+        tree: tree.to_owned(),
+        number,
+        digest: digest_of(&configuration.identity).to_owned(),
+        state: revision.stage,
+        cause: configuration.cause,
+        rollback_to: configuration.source,
+        by: origin.by,
+        message: origin.message,
+        at: rfc3339(origin.at),
+        change: configuration.summary,
+        in_effect: machine.ledgers.get(tree).is_some_and(|ledger| ledger.in_effect == Some(number)),
+        pending: revision.is_under_way() || machine.is_reverting(tree, number),
+        error: fault.as_ref().map(|fault| report::describe(fault).to_owned()),
+        code: (!revision.is_under_way())
+            .then(|| fault.as_ref().map_or(0, |fault| report::code_of(fault).number())),
+        rolled_back_by: revision.rolled_back_by,
+        notices: Vec::new(),
+        difference: Vec::new(),
+    }
+}
+
+/// Compares the stored files of two revisions. It blocks on the file system.
+fn compare(store: &Store, applied: &Applied, tree: &str, identities: [&str; 2]) -> Option<Vec<Difference>> {
+    let [old, new] = identities.map(|identity| store.read_snapshot(tree, identity).ok());
+    let (mut old, mut new) = (old?, new?);
+    let running = applied.sources().iter().find(|source| source.id == tree).map_or(&[][..], |it| &it.vars);
+    old.restore_secrets(running);
+    new.restore_secrets(running);
+    let of_tree = |key: String, from, to| Difference { path: tree.to_owned(), key, from, to };
+    let (from, to) = (old.vars(), new.vars());
+    let names: BTreeMap<_, _> = from.iter().chain(&to).collect();
+    let mut all = Vec::new();
+    for name in names.into_keys().filter(|name| from.get(*name) != to.get(*name)) {
+        let shown = |value: Option<&&String>| value.map(|value| hide_value(name, value));
+        all.push(of_tree(format!("--var {name}"), shown(from.get(name)), shown(to.get(name))));
+    }
+    all.extend(new.differing_files(&old).into_iter().map(|path| of_tree(format!("file {path}"), None, None)));
+    let keys = |it: &Snapshot| tree::read(&it.source.file, &applied.options_for(it, None)).said;
+    for (path, value) in values::between(&keys(&old), &keys(&new)) {
+        all.push(Difference { path, key: value.key, from: value.from, to: value.to });
+    }
+    Some(all)
+}
+
+impl Handle {
+    pub(crate) fn has_revisions(&self, tree: &str) -> bool {
+        self.changes.stored().ledgers.contains_key(tree)
+    }
+
+    /// Returns the revisions of a tree, newest first, or only the one with this `number`.
+    pub(crate) async fn revisions(&self, tree: &str, number: Option<u64>) -> Vec<Listed> {
+        // An outcome that is already visible in the status is usually being stored.
+        drop(tokio::time::timeout(STORE_TIMEOUT, self.changes.machine.lock()).await);
+        let machine = self.changes.stored();
+        let Some(ledger) = machine.ledgers.get(tree) else { return Vec::new() };
+        let mut all = Vec::new();
+        for revision in
+            ledger.revisions.iter().rev().filter(|it| number.is_none_or(|number| number == it.number))
+        {
+            let mut listed = describe(&machine, tree, revision);
+            if listed.in_effect {
+                listed.notices = self.next_start(tree, true).await;
+                listed.notices.extend(self.changes.store.error(tree));
+                if !self.changes.store.has_state_directory() && revision.number > 1 {
+                    listed.notices.push(
+                        "the revisions will not survive a reboot: there is no state directory".to_owned(),
+                    );
+                }
+            }
+            let earlier =
+                ledger.revisions.iter().rfind(|it| it.number < revision.number && it.stage != Stage::Refused);
+            if let Some(earlier) = earlier.filter(|_| number.is_some()) {
+                let [old, new] = [earlier, revision].map(|it| it.configuration.identity.clone());
+                let (store, applied, tree) =
+                    (self.changes.store.clone(), self.applied.load_full(), tree.to_owned());
+                let compare = move || compare(&store, &applied, &tree, [&old, &new]);
+                listed.difference = hang::in_background("compare", &[], compare).await.unwrap_or_default();
+            }
+            all.push(listed);
+        }
+        all
+    }
+}

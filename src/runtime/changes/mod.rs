@@ -1,0 +1,561 @@
+//! Takes every change of configuration from its request to its outcome.
+//!
+//! The [`machine`] makes all decisions. This module stores it after each step, carries out its effects in tasks of their
+//! own, and passes the results to whoever follows a change. A change continues when its follower is dropped.
+
+mod list;
+pub(crate) mod machine;
+mod next_start;
+mod progress;
+mod report;
+pub(super) mod store;
+mod watch;
+
+use std::collections::{HashMap, VecDeque};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::sync::{OwnedMutexGuard, broadcast, mpsc, oneshot};
+use tokio::task::spawn;
+use woodward_engine::Reply;
+use woodward_engine::effect::ErrorKind;
+
+use super::applied::Applied;
+use super::apply::{Batch, Forecast, Operation, Refused, Reload};
+use super::{Handle, Who};
+use crate::os::clock;
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::record::format::span;
+use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::sync::Locked;
+pub(crate) use list::Listed;
+use machine::{
+    Cause, Change, Configuration, Effect, Event, Fault, Machine, Order, Origin, Phase, Role, Subject,
+};
+pub(crate) use report::{Outcome, Refusal};
+use store::{Snapshot, Store};
+use watch::Watch;
+
+/// The kind of the events about revisions.
+pub(crate) const EVENT: &str = "revision";
+/// The field that marks the revision which a client's own request has created or joined.
+pub(crate) const FOLLOWED: &str = "followed";
+/// The field that marks an event which is meant for the client of a change.
+pub(crate) const NOTICE: &str = "notice";
+/// The least time that a new daemon has to look at a change whose timeout expired while no daemon watched it.
+const GRACE_AFTER_RESTART: u64 = 3000;
+
+/// The options of a request.
+#[derive(Clone, Default)]
+pub(crate) struct Terms {
+    pub who: Who,
+    /// Only report what would happen.
+    pub dry: bool,
+    /// The digests of dry runs, of which the change must have one if there are any.
+    pub expect: Vec<String>,
+    pub rollback: bool,
+    pub timeout: Option<Duration>,
+    /// The variables to save if the change succeeds.
+    pub save: Vec<(String, String)>,
+}
+
+/// News about a change.
+pub(crate) enum Update {
+    /// An event of the change itself.
+    Event(FactLine),
+    /// The change or its automatic rollback has taken effect.
+    Switched {
+        forecasts: Vec<Forecast>,
+        /// The revision that it has created or joined, by tree.
+        revisions: HashMap<String, u64>,
+        /// The events of the change itself.
+        events: Vec<FactLine>,
+        /// All events since it began to take effect.
+        facts: Option<broadcast::Receiver<Arc<FactLine>>>,
+    },
+    /// The last output of the service that has failed in this tree.
+    Output(String, Vec<Line>),
+    /// The last update. A dry run has no outcomes.
+    Finished(Result<Vec<Outcome>, Refusal>),
+}
+
+impl Update {
+    /// Returns the update for forecasts that belong to no revision of the follower.
+    pub(crate) fn forecasts(forecasts: Vec<Forecast>, events: Vec<FactLine>) -> Update {
+        Update::Switched { forecasts, revisions: HashMap::new(), events, facts: None }
+    }
+}
+
+/// The updates of one change.
+pub(crate) struct Following {
+    read_ahead: VecDeque<Update>,
+    updates: mpsc::UnboundedReceiver<Update>,
+}
+
+impl Following {
+    /// Returns a follower, and the channel that feeds it.
+    pub(crate) fn new() -> (mpsc::UnboundedSender<Update>, Following) {
+        let (sender, updates) = mpsc::unbounded_channel();
+        (sender, Following { read_ahead: VecDeque::new(), updates })
+    }
+
+    pub(crate) async fn next(&mut self) -> Update {
+        match self.read_ahead.pop_front() {
+            Some(update) => update,
+            None => {
+                self.updates.recv().await.unwrap_or_else(|| Update::Finished(Err(Refused::Closed.into())))
+            }
+        }
+    }
+
+    /// Waits until the change has taken effect, and returns its forecasts. No update is consumed.
+    pub(crate) async fn switched(&mut self) -> Result<Vec<Forecast>, Refusal> {
+        loop {
+            let update = self.updates.recv().await.ok_or(Refused::Closed)?;
+            let forecasts = match update {
+                Update::Finished(Err(refusal)) => return Err(refusal),
+                Update::Switched { ref forecasts, .. } => Some(forecasts.clone()),
+                _ => None,
+            };
+            self.read_ahead.push_back(update);
+            if let Some(forecasts) = forecasts {
+                return Ok(forecasts);
+            }
+        }
+    }
+
+    pub(crate) async fn finished(mut self) -> Result<Vec<Outcome>, Refusal> {
+        loop {
+            if let Update::Finished(result) = self.next().await {
+                return result;
+            }
+        }
+    }
+
+    /// Converts the change into the form of the released API.
+    pub(crate) async fn into_reloads(mut self, dry: bool) -> Result<Vec<Reload>, Refused> {
+        let (mut reloads, mut answers) = (Vec::new(), HashMap::new());
+        for forecast in self.switched().await? {
+            let (answer, done) = oneshot::channel();
+            answers.insert(forecast.tree.clone(), answer);
+            reloads.push(Reload { forecast, done: (!dry).then_some(done) });
+        }
+        spawn(async move {
+            for Outcome { tree, failure, .. } in self.finished().await.unwrap_or_default() {
+                let reply = match failure.map(|failure| failure.code) {
+                    None => Reply::Ok,
+                    Some(Code::TryAgain) => Reply::Error(ErrorKind::Overtaken),
+                    Some(_) => Reply::Error(ErrorKind::StartFailed),
+                };
+                // The caller need not wait for the reply.
+                let _ = answers.remove(&tree).map(|answer| answer.send(reply));
+            }
+        });
+        Ok(reloads)
+    }
+}
+
+/// What this daemon has of an unfinished change besides its stored state.
+#[derive(Default)]
+struct Pending {
+    request: Option<(Operation, Terms)>,
+    batch: Option<Batch>,
+    follower: Option<mpsc::UnboundedSender<Update>>,
+    /// Becomes `true` when the preparation is to stop. It is dropped when the change has finished.
+    abort: tokio::sync::watch::Sender<bool>,
+    /// What the preparation is waiting for.
+    waits_for: Option<String>,
+    refusal: Option<Refusal>,
+}
+
+/// The machine and everything that is needed to carry out its effects.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// The lock is held until a step has been stored.
+    machine: Arc<tokio::sync::Mutex<Machine>>,
+    /// The machine as it was last stored.
+    stored: ArcSwap<Machine>,
+    pending: Mutex<HashMap<u64, Pending>>,
+    /// For each tree, what its latest change is waiting for.
+    waits_for: Mutex<HashMap<String, String>>,
+    store: Store,
+}
+
+impl Changes {
+    /// Reads the revisions of the trees in `applied`, and returns the configuration that each tree starts with.
+    pub(super) fn open(
+        applied: &mut Applied,
+        run: Option<PathBuf>,
+        state: Option<PathBuf>,
+    ) -> (Changes, Vec<Snapshot>) {
+        let snapshots = applied.narrow_snapshots();
+        if snapshots.is_empty() {
+            return (Changes::default(), snapshots);
+        }
+        let store = Store::new(run, state, applied.options().at);
+        let mut machine = store.read_machine();
+        if !applied.is_continued() {
+            machine.ledgers.retain(|tree, _| snapshots.iter().any(|snapshot| snapshot.source.id == *tree));
+        }
+        for tree in snapshots.iter().map(|snapshot| &snapshot.source.id) {
+            let known = machine.ledgers.get(tree).map_or(0, machine::Ledger::last_number);
+            // A daemon that follows another must not wait for a disk.
+            if known == 0 || !applied.is_continued() {
+                let newer = store.read_ledger(tree).filter(|ledger| ledger.last_number() > known);
+                machine.ledgers.extend(newer.map(|ledger| (tree.clone(), ledger)));
+            }
+        }
+        let stored = ArcSwap::from_pointee(machine.clone());
+        (Changes { machine: Arc::new(machine.into()), stored, store, ..Changes::default() }, snapshots)
+    }
+
+    pub(super) fn stored(&self) -> Arc<Machine> {
+        self.stored.load_full()
+    }
+
+    pub(super) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    fn with_pending<T>(&self, id: u64, access: impl FnOnce(&mut Pending) -> T) -> T {
+        access(self.pending.locked().entry(id).or_default())
+    }
+
+    /// Returns a receiver that sees `true` once the preparation of a change is to stop.
+    pub(super) fn abort_signal(&self, id: u64) -> tokio::sync::watch::Receiver<bool> {
+        self.with_pending(id, |pending| pending.abort.subscribe())
+    }
+
+    /// Notes what the preparation of a change is waiting for, in case its timeout expires.
+    pub(super) fn waiting_for(&self, id: u64, what: String) {
+        self.with_pending(id, |pending| pending.waits_for = Some(what));
+    }
+
+    /// Sends an update to the follower of a change, if it has one.
+    pub(super) fn notify(&self, id: u64, update: Update) {
+        if let Some(follower) = self.pending.locked().get(&id).and_then(|pending| pending.follower.as_ref()) {
+            // The client may have disconnected.
+            let _ = follower.send(update);
+        }
+    }
+
+    /// Sends an update to each change that follows a revision.
+    fn notify_all(&self, tree: &str, number: u64, update: impl Fn() -> Update) {
+        let stored = self.stored();
+        let following =
+            stored.changes.iter().filter(|it| it.parts.iter().any(|part| part.follows(tree, number)));
+        following.for_each(|change| self.notify(change.id, update()));
+    }
+}
+
+/// Returns an event for the client of a change.
+pub(super) fn notice(tree: &str, text: String) -> FactLine {
+    FactLine::note(clock::wall(), 0, tree, 0, EVENT, text).with(NOTICE, true)
+}
+
+impl Handle {
+    /// Submits a change. It is carried out whether or not anything follows it.
+    pub(crate) fn submit(&self, operation: Operation, terms: Terms) -> Following {
+        let (follower, following) = Following::new();
+        let handle = self.clone();
+        spawn(async move {
+            if terms.dry || handle.applied.load().sources().is_empty() {
+                let previewed = handle.dry_run(operation, &terms).await;
+                let result =
+                    previewed.map(|forecasts| drop(follower.send(Update::forecasts(forecasts, Vec::new()))));
+                // The client may have disconnected.
+                return drop(follower.send(Update::Finished(result.map(|()| Vec::new()))));
+            }
+            let timeout = terms.timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+            let order = Order {
+                origin: Origin {
+                    by: terms.who.by.clone(),
+                    message: terms.who.text.clone(),
+                    at: clock::wall(),
+                },
+                rollback: terms.rollback,
+                timeout,
+                deadline: timeout.map(|timeout| clock::now().0.saturating_add(timeout)),
+                save: terms.save.clone(),
+            };
+            let machine = handle.changes.machine.clone().lock_owned().await;
+            handle.changes.with_pending(machine.next_id(), |pending| {
+                (pending.request, pending.follower) = (Some((operation, terms)), Some(follower));
+            });
+            handle.advance(machine, vec![Event::Submit(order)], Vec::new()).await;
+        });
+        following
+    }
+
+    /// Tells the machine which configuration this daemon has started with.
+    pub(super) fn resume_changes(&self, mut snapshots: Vec<Snapshot>) {
+        let Ok(mut machine) = self.changes.machine.clone().try_lock_owned() else { return };
+        if snapshots.is_empty() {
+            return;
+        }
+        let applied = self.applied.load();
+        let is_cold = !applied.is_continued();
+        let (cause, by) = if is_cold { (Cause::Run, "run") } else { (Cause::Found, "an earlier version") };
+        let origin = Origin { by: by.to_owned(), message: None, at: clock::wall() };
+        let describe = |snapshot: &Snapshot| Configuration {
+            identity: snapshot.identity(),
+            cause,
+            source: None,
+            summary: snapshot.summary(None),
+        };
+        let trees: Vec<_> = snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
+        for (tree, running) in &trees {
+            match machine.ledgers.get(tree).map(machine::Ledger::last_live) {
+                Some(Some(last)) if is_cold && last.configuration.identity != running.identity => {
+                    let number = last.number;
+                    print_stderr(format_args!(
+                        "note: {tree} differs from revision {number}, which was live last; to get that back, run woodward rollback {tree} --to {number}"
+                    ));
+                }
+                // A version without revisions has kept one earlier configuration.
+                None => {
+                    if let Some(earlier) = applied.snapshot_for_undo(tree) {
+                        let ledger = machine::Ledger::of_one(describe(&earlier), origin.clone());
+                        machine.ledgers.insert(tree.clone(), ledger);
+                        snapshots.push(earlier);
+                    }
+                }
+                Some(_) => {}
+            }
+        }
+        let soon = clock::now().0 + GRACE_AFTER_RESTART;
+        machine
+            .changes
+            .iter_mut()
+            .for_each(|it| it.order.deadline = it.order.deadline.map(|at| at.max(soon)));
+        let events = vec![Event::Started { trees, origin, is_cold }];
+        let handle = self.clone();
+        spawn(async move { handle.advance(machine, events, snapshots).await });
+    }
+
+    async fn feed(&self, event: Event) {
+        self.advance(self.changes.machine.clone().lock_owned().await, vec![event], Vec::new()).await;
+    }
+
+    /// Steps the machine, stores it with the files of its new revisions, and only then acts.
+    async fn advance(
+        &self,
+        mut machine: OwnedMutexGuard<Machine>,
+        events: Vec<Event>,
+        snapshots: Vec<Snapshot>,
+    ) {
+        let before = self.changes.stored();
+        let effects: Vec<Effect> = events.into_iter().flat_map(|event| machine.step(event)).collect();
+        for (tree, text) in self.changes.store.write(&before, &machine, snapshots).await {
+            self.record.fact(notice(&tree, text));
+        }
+        report::events(&before, &machine).into_iter().for_each(|event| self.record.fact(event));
+        self.record.keep();
+        self.changes.stored.store(Arc::new(machine.clone()));
+        effects.into_iter().for_each(|effect| self.perform(effect));
+    }
+
+    fn perform(&self, effect: Effect) {
+        let handle = self.clone();
+        match effect {
+            Effect::Check(id) => drop(spawn(async move { handle.check(id).await })),
+            Effect::Prepare(id) => drop(spawn(async move { handle.prepare_change(id).await })),
+            Effect::Commit(id) => drop(spawn(async move { handle.commit(id).await })),
+            Effect::Abort(id) => {
+                _ = self.changes.with_pending(id, |pending| pending.abort.send_replace(true))
+            }
+            Effect::Watch(tree, number) => self.watch(Watch::resumed(tree, number)),
+            Effect::Arm(id) => {
+                let finished = self.changes.abort_signal(id);
+                spawn(async move { handle.time_out(id, finished).await });
+            }
+            Effect::Finish(change) => {
+                let (pending, machine) =
+                    (self.changes.pending.locked().remove(&change.id), self.changes.stored());
+                spawn(async move { handle.finish(&change, pending.unwrap_or_default(), &machine).await });
+            }
+        }
+    }
+
+    async fn check(&self, id: u64) {
+        let stored = self.changes.stored();
+        let request = self.changes.with_pending(id, |pending| pending.request.take());
+        let Some((operation, terms)) = request.or_else(|| rollback_request(&stored, stored.change(id)?))
+        else {
+            return self.refuse(id, Refused::Closed.into(), None).await;
+        };
+        let invalid = operation.as_invalid_revision(&self.applied.load());
+        let checked = match self.read_batch(operation, terms).await {
+            Ok(batch) => self.candidates(&batch).await.map(|candidates| (batch, candidates)),
+            Err(refusal) => Err(refusal),
+        };
+        let (batch, (trees, snapshots)) = match checked {
+            Ok(checked) => checked,
+            Err(refusal) => {
+                let invalid = invalid.filter(|_| refusal.failure.code == Code::Config);
+                return self.refuse(id, refusal, invalid).await;
+            }
+        };
+        let mut events = Vec::new();
+        for tree in
+            snapshots.iter().map(|it| &it.source.id).filter(|tree| !stored.ledgers.contains_key(*tree))
+        {
+            let ledger = self.changes.store.recall_ledger(tree).await;
+            events.extend(ledger.map(|ledger| Event::Recalled { tree: tree.clone(), ledger }));
+        }
+        events.push(Event::Checked { id, trees });
+        self.changes.with_pending(id, |pending| pending.batch = Some(batch));
+        self.advance(self.changes.machine.clone().lock_owned().await, events, snapshots).await;
+    }
+
+    async fn prepare_change(&self, id: u64) {
+        let Some(mut batch) = self.changes.with_pending(id, |pending| pending.batch.take()) else { return };
+        let stored = self.changes.stored();
+        for part in stored.change(id).iter().flat_map(|change| &change.parts) {
+            let revision = part.revision().and_then(|number| stored.revision(&part.tree, number));
+            batch.assign(&part.tree, revision.cloned(), matches!(part.role, Role::Joins(_)));
+        }
+        match self.prepare(id, &mut batch).await {
+            Ok(()) => {
+                self.changes.with_pending(id, |pending| pending.batch = Some(batch));
+                self.feed(Event::Prepared { id }).await;
+            }
+            Err(refused) => self.refuse(id, refused.into(), None).await,
+        }
+    }
+
+    async fn commit(&self, id: u64) {
+        let Some(batch) = self.changes.with_pending(id, |pending| pending.batch.take()) else { return };
+        let stored = self.changes.stored();
+        let Some(change) = stored.change(id) else { return };
+        let (facts, notices) = (self.record.follow_facts(), batch.notices());
+        let forecasts = match self.switch(id, batch).await {
+            Ok(forecasts) => forecasts,
+            Err(refused) => return self.refuse(id, refused.into(), None).await,
+        };
+        let mut events: Vec<FactLine> =
+            change.parts.iter().filter_map(|part| report::followed(&stored, part)).collect();
+        events.extend(notices.iter().cloned());
+        if let Some((tree, failed)) = &change.reverts {
+            self.changes.notify_all(tree, *failed, || Update::forecasts(forecasts.clone(), notices.clone()));
+        }
+        let revisions =
+            change.parts.iter().filter_map(|part| Some((part.tree.clone(), part.revision()?))).collect();
+        self.changes.notify(id, Update::Switched { forecasts, revisions, events, facts: Some(facts) });
+        notices.into_iter().for_each(|notice| self.record.fact(notice));
+        self.apply_finished.notify_one();
+        self.feed(Event::Committed { id }).await;
+    }
+
+    /// Reports that the engine has one tree of a change, and watches what comes of it.
+    pub(super) async fn report_switch(&self, id: u64, reload: Reload, last_generation: u64, is_limit: bool) {
+        let tree = reload.forecast.tree.clone();
+        let stored = self.changes.stored();
+        let part = stored.change(id).and_then(|change| change.parts.iter().find(|part| part.tree == tree));
+        self.feed(Event::Switched { id, tree }).await;
+        let (subject, includes_unfinished) = match part.map(|part| part.role) {
+            Some(Role::Creates(number)) => (Subject::Revision(number), true),
+            Some(Role::Adjusts) => (Subject::Change(id), !is_limit),
+            Some(Role::Removes) => (Subject::Change(id), false),
+            Some(Role::Joins(_)) | None => return,
+        };
+        self.watch(Watch { subject, reload, last_generation, includes_unfinished });
+    }
+
+    async fn refuse(&self, id: u64, refusal: Refusal, invalid: Option<(String, Configuration)>) {
+        let Failure { code, message, .. } = &refusal.failure;
+        let error = message.lines().rfind(|line| !line.starts_with("hint: ")).unwrap_or_default().to_owned();
+        let fault = Fault::Refused { code: code.number(), error };
+        self.changes.with_pending(id, |pending| pending.refusal = Some(refusal));
+        self.apply_finished.notify_one();
+        self.feed(Event::Refused { id, fault, invalid }).await;
+    }
+
+    /// Reports the timeout of a change, unless the change finishes first and `finished` is closed.
+    async fn time_out(&self, id: u64, mut finished: tokio::sync::watch::Receiver<bool>) {
+        let Some(order) = self.changes.stored().change(id).map(|change| change.order.clone()) else { return };
+        let timeout = order.timeout.unwrap_or_default();
+        let left = order.deadline.map_or(timeout, |at| at.saturating_sub(clock::now().0));
+        if tokio::time::timeout(Duration::from_millis(left), finished.changed()).await.is_ok() {
+            return;
+        }
+        let stored = self.changes.stored();
+        let Some(change) = stored.change(id) else { return };
+        let what = match change.phase {
+            Phase::Queued => Some("an earlier change".to_owned()),
+            Phase::Waiting => {
+                let open = change.parts.iter().find(|part| part.verdict.is_none());
+                open.and_then(|part| self.changes.waits_for.locked().get(&part.tree).cloned())
+            }
+            _ => self.changes.with_pending(id, |pending| pending.waits_for.clone()),
+        };
+        let what = what.unwrap_or_else(|| "the apply to finish".to_owned());
+        let why = format!("timed out after {} waiting for {what}", span(Duration::from_millis(timeout)));
+        self.feed(Event::Expired { id, fault: Fault::TimedOut(why) }).await;
+    }
+
+    /// Saves the variables of a change that has succeeded, and reports its outcome.
+    async fn finish(&self, change: &Change, pending: Pending, machine: &Machine) {
+        #[cfg_attr(
+            not(feature = "full"),
+            allow(unused_mut, reason = "the small build cannot save variables")
+        )]
+        let mut result: Result<Vec<Outcome>, Refusal> = match (&change.refusal, pending.refusal) {
+            (Some(Fault::Refused { .. }), Some(refusal)) => Err(refusal),
+            (Some(fault), _) => Err(report::refusal(fault).into()),
+            (None, _) => Ok(change.parts.iter().map(|part| self.outcome(change, part, machine)).collect()),
+        };
+        #[cfg(feature = "full")]
+        if let (Ok(outcomes), false) = (&mut result, change.order.save.is_empty()) {
+            let who = Who { by: change.order.origin.by.clone(), text: change.order.origin.message.clone() };
+            self.save_after_success(&change.order.save, &who, outcomes).await;
+        }
+        let Some(follower) = pending.follower else { return };
+        for outcome in result.iter().flatten().filter(|outcome| outcome.failure.is_none()) {
+            let revision = outcome.revision.and_then(|number| machine.revision(&outcome.tree, number));
+            let Some(revision) = revision else { continue };
+            // An apply has just read the files on disk.
+            let compares_files = revision.configuration.cause != Cause::Apply;
+            for text in self.next_start(&outcome.tree, compares_files).await {
+                let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
+            }
+        }
+        // The client may have disconnected.
+        let _ = follower.send(Update::Finished(result));
+    }
+
+    /// Saves variables if every tree has succeeded, so that a bad value does not outlast a reboot.
+    #[cfg(feature = "full")]
+    pub(crate) async fn save_after_success(
+        &self,
+        vars: &[(String, String)],
+        who: &Who,
+        outcomes: &mut [Outcome],
+    ) {
+        let has_failed = outcomes.iter().any(|outcome| outcome.failure.is_some());
+        for Outcome { tree, failure, .. } in outcomes {
+            if let Some(failure) = failure {
+                failure.message.push_str("; the variables were not saved");
+            } else if !has_failed {
+                let unsaved = self.save_variables(tree, vars, who).await.err();
+                *failure =
+                    unsaved.map(|it| Failure { message: format!("applied, but {}", it.message), ..it });
+            }
+        }
+    }
+}
+
+/// Returns the request of an automatic rollback. Rolling back the addition of a tree removes the tree.
+fn rollback_request(machine: &Machine, change: &Change) -> Option<(Operation, Terms)> {
+    let (tree, failed) = change.reverts.clone()?;
+    let operation = match machine.revision(&tree, failed)?.fallback {
+        Some(number) => Operation::Rollback { tree, to: Some(number) },
+        None => Operation::Remove(tree),
+    };
+    let Order { origin, timeout, .. } = change.order.clone();
+    let who = Who { by: origin.by, text: origin.message };
+    Some((operation, Terms { who, timeout: timeout.map(Duration::from_millis), ..Terms::default() }))
+}

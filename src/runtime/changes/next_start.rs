@@ -1,0 +1,95 @@
+//! Finds out how the next cold start would differ from the configuration in effect.
+//!
+//! A cold start reads the files of its command line from disk, with the variables of the command line and the saved ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::store::Snapshot;
+use crate::runtime::applied::Applied;
+use crate::runtime::{Handle, set};
+use crate::tree::files::Files;
+use crate::tree::{self, Options};
+use crate::util::input::{self, hang};
+use crate::util::secrets::{HIDDEN, hide_value};
+use crate::util::values::encoding::{from_path, to_path};
+
+/// The comparison is left out if it takes longer, so that a hung disk cannot hold up `status`.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+fn differing_variables(applied: &Applied, running: &Snapshot, next: &[(String, String)]) -> Vec<String> {
+    let (now, then) =
+        (running.vars(), next.iter().map(|(name, value)| (name, value)).collect::<BTreeMap<_, _>>());
+    let mut names: BTreeSet<&String> = now.keys().chain(then.keys()).copied().collect();
+    names.retain(|name| now.get(name) != then.get(name));
+    if names.is_empty() {
+        return Vec::new();
+    }
+    // A flag may give a variable the value that it has in the file.
+    let [values_now, values_then] = [&running.source.vars[..], next].map(|vars| {
+        let options = Options { vars: vars.to_vec(), ..applied.options_as_seen() };
+        let variables = tree::read(&running.source.file, &options).variables;
+        variables.into_iter().map(|known| (known.name, known.value)).collect::<BTreeMap<_, _>>()
+    });
+    names.retain(|name| {
+        values_now
+            .get(*name)
+            .is_none_or(|value| value.contains(HIDDEN) || values_then.get(*name) != Some(value))
+    });
+    let file = match applied.sources().len() {
+        1 => String::new(),
+        _ => format!(" {}", running.source.file.display()),
+    };
+    let describe = |name: &String| match now.get(name).map(|value| hide_value(name, value)) {
+        Some(value) => {
+            let flag =
+                shlex::try_quote(if value.contains(HIDDEN) { "VALUE" } else { &value }).unwrap_or_default();
+            format!(
+                "{name} will not keep its value after a reboot; to keep it, run woodward apply{file} --var {name}={flag} --save"
+            )
+        }
+        None => format!("the next start will set {name}, which has its value from the file now"),
+    };
+    names.into_iter().map(describe).collect()
+}
+
+fn differing_files(running: &Snapshot) -> Option<String> {
+    let (file, files) = (&running.source.file, running.files());
+    let is_edited = |path: &str, content: &[u8]| input::read(&to_path(path)).ok().as_deref() != Some(content);
+    let edited =
+        files.iter().find(|(path, content)| is_edited(path, content)).map(|(path, _)| (*path).to_owned());
+    let added = || {
+        let layers = Files::default().layers(file).into_iter().filter(|layer| *layer != set::layer_of(file));
+        layers.map(|layer| from_path(&layer)).find(|layer| !files.contains_key(layer.as_str()))
+    };
+    let path = edited.or_else(added)?;
+    Some(format!(
+        "the next start will read {path}, which differs from what runs; woodward apply --dry-run shows how"
+    ))
+}
+
+impl Handle {
+    /// Returns a sentence for each way in which the next start of a tree would differ from what runs.
+    pub(super) async fn next_start(&self, tree: &str, compares_files: bool) -> Vec<String> {
+        let applied = self.applied.load_full();
+        let (Some(command), Some(running)) = (applied.start_command(), applied.snapshot(tree)) else {
+            return Vec::new();
+        };
+        if !command.reads(&running.source.file) {
+            let file = running.source.file.display();
+            return vec![format!(
+                "the next start will not read {file}; to keep it, add it to the files of woodward run, or to the `trees` directory"
+            )];
+        }
+        let inputs = std::sync::Arc::new((running, self.saved.with_variables(tree, &command.vars)));
+        let compare = move || {
+            let (running, next) = &*inputs;
+            let mut all = differing_variables(&applied, running, next);
+            all.extend(compares_files.then(|| differing_files(running)).flatten());
+            all
+        };
+        tokio::time::timeout(TIMEOUT, hang::in_background("next start", &[], compare))
+            .await
+            .unwrap_or_default()
+    }
+}

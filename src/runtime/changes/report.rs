@@ -1,0 +1,198 @@
+//! Puts the outcomes of changes into words.
+
+use super::machine::{Cause, Change, Fault, Machine, Part, Revision, Role, Stage};
+use super::store::digest_of;
+use super::{EVENT, FOLLOWED};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::runtime::Handle;
+use crate::runtime::apply::Refused;
+use crate::util::report::{Code, Failure};
+
+/// The outcome of a change for one tree.
+pub(crate) struct Outcome {
+    pub tree: String,
+    /// The revision that the change has created or joined.
+    pub revision: Option<u64>,
+    pub failure: Option<Failure>,
+}
+
+/// Why a change did not take effect.
+pub(crate) struct Refusal {
+    pub failure: Failure,
+    /// The same in the form of the released API, if it has one.
+    refused: Option<Box<Refused>>,
+}
+
+impl From<Failure> for Refusal {
+    fn from(failure: Failure) -> Refusal {
+        Refusal { failure, refused: None }
+    }
+}
+
+impl From<Refusal> for Refused {
+    fn from(refusal: Refusal) -> Refused {
+        refusal.refused.map_or(Refused::Broken(refusal.failure.message), |refused| *refused)
+    }
+}
+
+impl From<Refused> for Refusal {
+    fn from(refused: Refused) -> Refusal {
+        let error = refused.to_string();
+        let failure = match &refused {
+            Refused::Closed => Failure::new(Code::TryAgain, error),
+            Refused::Broken(_) => Failure::new(Code::Config, error),
+            Refused::NotRunning { file, running, .. } => Failure::usage(error).hint(format!(
+                "start it with woodward run {file}, or change `id` in the file back if you renamed the tree; this daemon runs {}",
+                running.join(", ")
+            )),
+            Refused::Instance { path, .. } => Failure::new(Code::Config, format!("{error}; nothing was changed"))
+                .hint(format!("fix the template, or run woodward stop {path}")),
+            Refused::Hook { .. } => {
+                Failure::new(Code::Failed, error).hint("fix the cause and apply again; there is nothing to undo")
+            }
+            Refused::Outdated { .. } => Failure::new(Code::Failed, error)
+                .hint("repeat the dry run, check what it shows, and apply with its digest"),
+            Refused::NothingBefore => {
+                Failure::usage(error).hint("to change the configuration, edit the tree file and run woodward apply")
+            }
+            Refused::NotSet { path, .. } => Failure::usage(error).hint(format!("woodward status {path}")),
+            Refused::NotKept(_) => Failure::new(Code::Failed, format!("{error}; nothing was changed")),
+        };
+        Refusal { failure, refused: Some(Box::new(refused)) }
+    }
+}
+
+/// Returns the exit code of a command whose change has this fault.
+pub(super) fn code_of(fault: &Fault) -> Code {
+    match fault {
+        Fault::Refused { code, .. } => {
+            let known = [Code::Usage, Code::TryAgain, Code::Config];
+            known.into_iter().find(|known| known.number() == *code).unwrap_or(Code::Failed)
+        }
+        Fault::NotUp { .. } | Fault::TreeDown(_) => Code::Failed,
+        Fault::TimedOut(_) | Fault::Superseded | Fault::Interrupted(_) => Code::TryAgain,
+    }
+}
+
+/// Describes a fault in words that stay true.
+pub(super) fn describe(fault: &Fault) -> &str {
+    match fault {
+        Fault::Refused { error: text, .. }
+        | Fault::NotUp { history: text, .. }
+        | Fault::TreeDown(text)
+        | Fault::TimedOut(text)
+        | Fault::Interrupted(text) => text,
+        Fault::Superseded => "a later change superseded it",
+    }
+}
+
+/// Returns the error for a change that did not take effect.
+pub(super) fn refusal(fault: &Fault) -> Failure {
+    match fault {
+        Fault::Refused { error, .. } => Failure::new(code_of(fault), error),
+        _ => Failure::new(
+            code_of(fault),
+            format!("cannot apply: {}, and nothing was changed", describe(fault)),
+        ),
+    }
+}
+
+/// Returns the error for a change that took effect and did not succeed.
+fn failure(tree: &str, fault: &Fault) -> Failure {
+    let not_up = |why: &str| Failure::new(Code::Failed, format!("applied, but not up: {why}"));
+    match fault {
+        Fault::NotUp { why, path, .. } => {
+            not_up(why).hint(format!("find the cause with woodward why {path}"))
+        }
+        Fault::TreeDown(why) => not_up(why).hint(format!("start it with woodward start {tree}")),
+        _ => Failure::new(code_of(fault), format!("cannot finish applying {tree}: {}", describe(fault)))
+            .hint(format!("check the result with woodward revisions {tree}")),
+    }
+}
+
+fn event(tree: &str, revision: &Revision, text: String) -> FactLine {
+    FactLine::note(clock::wall(), 0, tree, 0, EVENT, text)
+        .with("revision", revision.number)
+        .with("digest", digest_of(&revision.configuration.identity))
+}
+
+/// Returns the event that tells a client the number of its revision.
+pub(super) fn followed(machine: &Machine, part: &Part) -> Option<FactLine> {
+    let revision = machine.revision(&part.tree, part.revision()?)?;
+    let text = match part.role {
+        Role::Joins(number) => {
+            format!("revision {number} of {} is the same, and is already under way", part.tree)
+        }
+        _ => format!("revision {} of {}", revision.number, part.tree),
+    };
+    Some(event(&part.tree, revision, text).with(FOLLOWED, true))
+}
+
+/// Returns an event for each requested revision that has got its outcome in one step of the machine.
+pub(super) fn events(before: &Machine, after: &Machine) -> Vec<FactLine> {
+    let mut events = Vec::new();
+    for (tree, ledger) in &after.ledgers {
+        for revision in ledger.revisions.iter().filter(|revision| !revision.is_under_way()) {
+            let is_requested = !matches!(revision.configuration.cause, Cause::Run | Cause::Found);
+            if is_requested && before.revision(tree, revision.number).is_some_and(Revision::is_under_way) {
+                let outcome = match (&revision.fault, revision.stage) {
+                    (None, _) => "is live".to_owned(),
+                    (_, Stage::Superseded) => "was superseded".to_owned(),
+                    (Some(fault), Stage::Refused) => format!("was refused: {}", describe(fault)),
+                    (Some(fault), _) => format!("has failed: {}", describe(fault)),
+                };
+                events.push(event(tree, revision, format!("revision {} {outcome}", revision.number)));
+            }
+        }
+    }
+    events
+}
+
+impl Handle {
+    /// Returns the outcome of one part of a change that has taken effect.
+    pub(super) fn outcome(&self, change: &Change, part: &Part, machine: &Machine) -> Outcome {
+        let tree = &part.tree;
+        let revision = part.revision().and_then(|number| machine.revision(tree, number));
+        let is_going_back =
+            revision.is_some_and(|it| matches!(it.configuration.cause, Cause::Undo | Cause::Rollback));
+        let explain = |fault: Fault| {
+            let mut failure = failure(tree, &fault);
+            match &part.reverted {
+                Some(Ok(())) => {
+                    if let Fault::NotUp { history, path, .. } = &fault {
+                        failure.message = format!("cannot apply: {history}");
+                        failure.hint = Some(self.hint_after_rollback(path));
+                    }
+                    failure.message.push_str("; rolled back to the previous configuration");
+                }
+                Some(Err(Fault::Superseded)) => failure.message.push_str("; a later change has replaced it"),
+                Some(Err(also)) => {
+                    failure.message.push_str(&format!("\nthe rollback failed too: {}", describe(also)))
+                }
+                None if change.order.rollback => failure.message.push_str("; no rollback was done"),
+                None if fault.is_revertible() && revision.is_some() && !is_going_back => {
+                    let undo = format!(
+                        "go back with woodward apply --undo {tree}, or fix the cause and apply again"
+                    );
+                    failure.hint = Some(undo);
+                }
+                None => {}
+            }
+            failure
+        };
+        let failure = part.verdict.clone().and_then(Result::err).map(explain);
+        Outcome { tree: tree.clone(), revision: part.revision(), failure }
+    }
+
+    /// Returns a hint for examining the failure of `path`. After a rollback, `why` would only describe the restored
+    /// configuration.
+    fn hint_after_rollback(&self, path: &str) -> String {
+        match self.view().row(path) {
+            Some(_) => format!("find the cause with woodward events {path} and woodward logs {path}"),
+            None => format!(
+                "the rollback removed {path}; to examine it, apply again without --rollback and run woodward why {path}"
+            ),
+        }
+    }
+}
