@@ -64,6 +64,7 @@ DEBUG = WOODWARD=$(CURDIR)/target/debug/woodward
 # `make build && sudo make install` compiles nothing as root. systemd reads units and catalogs below both /usr and /usr/local.
 PREFIX ?= /usr/local
 UNITS = woodward.service woodward@.service woodward-web.service
+USER_UNITS = woodward.service woodward@.service
 # Pacemaker searches this directory for resource agents.
 OCF = /usr/lib/ocf/resource.d/woodward
 PROGRAM ?= target/release/woodward
@@ -79,9 +80,11 @@ install:
 	test -x $(PROGRAM) || $(MAKE) build
 	install -D $(PROGRAM) $(INSTALLED).new || { rm -f $(INSTALLED).new; exit 1; }
 	mv -f $(INSTALLED).new $(INSTALLED)
-	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system $(DESTDIR)$(PREFIX)/lib/systemd/catalog
+	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system $(DESTDIR)$(PREFIX)/lib/systemd/user $(DESTDIR)$(PREFIX)/lib/systemd/catalog
 	for unit in $(UNITS); do \
 		sed 's|/usr/bin/woodward|$(PREFIX)/bin/woodward|' units/$$unit >$(DESTDIR)$(PREFIX)/lib/systemd/system/$$unit || exit 1; done
+	for unit in $(USER_UNITS); do \
+		sed 's|/usr/bin/woodward|$(PREFIX)/bin/woodward|' units/user/$$unit >$(DESTDIR)$(PREFIX)/lib/systemd/user/$$unit || exit 1; done
 	install -m 644 units/woodward.catalog $(DESTDIR)$(PREFIX)/lib/systemd/catalog/
 	install -d $(DESTDIR)$(OCF)
 	sed 's|/usr/bin/woodward|$(PREFIX)/bin/woodward|' units/ocf/tree >$(DESTDIR)$(OCF)/tree
@@ -109,7 +112,7 @@ uninstall:
 	rm -rf $(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/cmake/woodward
 	rm -f $(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/woodward/woodward-keeper
 	rm -f $(DESTDIR)$(PREFIX)/bin/woodward $(DESTDIR)$(PREFIX)/lib/systemd/catalog/woodward.catalog \
-		$(UNITS:%=$(DESTDIR)$(PREFIX)/lib/systemd/system/%) $(DESTDIR)$(OCF)/tree
+		$(UNITS:%=$(DESTDIR)$(PREFIX)/lib/systemd/system/%) $(USER_UNITS:%=$(DESTDIR)$(PREFIX)/lib/systemd/user/%) $(DESTDIR)$(OCF)/tree
 	rm -f $(BASH_SCRIPT) $(ZSH_SCRIPT) $(FISH_SCRIPT) $(SHARE)/man/man1/woodward.1 $(SHARE)/man/man1/woodward-*.1 \
 		$(SHARE)/man/man5/woodward.toml.5 $(SHARE)/man/man5/woodward-tree.5
 

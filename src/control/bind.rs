@@ -1,15 +1,20 @@
 //! Binds the control socket. Only one daemon can listen on it, and a stale socket file is replaced. The mode
-//! is 0600, or 0660 if a group has access.
+//! is 0600, or 0660 if a group has access. A socket file that is removed while the daemon runs is created again.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
 use nix::unistd::{AccessFlags, Gid, access, chown};
 
+use super::places;
+use super::server::ServerConfig;
+use crate::os::run_state;
 use crate::util::diagnostic::source::directory;
 
 /// Why the socket cannot be bound.
@@ -101,8 +106,66 @@ fn bind_once(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindErro
     Ok(listener)
 }
 
+/// The pause after a failed `accept`, which usually means that there is no free descriptor.
+const ACCEPT_DELAY: Duration = Duration::from_millis(100);
+
+/// Accepts connections, and binds a new socket whenever its file is removed. Dropping it removes the file.
+pub(super) struct Listener {
+    listener: tokio::net::UnixListener,
+    file: Option<SocketFileGuard>,
+    removal: Pin<Box<dyn Future<Output = ()> + Send>>,
+    group: Option<Gid>,
+    run: Option<PathBuf>,
+}
+
+impl Listener {
+    pub(super) fn new(listener: tokio::net::UnixListener, config: &ServerConfig) -> Listener {
+        let file = SocketFileGuard::for_listener(&listener);
+        let removal = next_removal(file.as_ref());
+        Listener { listener, file, removal, group: config.group, run: config.run.clone() }
+    }
+
+    /// Waits for the next connection.
+    pub(super) async fn next(&mut self) -> tokio::net::UnixStream {
+        loop {
+            tokio::select! {
+                accepted = self.listener.accept() => match accepted {
+                    Ok((stream, _)) => return stream,
+                    Err(_) => tokio::time::sleep(ACCEPT_DELAY).await,
+                },
+                () = &mut self.removal => {
+                    // After a failure the file is still missing, so the next attempt follows soon.
+                    let _ = self.bind_again();
+                    self.removal = next_removal(self.file.as_ref());
+                }
+            }
+        }
+    }
+
+    fn bind_again(&mut self) -> Option<()> {
+        let old = self.file.as_ref()?.socket.clone();
+        let socket = places::replacement_socket(&old);
+        self.listener = tokio::net::UnixListener::from_std(bind(&socket, self.group).ok()?).ok()?;
+        // The new file can have the inode and the change time of the old one, so the old guard must not remove it.
+        let mut previous = std::mem::replace(&mut self.file, SocketFileGuard::for_listener(&self.listener));
+        previous.iter_mut().for_each(|guard| guard.socket.clear());
+        if let Some(run) = self.run.as_ref().filter(|_| socket != old) {
+            places::link_socket(run, Some(&socket));
+        }
+        tracing::info!(socket = %socket.display(), "the control socket was removed and has been created again");
+        Some(())
+    }
+}
+
+fn next_removal(file: Option<&SocketFileGuard>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    match file {
+        Some(file) => Box::pin(run_state::removal_of(file.socket.clone())),
+        None => Box::pin(std::future::pending()),
+    }
+}
+
 /// Removes the socket file when dropped, unless another daemon has replaced it in the meantime.
-pub(super) struct SocketFileGuard {
+struct SocketFileGuard {
     socket: PathBuf,
     file: FileId,
 }
@@ -117,7 +180,7 @@ fn file_id(socket: &Path) -> Option<FileId> {
 
 impl SocketFileGuard {
     /// Creates a guard for the file that `listener` is bound to.
-    pub(super) fn for_listener(listener: &tokio::net::UnixListener) -> Option<SocketFileGuard> {
+    fn for_listener(listener: &tokio::net::UnixListener) -> Option<SocketFileGuard> {
         let socket = listener.local_addr().ok()?.as_pathname()?.to_owned();
         let file = file_id(&socket)?;
         Some(SocketFileGuard { socket, file })

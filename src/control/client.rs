@@ -433,7 +433,11 @@ async fn discover_all(host: &Host) -> Result<Answers, Problem> {
             format!("{} belongs to another user; run the command as that user or as root", socket.display())
         }
         None => {
-            "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere".to_owned()
+            let hint = "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere";
+            match (host.uid == 0 && !host.named).then(|| host.socket_of_another_user()).flatten() {
+                Some(socket) => format!("{hint}; another user has the socket {}", socket.display()),
+                None => hint.to_owned(),
+            }
         }
     }))
 }

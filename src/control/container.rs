@@ -28,6 +28,14 @@ pub(super) fn is_foreign_run_state(run: &Path) -> bool {
     !lock_holders(&locks, meta.ino()).any(is_in_this_container)
 }
 
+/// Returns the user that PID 1 runs as, unless that is root. It is another user only in a container.
+pub(super) fn init_user() -> Option<u32> {
+    let status = fs::read("/proc/1/status").ok()?;
+    let status = String::from_utf8_lossy(&status);
+    let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"))?;
+    ids.split_ascii_whitespace().nth(1)?.parse().ok().filter(|uid| *uid != 0)
+}
+
 /// Returns the PIDs that hold a lock on this inode, given the contents of `/proc/locks`.
 fn lock_holders(locks: &str, inode: u64) -> impl Iterator<Item = i32> {
     let of = format!(":{inode}");

@@ -3,9 +3,12 @@
 //! | | root | Other users |
 //! |---|---|---|
 //! | Socket | `/run/woodward/ID.sock` | `$XDG_RUNTIME_DIR/woodward/ID.sock` |
-//! | Run state | `/run/woodward/ID/` | `$XDG_RUNTIME_DIR/woodward/ID/` |
+//! | Run state | `/run/woodward/ID/` | `/tmp/woodward-UID/ID/` |
 //! | History | `/var/lib/woodward/ID/` | `$XDG_STATE_HOME/woodward/ID/`, by default in `~/.local/state` |
 //!
+//! * A user's run state holds the lock that keeps a tree from starting twice, so its place must not depend on a login
+//!   session. `$XDG_RUNTIME_DIR` is unset under `su` and cron, and logind removes it at the last logout. The socket then
+//!   moves to `/tmp/woodward-UID/`, and a link in the run state names its current place.
 //! * If the runtime directory is missing or read-only, the socket and the run state go to
 //!   `/tmp/woodward-UID/`, `/dev/shm/woodward-UID/` or `/dev/woodward-UID/`, in that order. The last two are
 //!   for containers with a read-only root. Other users can write next to these directories, so their mode is
@@ -17,6 +20,7 @@
 //! * The settings `runtime_directory` and `state_directory` replace the defaults for all trees of a host.
 //!   There is no fallback if such a directory is unusable.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -26,13 +30,18 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::container;
-use crate::settings::Settings;
+use crate::settings::{self, Settings};
 
 /// Separates a tree's ID from the number that distinguishes it from the same ID in another container. It
 /// cannot occur in an ID.
 const DUPLICATE_SEPARATOR: char = '~';
 /// The maximum number of containers that can share a directory and run trees with the same ID.
 const MAX_CONTAINERS: usize = 64;
+
+/// The world-writable directories in which each user can have a directory.
+const SHARED: [&str; 3] = ["/tmp", "/dev/shm", "/dev"];
+/// The symbolic link in a user's run state that points to the socket.
+const SOCKET_LINK: &str = "socket";
 
 /// The directory for the sockets and run state of root's daemons.
 pub const SYSTEM: &str = "/run/woodward";
@@ -78,7 +87,7 @@ pub struct Host {
     /// never changed.
     pub named: bool,
     /// The further directories that clients search: possibly the user's session directory, then root's
-    /// directory.
+    /// directory. For root, these are the directories of the user that a container's init runs as.
     pub others: Vec<PathBuf>,
     /// The directory for histories.
     pub state: Option<PathBuf>,
@@ -92,13 +101,16 @@ impl Host {
         let (first, state) = if uid == 0 {
             (Some(PathBuf::from(SYSTEM)), Some(PathBuf::from("/var/lib/woodward")))
         } else {
-            let home = || from("HOME").map(|home| home.join(".local/state"));
+            let home = || settings::home().map(|home| home.join(".local/state"));
             (
                 from("XDG_RUNTIME_DIR").map(|dir| dir.join("woodward")),
                 from("XDG_STATE_HOME").or_else(home).map(|dir| dir.join("woodward")),
             )
         };
-        let others = extra_search_dirs(uid, from("XDG_RUNTIME_DIR").as_deref());
+        let mut others = extra_search_dirs(uid, from("XDG_RUNTIME_DIR").as_deref());
+        if uid == 0 {
+            others.extend(container::init_user().into_iter().flat_map(fallback_dirs));
+        }
         let set = |directory: &PathBuf| Some(directory.clone()).filter(|dir| !dir.as_os_str().is_empty());
         let named = set(&settings.runtime_directory);
         let state = set(&settings.state_directory).or(state);
@@ -130,11 +142,7 @@ impl Host {
     ) -> Result<Places, PlacesError> {
         let (run, history) = match state {
             Some(dir) => (self.create_private_dir(&dir.join(id).join("run"))?, dir.join(id).join("history")),
-            None => {
-                let dir = self.runtime_dir()?;
-                let name = self.free_name(&dir, id);
-                (self.create_private_dir(&dir.join(name))?, self.state.clone().unwrap_or_default().join(id))
-            }
+            None => (self.run_state(id)?, self.state.clone().unwrap_or_default().join(id)),
         };
         let history = (state.is_some() || self.state.is_some()).then_some(history);
         Ok(Places {
@@ -158,6 +166,41 @@ impl Host {
         })
     }
 
+    /// Returns the default run state directory of a tree, and creates it.
+    fn run_state(&self, id: &str) -> Result<PathBuf, PlacesError> {
+        let mut directories = self.own_dirs();
+        if self.has_sessions() {
+            // Releases up to 0.2 kept the run state in the session's directory, where their services must still be found.
+            let is_used = |run: &PathBuf| {
+                run.parent().is_some_and(|dir| self.owns(dir))
+                    && !container::is_foreign_run_state(run)
+                    && (woodward_keeper::served(run).is_some() || !woodward_keeper::noted(run).is_empty())
+            };
+            if let Some(run) = directories.iter().map(|dir| dir.join(id)).find(is_used) {
+                return Ok(run);
+            }
+            directories.sort_by_key(|dir| !self.is_shared_location(dir));
+        }
+        let dir = self.first_usable(&directories)?;
+        self.create_private_dir(&dir.join(self.free_name(&dir, id)))
+    }
+
+    /// Returns whether the default directories depend on how the user has logged in.
+    pub(crate) fn has_sessions(&self) -> bool {
+        self.uid != 0 && !self.named
+    }
+
+    /// Returns the directories that this user's daemons may be using, whichever session started them.
+    fn own_dirs(&self) -> Vec<PathBuf> {
+        let mut all = if self.has_sessions() { self.searched() } else { self.runtime.clone() };
+        all.retain(|dir| !self.has_sessions() || dir != Path::new(SYSTEM));
+        all
+    }
+
+    fn owns(&self, dir: &Path) -> bool {
+        fs::symlink_metadata(dir).is_ok_and(|meta| meta.is_dir() && meta.uid() == self.uid)
+    }
+
     /// Returns the name for a tree's files in `dir`. This is its ID, with a number appended if another
     /// container that shares the directory uses the ID.
     fn free_name(&self, dir: &Path, id: &str) -> String {
@@ -174,13 +217,44 @@ impl Host {
     /// Returns the sockets that a client queries when none is given: those in its user's directories, then
     /// root's. Sockets of other containers in world-writable locations are skipped.
     pub fn sockets(&self) -> Vec<PathBuf> {
-        let of = |dir: PathBuf| {
-            let everybodys = self.is_shared_location(&dir);
-            sockets(&dir)
-                .into_iter()
-                .filter(move |socket| !(everybodys && container::is_foreign_socket(socket)))
+        self.sockets_in(&self.searched())
+    }
+
+    /// Returns the sockets of this user's daemons in this container.
+    pub(crate) fn own_sockets(&self) -> Vec<PathBuf> {
+        let mut all = self.sockets_in(&self.own_dirs());
+        all.retain(|socket| !container::is_foreign_socket(socket));
+        all
+    }
+
+    fn sockets_in(&self, directories: &[PathBuf]) -> Vec<PathBuf> {
+        let mut found = Vec::new();
+        for dir in directories {
+            if !self.is_shared_location(dir) {
+                found.extend(sockets(dir));
+            } else if self.owns(dir) {
+                let linked =
+                    entries(dir).into_iter().filter_map(|run| fs::read_link(run.join(SOCKET_LINK)).ok());
+                // A link matters only if it leads to the directory of a session that this process knows nothing of.
+                let is_known = |socket: &PathBuf| directories.iter().any(|dir| is_in(socket, dir));
+                let all = sockets(dir).into_iter().chain(linked.filter(|socket| !is_known(socket)));
+                found.extend(all.filter(|socket| !container::is_foreign_socket(socket)));
+            }
+        }
+        found
+    }
+
+    /// Returns a socket of another user that this user could connect to, but does not look for.
+    pub(super) fn socket_of_another_user(&self) -> Option<PathBuf> {
+        let sessions = entries(Path::new("/run/user")).into_iter().map(|dir| dir.join("woodward"));
+        let is_fallback = |dir: &PathBuf| {
+            fs::symlink_metadata(dir).is_ok_and(|meta| fallback_dirs(meta.uid()).any(|own| own == *dir))
         };
-        self.searched().into_iter().flat_map(of).collect()
+        let shared = SHARED.iter().flat_map(|dir| entries(Path::new(dir))).filter(|dir| {
+            dir.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"woodward-"))
+                && is_fallback(dir)
+        });
+        sessions.chain(shared).filter(|dir| !self.owns(dir)).flat_map(|dir| sockets(&dir)).next()
     }
 
     /// Returns whether `dir` is in a world-writable location, which several containers may share.
@@ -202,10 +276,14 @@ impl Host {
                 found.entry(id).or_default().history = Some(history);
             }
         }
-        let (runs, below) = match state {
+        let (mut runs, below) = match state {
             Some(dir) => (entries(dir), "run"),
-            None => (self.runtime.iter().flat_map(|dir| entries(dir)).collect(), ""),
+            None => (self.own_dirs().iter().flat_map(|dir| entries(dir)).collect(), ""),
         };
+        // An earlier release may have left a run state of the same tree in another directory.
+        runs.sort_by_cached_key(|run| {
+            Reverse(fs::metadata(run.join("facts")).and_then(|meta| meta.modified()).ok())
+        });
         for dir in runs {
             let run = if below.is_empty() { dir.clone() } else { dir.join(below) };
             let Some(name) = name(&dir).filter(|_| run.join("facts").exists()) else { continue };
@@ -219,8 +297,12 @@ impl Host {
 
     /// Returns the first usable directory for sockets.
     fn runtime_dir(&self) -> Result<PathBuf, PlacesError> {
+        self.first_usable(&self.runtime)
+    }
+
+    fn first_usable(&self, directories: &[PathBuf]) -> Result<PathBuf, PlacesError> {
         let mut last = None;
-        for dir in &self.runtime {
+        for dir in directories {
             match self.prepare_runtime_dir(dir) {
                 Ok(()) => return Ok(dir.clone()),
                 Err(source) => last = Some(PlacesError { directory: dir.clone(), source }),
@@ -310,7 +392,42 @@ fn extra_search_dirs(uid: u32, session: Option<&Path>) -> Vec<PathBuf> {
 /// Returns the fallback directories in world-writable locations, for a user without a usable runtime
 /// directory.
 fn fallback_dirs(uid: u32) -> impl Iterator<Item = PathBuf> {
-    ["/tmp", "/dev/shm", "/dev"].into_iter().map(move |dir| PathBuf::from(format!("{dir}/woodward-{uid}")))
+    SHARED.into_iter().map(move |dir| PathBuf::from(format!("{dir}/woodward-{uid}")))
+}
+
+/// Returns whether `file` is in `dir`, under whichever name.
+fn is_in(file: &Path, dir: &Path) -> bool {
+    let id = |dir: &Path| fs::metadata(dir).ok().map(|meta| (meta.dev(), meta.ino()));
+    file.parent().and_then(id).is_some_and(|parent| Some(parent) == id(dir))
+}
+
+/// Returns where a daemon can listen after `socket` was removed, and creates a default directory if it is missing. The
+/// socket moves only if it was in a default directory that cannot be created again.
+pub(super) fn replacement_socket(socket: &Path) -> PathBuf {
+    let host = Host::here(&Settings::default());
+    let own = host.runtime.iter().find(|dir| socket.parent() == Some(dir.as_path()));
+    let lost = own.filter(|dir| host.prepare_runtime_dir(dir).is_err());
+    lost.and_then(|_| Some(host.runtime_dir().ok()?.join(socket.file_name()?)))
+        .unwrap_or_else(|| socket.to_owned())
+}
+
+/// Returns the socket of a new daemon whose command line names `socket`. A socket that has moved stays in its new place,
+/// because clients wait there for the next daemon.
+pub(crate) fn current_socket(socket: &Path, run: &Path) -> PathBuf {
+    let host = Host::here(&Settings::default());
+    let is_default = |socket: &Path| host.runtime.iter().any(|dir| socket.parent() == Some(dir.as_path()));
+    let linked = fs::read_link(run.join(SOCKET_LINK)).ok();
+    let moved =
+        linked.filter(|to| is_default(socket) && is_default(to) && to.file_name() == socket.file_name());
+    replacement_socket(moved.as_deref().unwrap_or(socket))
+}
+
+/// Makes the link in a run state point to `socket`, or removes it.
+pub(crate) fn link_socket(run: &Path, socket: Option<&Path>) {
+    let link = run.join(SOCKET_LINK);
+    // Errors are ignored, because clients do not need the link to find a socket in the usual directories.
+    let _ = fs::remove_file(&link);
+    let _ = socket.map(|socket| std::os::unix::fs::symlink(socket, &link));
 }
 
 /// Returns the sockets in `dir`, sorted by name.

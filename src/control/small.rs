@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn;
 use tokio::time::timeout;
 
-use super::bind::SocketFileGuard;
+use super::bind::Listener;
 use super::message::Problem;
 use super::params::Params;
 use super::server::{
@@ -27,8 +27,6 @@ use crate::util::report::Code;
 
 /// The time that a client has for sending its request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay after a connection could not be accepted.
-const ACCEPT_DELAY: Duration = Duration::from_millis(100);
 
 /// Replaces axum's extractor of the shared state.
 pub(super) struct State<T>(pub(super) T);
@@ -74,15 +72,13 @@ impl Request {
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve(handle: Handle, listener: UnixListener, config: ServerConfig) -> io::Result<()> {
-    let _unlink = SocketFileGuard::for_listener(&listener);
+    let mut listener = Listener::new(listener, &config);
     let group = config.group;
     let server = ServerState::new(handle, config);
     loop {
-        match listener.accept().await {
-            // An error of the task means that the client has disconnected, and is ignored.
-            Ok((stream, _)) => drop(spawn(serve_connection(server.clone(), stream, group))),
-            Err(_) => tokio::time::sleep(ACCEPT_DELAY).await,
-        }
+        let stream = listener.next().await;
+        // An error of the task means that the client has disconnected, and is ignored.
+        drop(spawn(serve_connection(server.clone(), stream, group)));
     }
 }
 

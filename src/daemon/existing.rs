@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use crate::os;
-use crate::util::report::{Code, Failure};
+use crate::util::report::{Code, Failure, print_stderr};
 
 /// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That woodward's
 /// services would be mistaken for leftover processes.
@@ -15,6 +15,21 @@ pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failur
     let message = format!("cannot {what}: {at} is a copy of the run state of another woodward, pid {pid}");
     Err(Failure::new(Code::TryAgain, message)
         .hint(format!("remove the copy with rm -r {at} (it does not contain the history of events)")))
+}
+
+/// Announces that a command will stop the services of trees other than those in `named`, because they share a run state.
+pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
+    let running = woodward_keeper::noted(state);
+    let mut others: Vec<&str> = running.iter().filter_map(|process| process.name.split('/').next()).collect();
+    others.retain(|tree| !named.iter().any(|id| id.split('/').next() == Some(*tree)));
+    others.sort_unstable();
+    others.dedup();
+    if !others.is_empty() && woodward_keeper::served(state).is_none() {
+        let (named, others) = (named.join(", "), others.join(", "));
+        print_stderr(format_args!(
+            "warning: {named} ran in one woodward with other trees; this also stops: {others}"
+        ));
+    }
 }
 
 /// Returns the PID of the `woodward run` process: the parent of `daemon` if it runs the same program, and

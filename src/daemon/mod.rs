@@ -16,6 +16,7 @@ mod decision_store;
 #[cfg(feature = "full")]
 mod directory;
 pub(crate) mod existing;
+pub(crate) mod lost_state;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
 mod member;
 mod signals;
@@ -103,7 +104,8 @@ pub fn run(args: Args) -> ExitCode {
     code
 }
 
-async fn daemon(args: Args) -> ExitCode {
+async fn daemon(mut args: Args) -> ExitCode {
+    args.socket = crate::control::places::current_socket(&args.socket, &args.run);
     // If the limit cannot be raised, the daemon works with the current one.
     let _ = woodward_keeper::raise_descriptors();
     let connected = match os::channel() {
@@ -179,7 +181,8 @@ async fn supervise(
     let evict_within = settings.evict_within();
     let record = open_record(&args, &settings, os, opened_record, checked.refused)?;
     let listener = listen(&args, group)?;
-    let notify = NotifyServer::open(os, &args.run.join("notify"), report_unauthorized(record.clone()));
+    let (file, is_confined) = (args.run.join("notify"), !settings.runtime_directory.as_os_str().is_empty());
+    let notify = NotifyServer::open_confined(os, &file, is_confined, report_unauthorized(record.clone()));
     let notify = notify.map_err(|e| cannot("listen for sd_notify", e))?;
 
     let faults = Faults::new(settings.chaos == Chaos::On, os.clone(), record.clone(), Some(args.run.clone()));
@@ -212,6 +215,7 @@ async fn supervise(
     let known = Arc::new((args.set.clone(), checked.said.clone()));
     let server_config = ServerConfig {
         group,
+        run: Some(args.run.clone()),
         settings: effective_settings(&args, checked.said),
         upgrades: Some(upgrades),
         #[cfg(feature = "full")]

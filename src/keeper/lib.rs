@@ -109,6 +109,7 @@ pub use memory::trim_memory;
 pub use process_tree::{Noted, environment, noted, process_tree, served};
 pub use replace::LANGUAGE;
 pub use setup::raise_descriptors;
+pub use state_directory::restore_table;
 pub use sweep::sweep;
 
 use replace::Handover;

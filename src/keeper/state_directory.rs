@@ -15,8 +15,8 @@ use crate::daemon::{DaemonState, SECOND};
 use crate::keeper::{Keeper, STATE_EVENT};
 use crate::lock;
 use crate::log::log_line;
-use crate::saved_table::TableFile;
-use crate::{start, sys};
+use crate::saved_table::{SavedEntry, Stage, TableFile, record_index};
+use crate::{Noted, start, sys, wire};
 
 /// The delay between the first deletion and the repair. Without it, a recursive delete would find the
 /// directory filled again.
@@ -110,6 +110,29 @@ impl Keeper {
         }
         Ok(())
     }
+}
+
+/// Writes the saved table again after it was deleted while no keeper ran, so that the next keeper adopts `processes`. They
+/// are in start order. Does nothing if the directory is locked or its table has entries.
+pub fn restore_table(state: &Path, processes: &[Noted]) -> std::io::Result<()> {
+    let Ok(_lock) = lock::lock(state)? else { return Ok(()) };
+    let (mut table, past) = TableFile::open(state)?;
+    if !past.is_empty() {
+        return Ok(());
+    }
+    for (slot, Noted { name, generation, pid }) in (0u32..).zip(processes).take(wire::SLOTS) {
+        let Some(stat) = ProcStat::read(*pid) else { continue };
+        let identity = match sys::pidfd_open(*pid) {
+            Some(pidfd) => ProcessIdentity::for_found(*pid, &pidfd, &stat),
+            None => ProcessIdentity { pid: *pid, inode: 0, born: [stat.started * sys::tick_nanos(); 2] },
+        };
+        let (name, generation, start_order) = (name.as_bytes().to_vec(), *generation, u64::from(slot) + 1);
+        table.write(
+            record_index(slot),
+            &SavedEntry { name, generation, stage: Stage::Alive, identity, start_order },
+        );
+    }
+    Ok(())
 }
 
 /// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted.

@@ -35,6 +35,8 @@ pub use cgroups::tree_group::TreeGroup;
 pub use cgroups::usage;
 #[cfg(feature = "full")]
 pub(crate) use channels::keepalive;
+#[cfg(feature = "full")]
+pub(crate) use channels::listeners;
 pub(crate) use channels::terminal;
 pub use channels::{held_sockets, notify, pipe};
 #[doc(hidden)]
@@ -429,6 +431,12 @@ pub fn members(state: &Path, name: &str, generation: u64) -> Vec<i32> {
 /// would otherwise be mistaken for those of the copy.
 pub fn original_of(state: &Path) -> Option<i32> {
     cgroup::Cgroups::previous(state)?.owning_keeper(state)
+}
+
+/// Notes in a new state directory where the cgroups of an earlier run are, given a process of its service `path`. Returns
+/// the generation for which the cgroup of that process was created.
+pub(crate) fn restore_cgroup_location(state: &Path, path: &str, pid: i32) -> Option<u64> {
+    cgroup::Cgroups::restore_location(state, path, pid)
 }
 
 /// Prepares woodward's cgroup so that systemd can start a new keeper in it after the previous one died. Call

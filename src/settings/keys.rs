@@ -69,7 +69,7 @@ pub const KEYS: &[Key] = &[
         "",
         Takes::Directory,
         "Directory for sockets and run state. If empty, root uses /run/woodward and other users use \
-         $XDG_RUNTIME_DIR/woodward.",
+         $XDG_RUNTIME_DIR/woodward and /tmp/woodward-UID.",
     ),
     key(
         "state_directory",

@@ -30,6 +30,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::util::secrets;
+pub(crate) use read::home;
 pub use read::{Flag, Sources};
 
 /// The typed values of all settings. Sizes are in bytes.

@@ -57,14 +57,32 @@ pub struct Sources {
     pub environment: BTreeMap<String, String>,
 }
 
+/// Returns the home directory of this process's user. `su -p` and `sudo -E` keep the `HOME` of the previous user, so the
+/// user database decides if `HOME` is unset, or is a directory of another user that this one cannot write to.
+pub(crate) fn home() -> Option<PathBuf> {
+    use nix::unistd::{AccessFlags, access, geteuid};
+    use std::os::unix::fs::MetadataExt;
+    let uid = geteuid().as_raw();
+    let owner = |dir: &PathBuf| std::fs::metadata(dir).ok().map(|meta| meta.uid());
+    let is_foreign = |dir: &PathBuf| {
+        owner(dir).is_some_and(|owner| owner != uid) && access(dir, AccessFlags::W_OK).is_err()
+    };
+    let given = std::env::var_os("HOME").filter(|value| !value.is_empty()).map(PathBuf::from);
+    if given.as_ref().is_some_and(|dir| !is_foreign(dir)) {
+        return given;
+    }
+    let listed = crate::plan::accounts::login(uid).ok().flatten().map(|login| PathBuf::from(login.home));
+    listed.filter(|dir| owner(dir) == Some(uid)).or(given)
+}
+
 impl Sources {
     /// Returns the sources for the current process and its user.
     pub fn here() -> Sources {
         let from = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         let mut files = vec![PathBuf::from("/etc/woodward/woodward.toml")];
         if !nix::unistd::geteuid().is_root() {
-            let home = || from("HOME").map(|home| home.join(".config"));
-            let own = from("XDG_CONFIG_HOME").filter(|dir| dir.is_absolute()).or_else(home);
+            let usual = || home().map(|home| home.join(".config"));
+            let own = from("XDG_CONFIG_HOME").filter(|dir| dir.is_absolute()).or_else(usual);
             files.extend(own.map(|dir| dir.join("woodward/woodward.toml")));
         }
         let text = |text: std::ffi::OsString| text.to_string_lossy().into_owned();

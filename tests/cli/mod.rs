@@ -3,12 +3,14 @@
 mod acting;
 mod asking;
 mod conditions;
+mod detached;
 mod first_day;
 mod guarantees;
 mod help;
 mod init;
 mod logs;
 mod options;
+mod projects;
 mod refusing;
 mod secrets;
 mod several;

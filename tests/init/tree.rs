@@ -253,6 +253,21 @@ fn on_a_read_only_root_the_socket_is_in_dev_shm() {
 }
 
 #[test]
+fn root_finds_an_init_that_runs_as_another_user() {
+    let dir = directory();
+    fs::write(dir.path().join("tree.toml"), "id = 'box'\n[[child]]\nid = 'a'\ncommand = 'sleep 1000'\n")
+        .expect("a file can be written");
+    let before = "chmod 1777 . && touch w && mount --bind \"$0\" w && mount --rbind \"$D\" /tmp && mount -t tmpfs run /run && cd /tmp || exit 99
+        exec setpriv --reuid 4711 --regid 4711 --clear-groups env -i PATH=/usr/bin:/bin /tmp/w run tree.toml";
+    let init = Init::shell(InitMode::Pid1, dir, before, &[]);
+    until("the socket", || init.path().join("woodward-4711/box.sock").exists().then_some(()));
+    let mut inside = Command::new("nsenter");
+    inside.args(["-t", &init.pid().to_string(), "-m", "-p", "env", "-i", "/tmp/w", "status"]);
+    let out = inside.output().expect("nsenter can be started");
+    assert!(out.status.success() && String::from_utf8_lossy(&out.stdout).contains("box on "), "{out:?}");
+}
+
+#[test]
 fn no_events_are_lost_when_the_disk_is_full_at_startup() {
     let dir = directory();
     // Each exit and restart of the service produces new events.

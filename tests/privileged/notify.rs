@@ -58,3 +58,17 @@ fn the_notify_socket_is_restored_after_it_is_deleted() {
     assert_eq!(paths.iter().map(|path| bed.pid(path)).collect::<Vec<_>>(), before);
     bed.stop();
 }
+
+#[test]
+fn no_notify_socket_is_created_outside_a_configured_runtime_directory() {
+    let mut bed = Bed::new();
+    bed.settings(&format!("runtime_directory = {:?}\n", bed.path().join("run")));
+    let script = "say('STATUS=' + a)\nsay('READY=1')\ntime.sleep(1000)";
+    let service = child("a", script, "private_tmp = true\nready = { notify = true }");
+    let file = bed.write("tree.toml", &format!("id = 't'\n{service}"));
+    bed.run(&[file]);
+    bed.wait_until_up();
+    let address = bed.row("t/a")["status_text"].to_string();
+    assert!(address.contains("notify") && !address.contains("/run/woodward"), "{address}");
+    bed.stop();
+}

@@ -77,6 +77,65 @@ fn services_are_adopted_after_the_run_state_was_deleted() {
     bed.stop();
 }
 
+/// Runs two services, one of which leaves no trace but the event of its start. Then kills woodward and deletes its run state.
+fn with_a_lost_run_state() -> (Bed, [i32; 2]) {
+    let says = "while :; do mv say said 2>&- && cat said; sleep 0.05; done";
+    let mut bed = Bed::up(&format!(
+        "id = 't'\n[[child]]\nid = 'a'\ncommand = ['sh', '-c', {says:?}]\n\
+         [[child]]\nid = 'b'\ncommand = 'env -u WOODWARD_PATH -u WOODWARD_GENERATION sleep 1000'\noutput = 'null'\n"
+    ));
+    let pids = [bed.pid("t/a"), bed.pid("t/b")];
+    let history = bed.path().join("state/t/history");
+    bed.wait("the starts to be in the history", |_| {
+        let mut files = fs::read_dir(&history).expect("there is a history").flatten();
+        files.any(|file| {
+            String::from_utf8_lossy(&fs::read(file.path()).unwrap_or_default())
+                .contains(&format!("pid {}", pids[1]))
+        })
+    });
+    kill_keeper(&mut bed, true);
+    fs::remove_dir_all(bed.path().join("state/t/run")).expect("the run state can be removed");
+    (bed, pids)
+}
+
+#[test]
+fn services_are_adopted_if_the_run_state_was_deleted_while_woodward_was_dead() {
+    let (mut bed, pids) = with_a_lost_run_state();
+    run_again(&mut bed);
+    assert_eq!([bed.pid("t/a"), bed.pid("t/b")], pids);
+    fs::rename(bed.write("word", "still here\n"), bed.path().join("say")).expect("the file can be renamed");
+    bed.wait("its line", |bed| bed.client_ok(&["logs", "t/a"]).contains("still here"));
+    bed.stop();
+}
+
+#[test]
+fn sweep_stops_services_whose_run_state_was_deleted() {
+    let (bed, _) = with_a_lost_run_state();
+    assert!(bed.client_ok(&["sweep", "t", "--state", "state"]).contains("2 processes stopped"));
+    assert_eq!(bed.leftovers(), [] as [String; 0]);
+}
+
+#[test]
+fn services_are_adopted_even_if_the_history_was_deleted_too() {
+    let mut bed = Bed::up(&stable_tree(&["a", "b"]));
+    let pids = [bed.pid("t/a"), bed.pid("t/b")];
+    kill_keeper(&mut bed, true);
+    fs::remove_dir_all(bed.path().join("state")).expect("the state can be removed");
+    run_again(&mut bed);
+    assert_eq!([bed.pid("t/a"), bed.pid("t/b")], pids);
+    bed.stop();
+}
+
+#[test]
+fn the_control_socket_is_restored_after_it_is_deleted() {
+    let bed = Bed::up(&stable_tree(&["a"]));
+    for _ in 0..2 {
+        fs::remove_file(bed.socket()).expect("the socket can be removed");
+        bed.wait_until_up();
+    }
+    bed.stop();
+}
+
 #[test]
 fn output_is_still_captured_after_the_log_pipes_were_deleted() {
     let says = "while :; do mv say said 2>&- && cat said; sleep 0.05; done";

@@ -2,6 +2,7 @@
 
 mod journal;
 mod packages;
+mod sessions;
 mod supervised;
 mod unit_apply;
 mod unit_explain;

@@ -463,6 +463,11 @@ static int locate(char *found, const char *socket, const char *path, woodward_er
     if (own != NULL && geteuid() != 0 &&
         (size_t)snprintf(directory, sizeof directory, "%s/woodward", own) < sizeof directory)
       look(&search, directory, 0);
+    /* Under su and cron, the variable is unset or belongs to another user. */
+    if (geteuid() != 0 && search.daemons == 0) {
+      snprintf(directory, sizeof directory, "/run/user/%lu/woodward", (unsigned long)geteuid());
+      look(&search, directory, 0);
+    }
     static const char *const shared[] = {"/tmp", "/dev/shm", "/dev"};
     for (size_t n = 0; n < 3; n++) {
       snprintf(directory, sizeof directory, "%s/woodward-%lu", shared[n], (unsigned long)geteuid());

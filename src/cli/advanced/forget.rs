@@ -1,5 +1,6 @@
 //! `woodward forget`: deletes the history and run state, or saved variables, of trees that are not running.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -85,6 +86,16 @@ fn forget(args: &Args) -> Result<(), Failure> {
             return Err(Failure::new(Code::Failed, message).hint(format!(
                 "run `{sweep}` to stop {them}, or `woodward run FILE` to supervise {them} again"
             )));
+        }
+        let roots = facts
+            .iter()
+            .map(|fact| fact.path.as_str())
+            .filter(|path| !path.is_empty() && !path.contains('/'));
+        let others: BTreeSet<&str> =
+            roots.filter(|root| !args.trees.iter().any(|tree| tree.trim_matches('/') == *root)).collect();
+        if !others.is_empty() {
+            let others = Vec::from_iter(others).join(", ");
+            report::print_stderr(format_args!("warning: this also deletes the history of: {others}"));
         }
         directories.push((asked, [&of_it.history, &of_it.run]));
     }

@@ -5,7 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use crate::cli::running::run;
+use crate::control::places::Places;
 use crate::control::target::host;
+use crate::daemon::existing::announce_other_trees;
+use crate::daemon::lost_state;
 use crate::daemon::trees::Trees;
 use crate::os;
 use crate::tools::operations::sweep::terminate_leftovers;
@@ -43,19 +46,22 @@ pub fn run(args: Args) -> ExitCode {
 
 fn sweep(mut args: Args) -> Result<(), Failure> {
     if std::env::var("SERVICE_RESULT").is_ok_and(|result| result != "success" && result != "timeout") {
-        if let Ok(state) = run::run_state_directory(&mut args.trees, args.state.as_deref()) {
-            os::make_room(&state);
+        if let Ok(places) = run::state_name(&mut args.trees).and_then(|name| places_of(&name, &args)) {
+            os::make_room(&places.run);
         }
         print(
             "nothing was stopped: the woodward unit failed, and woodward will take over the running services when it restarts\n",
         );
         return Ok(());
     }
-    let state = match run_state_by_tree_id(&args) {
-        Some(state) => state,
-        None => run::run_state_directory(&mut args.trees, args.state.as_deref())?,
+    let (name, ids) = match known_tree(&args) {
+        Some(id) => (id.clone(), Some(vec![id])),
+        None => (run::state_name(&mut args.trees)?, run::tree_ids(&args.trees)),
     };
-    match terminate_leftovers(&state, args.within)? {
+    let places = places_of(&name, &args)?;
+    lost_state::recover(&places, host().has_sessions() && args.state.is_none(), &format!("sweep {name}"))?;
+    ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
+    match terminate_leftovers(&places.run, args.within)? {
         0 => {}
         count => {
             let es = if count == 1 { "" } else { "es" };
@@ -65,12 +71,14 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the run state directory if the argument is the ID of a tree instead of a file. The tree file may
-/// no longer exist.
-fn run_state_by_tree_id(args: &Args) -> Option<PathBuf> {
+/// Returns the argument if it is the ID of a tree instead of a file. The tree file may no longer exist.
+fn known_tree(args: &Args) -> Option<String> {
     let [name] = &args.trees.files[..] else { return None };
-    if name.exists() {
-        return None;
-    }
-    host().kept(args.state.as_deref()).remove(name.to_str()?)?.run
+    let id = name.to_str().filter(|_| !name.exists())?;
+    host().kept(args.state.as_deref()).contains_key(id).then(|| id.to_owned())
+}
+
+fn places_of(name: &str, args: &Args) -> Result<Places, Failure> {
+    let failed = |e| Failure::new(Code::NotPermitted, format!("cannot find the run state of {name}: {e}"));
+    host().places(name, None, args.state.as_deref()).map_err(failed)
 }

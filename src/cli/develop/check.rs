@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use serde_json::{Value, json};
 
 use crate::daemon::capacity;
-use crate::daemon::trees::installed_tree_files;
+use crate::daemon::trees::{Trees, installed_tree_files, pinned_directory};
 use crate::daemon::trees::{cannot_read_settings, split_brain_risks, variable};
 use crate::plan::{Plan, failing, site, together};
 use crate::record::format;
@@ -76,6 +76,22 @@ fn check_all(args: Args) -> Result<Code, Failure> {
         }
     }
     Ok(if ok { Code::Done } else { Code::Config })
+}
+
+/// Returns the plans of trees that are being started, and their warnings. Returns nothing if a file has errors, because the
+/// daemon reports those.
+pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<String>) {
+    let options = Options { vars: trees.vars.clone(), ..crate::daemon::trees::options(trees) };
+    let (mut plans, mut warnings) = (Vec::new(), Vec::new());
+    for file in &trees.files {
+        let Ok((plan, diagnostics)) = tree::load(file, &options) else { return Default::default() };
+        warnings.extend(diagnostics.iter().map(ToString::to_string));
+        warnings.extend(container::missing_images(&plan).iter().map(|missing| format!("warning: {missing}")));
+        plans.push(plan);
+    }
+    warnings.extend(capacity::warning(&plans));
+    warnings.extend(pinned_directory(&plans));
+    (plans, warnings)
 }
 
 /// Returns the files that `woodward run` uses when it is given none.

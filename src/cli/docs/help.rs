@@ -170,7 +170,10 @@ pub(in crate::cli) const FILES: &[(&str, &str)] = &[
     ("/etc/woodward/woodward.toml", "Settings. Files in woodward.toml.d/ override it."),
     ("~/.config/woodward/woodward.toml", "Additional settings for a non-root user."),
     ("/etc/woodward/trees/", "The tree files that run when none is named."),
-    ("/run/woodward/", "Sockets and run state. For non-root users, these are in $XDG_RUNTIME_DIR/woodward/."),
+    (
+        "/run/woodward/",
+        "Sockets and run state. For non-root users, these are in $XDG_RUNTIME_DIR/woodward/ and /tmp/woodward-UID/.",
+    ),
     ("/var/lib/woodward/", "The event history. For non-root users, it is in $XDG_STATE_HOME/woodward/."),
 ];
 

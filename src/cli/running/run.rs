@@ -13,9 +13,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use super::command;
-use crate::control::places::{Host, Places};
+use crate::control::client::Client;
+use crate::control::places::{Host, Places, link_socket};
 use crate::control::{BindError, bind::check_available};
-use crate::daemon::existing::{keeper_of, reject_copied_state};
+use crate::daemon::existing::{announce_other_trees, keeper_of, reject_copied_state};
+use crate::daemon::lost_state;
 use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, plans, through_links};
 #[cfg(feature = "full")]
 use crate::daemon::trees::{cannot_read_settings, variable};
@@ -55,7 +57,7 @@ pub struct Args {
 }
 
 /// Runs the command.
-pub fn run(args: Args) -> ExitCode {
+pub fn run(mut args: Args) -> ExitCode {
     if args.command.has_options_without_command() {
         let message =
             "cannot read the command line: one of the given options is only valid together with -- COMMAND";
@@ -66,13 +68,14 @@ pub fn run(args: Args) -> ExitCode {
     }
     #[cfg(feature = "full")]
     let (detached, timeout) = (args.detach, crate::ui::wait::Timeout { timeout: args.timeout });
-    let (config, places) = match prepare(args) {
+    let (config, places) = match prepare(&mut args) {
         Ok(prepared) => prepared,
         Err(failure) => return end(Err(failure)),
     };
     #[cfg(feature = "full")]
     if detached {
-        match crate::tools::operations::detach::fork_and_wait(&places, &timeout) {
+        let check = || crate::cli::develop::check::plans_and_warnings(&args.trees);
+        match crate::tools::operations::detach::fork_and_wait(&places, &timeout, check) {
             Ok(None) => {}
             Ok(Some(code)) => return code,
             Err(failure) => return end(Err(failure)),
@@ -82,8 +85,8 @@ pub fn run(args: Args) -> ExitCode {
     ExitCode::from(woodward_keeper::run(config))
 }
 
-fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure> {
-    args.socket = args.socket.or_else(socket_from_environment);
+fn prepare(args: &mut Args) -> Result<(woodward_keeper::Config, Places), Failure> {
+    args.socket = args.socket.take().or_else(socket_from_environment);
     let settings = settings::load(&args.set).map_err(cannot_run_with_settings)?;
     settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
     let settings = settings.settings;
@@ -107,9 +110,22 @@ fn prepare(mut args: Args) -> Result<(woodward_keeper::Config, Places), Failure>
         print_stderr(format_args!("woodward: the socket is {}", places.socket.display()));
     }
     ensure_socket_is_free(&places.socket)?;
+    let ids = tree_ids(&args.trees);
+    if args.socket.is_none() {
+        ensure_trees_are_not_running(ids.as_deref().unwrap_or(std::slice::from_ref(&id)), &host)?;
+    }
     reject_copied_state(&places.run, &format!("run {id}"))?;
+    let is_in_any_session = host.has_sessions() && args.state.is_none();
+    lost_state::recover(&places, is_in_any_session, &format!("run {id}"))?;
+    ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
+    if woodward_keeper::served(&places.run).is_none() {
+        link_socket(
+            &places.run,
+            (is_in_any_session && args.socket.is_none()).then_some(places.socket.as_path()),
+        );
+    }
     let notify = std::env::var("NOTIFY_SOCKET").ok().filter(|address| !address.is_empty());
-    let daemon = daemon_command(&args, &places, notify.is_some())?;
+    let daemon = daemon_command(args, &places, notify.is_some())?;
     let state = places.run.clone();
     Ok((woodward_keeper::Config { daemon, state, notify, init, members: os::members }, places))
 }
@@ -155,17 +171,37 @@ fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
     first.ok_or_else(|| Failure::usage("cannot run: no tree file given"))
 }
 
-/// Returns the run state directory that `woodward run` uses for these trees.
+/// Returns the IDs of the trees, or `None` if one of them is not a literal.
+pub(in crate::cli) fn tree_ids(trees: &Trees) -> Option<Vec<String>> {
+    match &trees.at {
+        Some(at) => Some(vec![at.clone()]),
+        None => trees.files.iter().map(|file| literal_tree_id(file)).collect(),
+    }
+}
+
+/// Returns the name under which `woodward run` stores the state of these trees.
 #[cfg(feature = "full")]
-pub(in crate::cli) fn run_state_directory(
-    trees: &mut Trees,
-    state: Option<&Path>,
-) -> Result<PathBuf, Failure> {
-    let settings = settings::load(&[]).map_err(cannot_read_settings)?.settings;
-    let id = first_id(trees, &settings)?;
-    let places = Host::here(&settings).places(&id, None, state);
-    let failed = |e| Failure::new(Code::NotPermitted, format!("cannot find the run state of {id}: {e}"));
-    places.map(|places| places.run).map_err(failed)
+pub(in crate::cli) fn state_name(trees: &mut Trees) -> Result<String, Failure> {
+    first_id(trees, &settings::load(&[]).map_err(cannot_read_settings)?.settings)
+}
+
+/// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory of another session, or
+/// be named after another tree.
+fn ensure_trees_are_not_running(ids: &[String], host: &Host) -> Result<(), Failure> {
+    for socket in host.own_sockets() {
+        let Ok(client) = Client::find(Some(&socket), host) else { continue };
+        for daemon in client.endpoints().iter().map(|endpoint| &endpoint.daemon) {
+            let pid = daemon.pid.cast_signed();
+            if let Some(id) = ids.iter().find(|id| daemon.trees.contains(id) && !is_soon_orphan(pid)) {
+                let (pid, socket) = (keeper_of(pid), socket.display());
+                let message = format!("cannot run {id}: it is already running (pid {pid}, socket {socket})");
+                return Err(Failure::new(Code::TryAgain, message).hint(format!(
+                    "change it with woodward apply FILE, or stop it with woodward shutdown {id}"
+                )));
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Fails if another daemon is listening on `socket`. The daemon binds the socket later, but a second

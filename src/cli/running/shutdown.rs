@@ -53,7 +53,9 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     };
     let request = Request { message: args.message.as_deref(), no_wait: args.no_wait, json: args.json };
     let mut outcome = Ok(());
-    for endpoint in select_daemons(args, &client, stops_unit.as_ref())? {
+    let selected = select_daemons(args, &client, stops_unit.as_ref())?;
+    selected.iter().for_each(|endpoint| announce_other_trees(&args.trees, &endpoint.daemon.trees));
+    for endpoint in selected {
         // A failure in one daemon must not keep the others from shutting down.
         let ended = shut_down_with_progress(&client, endpoint, &request, Some(&wait));
         for tree in endpoint.daemon.trees.iter().filter(|_| args.json) {
@@ -69,6 +71,21 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     // With `--all`, a daemon that did not respond counts as a failure.
     let missed = client.silent().filter(|_| args.all && stops_unit.is_none());
     outcome.and(missed.map_or(Ok(()), |silent| Err(Failure::from(silent.clone()))))
+}
+
+/// Says which of a daemon's trees will stop although the command line names only others.
+fn announce_other_trees(asked: &[String], running: &[String]) {
+    let (named, others): (Vec<&str>, Vec<&str>) =
+        running.iter().map(String::as_str).partition(|tree| asked.iter().any(|asked| asked == tree));
+    if !named.is_empty() && !others.is_empty() {
+        report::print_stderr(format_args!(
+            "warning: {} shares its woodward with other trees; shutting it down also stops: {}\n\
+             hint: to stop one tree and leave the others running, use woodward stop {}",
+            named.join(", "),
+            others.join(", "),
+            named.join(" ")
+        ));
+    }
 }
 
 /// Returns the unit whose `ExecStop=` is running this command, if any. systemd sets `SERVICE_RESULT` in that

@@ -37,6 +37,8 @@ pub use router::serve;
 pub struct ServerConfig {
     /// The group whose members have access, in addition to the daemon's user and root.
     pub group: Option<Gid>,
+    /// The run state directory, in which the new place of a socket is noted if it has to move.
+    pub run: Option<std::path::PathBuf>,
     /// The settings in effect, which `GET /v1/settings` returns.
     pub settings: Vec<Setting>,
     /// The channel for upgrade requests, or `None` if this program cannot be upgraded.

@@ -13,7 +13,7 @@ use axum::serve::IncomingStream;
 use http::Method;
 use hyper::body::{Bytes, Frame};
 use nix::unistd::Gid;
-use tokio::net::UnixListener;
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::spawn;
 
@@ -22,7 +22,7 @@ use super::{
     queries,
 };
 use crate::control::api::DaemonApi;
-use crate::control::bind::SocketFileGuard;
+use crate::control::bind::Listener;
 use crate::control::message::Problem;
 use crate::control::{
     apply, chaos, cluster, commands, follow, impact, incidents, request_size, revisions, show, shutdown,
@@ -36,7 +36,7 @@ pub async fn serve<H: DaemonApi>(
     listener: UnixListener,
     server_config: ServerConfig,
 ) -> std::io::Result<()> {
-    let _unlink = SocketFileGuard::for_listener(&listener);
+    let listener = Listener::new(listener, &server_config);
     let app = router(daemon, server_config).into_make_service_with_connect_info::<Peer>();
     axum::serve(listener, app).await
 }
@@ -97,8 +97,21 @@ async fn wait_for_current_view<H: DaemonApi>(
     next.run(request).await
 }
 
-impl Connected<IncomingStream<'_, UnixListener>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, UnixListener>) -> Peer {
+impl axum::serve::Listener for Listener {
+    type Io = UnixStream;
+    type Addr = ();
+
+    async fn accept(&mut self) -> (UnixStream, ()) {
+        (self.next().await, ())
+    }
+
+    fn local_addr(&self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Connected<IncomingStream<'_, Listener>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, Listener>) -> Peer {
         Peer::of(stream.io())
     }
 }

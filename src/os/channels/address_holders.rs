@@ -69,6 +69,24 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     Some(())
 }
 
+/// Returns each listening TCP socket with its address. Sockets are named as in the links of `/proc/PID/fd`.
+#[cfg(feature = "full")]
+pub(super) fn tcp_listeners() -> Vec<(SocketAddr, String)> {
+    let parse = |line: String| {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        let (ip, port) = fields.get(1)?.split_once(':')?;
+        Some((
+            SocketAddr::new(parse_ip(ip)?, u16::from_str_radix(port, 16).ok()?),
+            socket_link(fields.get(9)?)?,
+        ))
+    };
+    let tables = ["tcp", "tcp6"].into_iter().filter_map(|name| File::open(format!("/proc/net/{name}")).ok());
+    tables
+        .flat_map(|table| leading_lines_in_state(BufReader::new(table), Some(TCP_LISTEN)))
+        .filter_map(parse)
+        .collect()
+}
+
 /// Returns the internet sockets that conflict with this address, named as in the links of `/proc/PID/fd`.
 fn conflicting_inet_sockets(
     wanted: &str,

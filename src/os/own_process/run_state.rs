@@ -28,6 +28,7 @@ pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
     let groups = fs::read(&note);
     let mut watched = watch_removals(&directory);
     let mut open = public_ancestors(&directory);
+    let mut _kept = keep_from_ageing(&directory);
     loop {
         match &watched {
             Ok(removals) => {
@@ -42,6 +43,7 @@ pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
         let _ = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         open.iter().for_each(restore_permissions);
         open = public_ancestors(&directory);
+        _kept = keep_from_ageing(&directory);
         // Watch first, so that a deletion during the repair is not missed.
         watched = watch_removals(&directory);
         if let Ok(groups) = &groups
@@ -51,6 +53,27 @@ pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
         }
         on_removal();
     }
+}
+
+/// Resolves shortly after `file` has disappeared.
+pub async fn removal_of(file: PathBuf) {
+    let watched = file.parent().and_then(|directory| watch_removals(directory).ok());
+    while fs::symlink_metadata(&file).is_ok() {
+        let Some(removals) = &watched else {
+            tokio::time::sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let read = |fd: &OwnedFd| nix::unistd::read(fd, &mut [0; 4096]).map_err(io::Error::from);
+        if removals.async_io(Interest::READABLE, read).await.is_err() {
+            break;
+        }
+    }
+    tokio::time::sleep(RESTORE_DELAY).await;
+}
+
+/// Locks a directory until the result is dropped. systemd-tmpfiles deletes old files in `/tmp`, but skips locked directories.
+fn keep_from_ageing(directory: &Path) -> Option<fs::File> {
+    fs::File::open(directory).ok().filter(|directory| directory.try_lock_shared().is_ok())
 }
 
 /// Returns the directory and those of its ancestors that other users can access. Services that run as other

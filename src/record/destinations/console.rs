@@ -57,6 +57,11 @@ const MAX_LOG: u64 = 4 << 20;
 const HIDDEN_KINDS: [&str; 5] =
     ["starting", "dragged_along", "report_child_terminated", "report_start_error", "report_shutdown_error"];
 
+/// Returns the log file of a detached woodward, if standard error points to it.
+pub(in crate::record) fn detached_log() -> Option<PathBuf> {
+    std::fs::read_link("/proc/self/fd/2").ok().filter(|path| path.ends_with(LOG))
+}
+
 fn is_shown(line: &FactLine) -> bool {
     !HIDDEN_KINDS.contains(&line.kind.as_str())
 }
@@ -65,9 +70,7 @@ impl Console {
     pub(in crate::record) fn new(format: Format) -> Console {
         let terminal = std::io::stderr().is_terminal();
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        let log = std::fs::read_link("/proc/self/fd/2").ok();
-        let log = log.filter(|path| path.file_name().is_some_and(|name| name == LOG));
-        Console { format, terminal, colour, log, raw: RawLines::default() }
+        Console { format, terminal, colour, log: detached_log(), raw: RawLines::default() }
     }
 
     /// Rotates the log by copying and truncating it, because both the keeper and the daemon have it open. If

@@ -1,5 +1,6 @@
 //! Searches the stored output of services: log files, rotated files and the journal. [`search`] merges the sources.
 
+mod detached;
 pub mod files;
 pub mod filter;
 pub mod journal;

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::binary_heap::{BinaryHeap, PeekMut};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+use super::detached;
 use super::files::FileCursor;
 use super::filter::Filter;
 use super::journal::{self, JournalCursor};
@@ -146,19 +147,30 @@ impl<'a> Search<'a> {
         let runs = newest_runs(&memory);
         let mut files: BTreeMap<&std::path::Path, (&StoredFile, Vec<Stream<'_>>)> = BTreeMap::new();
         let mut journals: BTreeMap<u32, Vec<Stream<'_>>> = BTreeMap::new();
+        let mut detached: BTreeMap<&std::path::Path, Vec<Stream<'_>>> = BTreeMap::new();
         let mut unstored = Vec::new();
         for store in stores {
             let stream = Stream { store, first: runs.get(&(&*store.path, store.stream.as_deref())).copied() };
             match (&store.file, store.journal_uid) {
                 (Some(file), _) => files.entry(&file.name).or_insert((file, Vec::new())).1.push(stream),
                 (None, Some(uid)) => journals.entry(uid).or_default().push(stream),
-                (None, None) => unstored.push(stream),
+                (None, None) => match &store.detached_log {
+                    Some(log) => detached.entry(log).or_default().push(stream),
+                    None => unstored.push(stream),
+                },
             }
         }
         let block_size = (TOTAL_BUFFER_BYTES / files.len().max(1)).clamp(BLOCK_SIZE.0, BLOCK_SIZE.1);
         for (file, streams) in files.into_values() {
             if !search.memory_suffices(&streams) && !search.add_file(file, &streams, block_size, &past) {
                 unstored.extend(streams);
+            }
+        }
+        for (log, streams) in detached {
+            if !search.memory_suffices(&streams)
+                && let Err(error) = search.add_detached_log(log, &streams, &mut memory)
+            {
+                search.warnings.unreadable(log.display(), &error);
             }
         }
         let mut journal_cursors = Vec::new();
@@ -240,6 +252,39 @@ impl<'a> Search<'a> {
         self.memory_cutoffs.extend(streams.iter().map(|stream| (stream.key(), (0, cut))));
         self.cursors.push(Box::new(cursor));
         true
+    }
+
+    /// Adds the lines of the log file of `run -d` that are not in `memory`.
+    fn add_detached_log(
+        &mut self,
+        log: &std::path::Path,
+        streams: &[Stream<'_>],
+        memory: &mut Vec<Line>,
+    ) -> std::io::Result<()> {
+        let paths = streams.iter().map(|stream| stream.store.path.as_str()).collect();
+        let detached::DetachedLog { mut lines, rotated_before } = detached::read(log, &paths)?;
+        // Lines whose times are unknown, or that come from the history, cannot be matched with those in the file.
+        let has_daemon = streams.iter().all(|stream| stream.store.opened != u64::MAX);
+        let stored: HashSet<&str> = lines.iter().map(|line| line.path.as_str()).collect();
+        memory.retain(|line| has_daemon && line.at > 0 || !stored.contains(line.path.as_str()));
+        let mut known: HashMap<(u64, &str, &str), usize> = HashMap::new();
+        memory.iter().for_each(|line| *known.entry((line.at, &line.path, &line.text)).or_default() += 1);
+        // Memory has the newest of several equal lines.
+        let mut is_known = Vec::new();
+        for line in lines.iter().rev() {
+            let count = known.entry((line.at, &line.path, &line.text)).or_default();
+            is_known.push(*count > 0);
+            *count = count.saturating_sub(1);
+        }
+        lines.retain(|line| is_known.pop() == Some(false) && self.filter.accepts(line.at, &line.text));
+        lines.sort_by_key(|line| line.at);
+        self.cursors.push(Box::new(lines.into_iter()));
+        if let Some(until) = rotated_before {
+            streams
+                .iter()
+                .for_each(|stream| self.warnings.add_gap(&stream.store.path, until, GapCause::File));
+        }
+        Ok(())
     }
 
     /// Opens the journal. Its times differ from those in memory, so the two are divided by line number.

@@ -24,6 +24,8 @@ pub struct Store {
     pub file: Option<StoredFile>,
     /// The user ID of the journal records, if the output goes to the journal.
     pub journal_uid: Option<u32>,
+    /// The log file of `run -d`, if the output goes there with the path of the service before each line.
+    pub detached_log: Option<PathBuf>,
     /// When this daemon began to read the stream, in milliseconds since 1970.
     pub opened: u64,
     /// When this daemon read the first line of the stream.
@@ -51,6 +53,7 @@ impl Record {
     pub(crate) async fn stores(&self, paths: &[String], planned: Vec<&WorkerPlan>) -> Vec<Store> {
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.files_flushed()).await;
         let uid = nix::unistd::geteuid().as_raw();
+        let detached_log = crate::record::console::detached_log();
         let streams = self.0.streams.locked();
         let mut writers: HashMap<&Path, HashSet<&str>> = HashMap::new();
         let mut stores = Vec::new();
@@ -72,7 +75,10 @@ impl Record {
                         Some(StoredFile { name: file.clone(), stamp, keep, ..StoredFile::default() });
                 }
                 Output::Auto | Output::Journal if self.0.sinks.has_journal() => store.journal_uid = Some(uid),
-                Output::Auto | Output::Journal | Output::Inherit => {}
+                Output::Auto | Output::Journal | Output::Inherit if worker.raw_output => {}
+                Output::Auto | Output::Journal | Output::Inherit => {
+                    store.detached_log.clone_from(&detached_log)
+                }
                 Output::Null => continue,
             }
             if paths.is_empty() || paths.iter().any(|top| crate::record::format::is_within(&worker.path, top))
@@ -92,7 +98,8 @@ impl Record {
             match source.sinks.first() {
                 Some(Sink::File(share, _)) => store.file = Some(share.describe()),
                 Some(Sink::Journal) => store.journal_uid = Some(uid),
-                Some(Sink::Console(_) | Sink::Raw(_)) | None => {}
+                Some(Sink::Console(_)) => store.detached_log.clone_from(&detached_log),
+                Some(Sink::Raw(_)) | None => {}
             }
             stores.push(store);
         }

@@ -52,6 +52,14 @@ pub(crate) async fn http(url: &str, status: Option<u16>, options: &HttpOptions) 
     Err(NotReady::new(format!("{url}: more than {MAX_REDIRECTS} redirects")))
 }
 
+/// Returns the `host:port` of a URL.
+#[cfg(feature = "full")]
+pub(super) fn address(url: &str) -> Option<String> {
+    let target = Target::of(url)?;
+    let (host, port) = target.host_and_port();
+    Some(format!("{host}:{port}"))
+}
+
 /// The parts of a URL that a request needs.
 #[derive(Clone, Debug)]
 struct Target {

@@ -81,6 +81,17 @@ pub(crate) fn is_resource_shortage(error: &std::io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM | libc::ENOBUFS))
 }
 
+/// Returns the `host:port` that a probe connects to, if there is exactly one.
+#[cfg(feature = "full")]
+pub(crate) fn probed_address(probe: &Probe) -> Option<String> {
+    match probe {
+        Probe::Tcp(address) => Some(address.clone()),
+        Probe::Http { url, .. } => http::address(url),
+        Probe::Corbaloc(reference) => corbaloc::parse(reference).filter(|(all, _)| all.len() == 1)?.0.pop(),
+        _ => None,
+    }
+}
+
 /// Runs one attempt of a network probe. Returns `None` for any other kind of probe.
 pub(crate) async fn try_network_probe(probe: &Probe, options: &HttpOptions) -> Option<Result<(), NotReady>> {
     Some(match probe {

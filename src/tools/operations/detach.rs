@@ -12,6 +12,7 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
+use super::diagnosis::Diagnosis;
 use super::is_up::{self, UpCheck};
 use crate::control::client::Client;
 use crate::control::cluster::sheet::Sheet;
@@ -19,6 +20,7 @@ use crate::control::message::Up;
 use crate::control::places::Places;
 use crate::control::target::Target;
 use crate::os::detach::detach;
+use crate::plan::Plan;
 use crate::record::console::LOG;
 use crate::record::format::{from_rfc3339, is_within, printable};
 use crate::ui::wait::{Timeout, WaitMonitor};
@@ -31,20 +33,38 @@ const MAX_LOG_LINES: usize = 20;
 /// A timeout so long that it never expires.
 const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
+/// The log file of a woodward that is starting.
+struct Log<'a> {
+    path: &'a Path,
+    /// The length of the file before the start.
+    before: u64,
+    /// The warnings that have been printed already. The daemon logs them too.
+    shown: &'a [String],
+}
+
 /// Forks. Returns `None` in the background process, which goes on to run woodward. In the foreground process,
-/// waits for the start and returns the exit code.
-pub(crate) fn fork_and_wait(places: &Places, timeout: &Timeout) -> Result<Option<ExitCode>, Failure> {
+/// waits for the start and returns the exit code. `check` returns the plans of the trees and their warnings.
+pub(crate) fn fork_and_wait(
+    places: &Places,
+    timeout: &Timeout,
+    check: impl FnOnce() -> (Vec<Plan>, Vec<String>),
+) -> Result<Option<ExitCode>, Failure> {
     let cannot = |path: &Path, error: std::io::Error| {
         Failure::new(Code::NotPermitted, format!("cannot run in the background: {}: {error}", path.display()))
     };
     let (path, log) = open_log(places).map_err(|(path, error)| cannot(&path, error))?;
     let before = log.metadata().map_or(0, |meta| meta.len());
+    let mut diagnosis = Diagnosis::before_start(places);
     let Some(pid) = detach(&log).map_err(|error| cannot(&path, error))? else { return Ok(None) };
     woodward_keeper::first::unblock();
     // Threads may only be started after the fork.
     let wait = WaitMonitor::start("bring everything up", timeout);
     wait.waiting_for_paths(&places.socket, Vec::new());
-    let outcome = wait_and_report(Pid::from_raw(pid), places, &path, before);
+    let (plans, warnings) = check();
+    warnings.iter().for_each(report::print_stderr);
+    diagnosis.expect(plans);
+    let log = Log { path: &path, before, shown: &warnings };
+    let outcome = wait_and_report(Pid::from_raw(pid), places, &log, &mut diagnosis);
     drop(wait);
     Ok(Some(report::end(outcome)))
 }
@@ -94,14 +114,21 @@ pub(crate) fn wait_until_up(
 }
 
 /// Waits until everything is up, something will not come up, or woodward has exited, and reports the result.
-fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result<Code, Failure> {
+fn wait_and_report(
+    pid: Pid,
+    places: &Places,
+    log: &Log<'_>,
+    diagnosis: &mut Diagnosis,
+) -> Result<Code, Failure> {
     let target = Target::at(places.socket.clone());
-    let runs = format!("woodward is running in the background, pid {pid}; its log is {}\n", log.display());
+    let runs =
+        format!("woodward is running in the background, pid {pid}; its log is {}\n", log.path.display());
     let found = loop {
         // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do this.
         let mut standby = None;
         let waited = wait_until_up(None, &target, SETTLE_TIME, || {
             try_exit_code(pid).or_else(|| {
+                diagnosis.while_waiting(&target);
                 standby = describe_standby(&target);
                 standby.as_ref().map(|_| 0)
             })
@@ -116,18 +143,24 @@ fn wait_and_report(pid: Pid, places: &Places, log: &Path, before: u64) -> Result
             // exit, which gives a better error.
             Ok(Err(failure)) if failure.code == Code::NoDaemon => {}
             Ok(found) => break found?,
-            Err(code) => return report_early_exit(code, log, before),
+            Err(code) => return report_early_exit(code, log, diagnosis),
         }
     };
     print_storage_warnings(&target);
-    match found.failure() {
-        None => {
-            report::print(&format!("everything is up; {runs}"));
-            Ok(Code::Done)
-        }
-        Some(failure) => {
+    let failure = found.failure();
+    if failure.is_some() {
+        diagnosis.explain_failures();
+    }
+    let ports = diagnosis.check_ports(&target);
+    match (failure, ports) {
+        (Some(failure), _) | (None, Err(failure)) => {
             report::print(&runs);
             Err(failure)
+        }
+        (None, Ok(is_certain)) => {
+            let up = if is_certain { "everything is up" } else { "everything has started" };
+            report::print(&format!("{up}; {runs}"));
+            Ok(Code::Done)
         }
     }
 }
@@ -158,13 +191,22 @@ fn describe_standby(target: &Target) -> Option<String> {
     (!places.is_empty()).then(|| format!("this node is a standby: {}", places.join(", ")))
 }
 
-/// Handles an early exit of woodward: prints the last lines that it logged after offset `before`, and passes
-/// on its exit code.
-fn report_early_exit(code: i32, log: &Path, before: u64) -> Result<Code, Failure> {
+/// Handles an early exit of woodward, and passes on its exit code. Explains the services that failed or, if there are none,
+/// prints the last lines of the log.
+fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Result<Code, Failure> {
+    let Log { path: log, before, shown } = *log;
+    if code != 0
+        && let Some(failure) = diagnosis.explain_exit(log)
+    {
+        failure.report();
+        std::process::exit(code);
+    }
     let output = std::fs::read(log).unwrap_or_default();
     let output =
         String::from_utf8_lossy(output.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default());
-    let lines: Vec<&str> = output.lines().collect();
+    let news =
+        shown.iter().fold(output.to_string(), |text, warning| text.replacen(&format!("{warning}\n"), "", 1));
+    let lines: Vec<&str> = news.lines().collect();
     if lines.len() > MAX_LOG_LINES {
         report::print_stderr(format_args!("... ({})", log.display()));
     }

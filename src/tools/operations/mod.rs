@@ -2,6 +2,8 @@
 
 #[cfg(feature = "full")]
 pub mod detach;
+#[cfg(feature = "full")]
+mod diagnosis;
 pub mod is_up;
 #[cfg(feature = "full")]
 pub mod shutdown;

@@ -3,7 +3,7 @@
 //! The columns are the tree with marks and IDs (0-29), `pid` (right-aligned to 35), `for` (to 43), `restarts`
 //! (to 53) and the reason (55-79). Text that is too long for its column continues on the next line, so it
 //! never exceeds the page width. A wide terminal widens the reason column. In a narrow one the columns move
-//! left, and a reason that does not fit goes below its row.
+//! left, and a reason that does not fit goes below its row. In a pipe or a file, every child has exactly one line.
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
@@ -26,6 +26,9 @@ const REASON_OFFSET: usize = FOR + RESTARTS + 2;
 const STRATEGY_START: usize = 17;
 /// Under a supervisor with more children than this, the healthy ones are summarized in one line.
 const MAX_CHILDREN_SHOWN: usize = 8;
+
+/// The width of output that does not go to a terminal.
+const UNLIMITED: usize = usize::MAX / 2;
 
 /// The input for formatting a status page.
 #[derive(Clone, Copy, Debug)]
@@ -55,14 +58,16 @@ pub struct Page<'a> {
     pub style: Style,
 }
 
-/// Returns the width of the terminal. Output to a pipe or file is never wider than [`WIDTH`].
+/// Returns the width of the terminal. Lines in a pipe or a file have no limit, so that `grep` finds whole rows.
 pub fn columns() -> usize {
-    let most = if std::io::stdout().is_terminal() { usize::MAX } else { WIDTH };
+    if !std::io::stdout().is_terminal() {
+        return UNLIMITED;
+    }
     #[cfg(feature = "full")]
     let columns = terminal_size::terminal_size().map(|(columns, _)| usize::from(columns.0));
     #[cfg(not(feature = "full"))]
     let columns = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse::<usize>().ok());
-    columns.map_or(WIDTH, |columns| columns.clamp(40, most))
+    columns.map_or(WIDTH, |columns| columns.max(40))
 }
 
 /// Formats the page: a heading and a table for each tree, then suggested commands. Every line ends with a
@@ -323,12 +328,15 @@ impl Page<'_> {
 
     /// Returns the furthest that the pid column can end if a row is to fit on one line.
     fn max_pid_end(&self) -> usize {
+        if self.columns == UNLIMITED {
+            return UNLIMITED;
+        }
         PID_END.min(self.columns.saturating_sub(FOR + RESTARTS + 1))
     }
 
     /// Returns where the pid column ends. In a narrow terminal it follows the longest name, to leave space for the reasons.
     fn pid_end(&self, entries: &[TableRow]) -> usize {
-        if self.columns >= WIDTH {
+        if (WIDTH..UNLIMITED).contains(&self.columns) {
             return PID_END;
         }
         let needed = |entry: &TableRow| {
@@ -338,7 +346,8 @@ impl Page<'_> {
                 None => label + 2 + width(&entry.pid),
             }
         };
-        entries.iter().map(needed).max().unwrap_or(0).min(self.max_pid_end())
+        let least = if self.columns == UNLIMITED { PID_END } else { 0 };
+        entries.iter().map(needed).max().unwrap_or(0).clamp(least, self.max_pid_end())
     }
 
     /// Appends table rows for all descendants of `rows[0]`. In a large group, the healthy children share one
@@ -352,7 +361,7 @@ impl Page<'_> {
             subtrees.push(subtree);
             rest = others;
         }
-        let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all;
+        let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all && self.columns != UNLIMITED;
         let quiet = |subtree: &[Row]| {
             subtree.iter().all(|row| {
                 row.held.is_none()

@@ -41,8 +41,12 @@ def _usual() -> Iterator[Path]:
     runtime = os.environ.get("XDG_RUNTIME_DIR")
     if os.geteuid() == 0:
         yield _SYSTEM
-    elif runtime:
+        return
+    # Under su and cron, the variable is unset or belongs to another user.
+    session = Path(f"/run/user/{os.geteuid()}")
+    if runtime and os.path.realpath(runtime) != os.path.realpath(session):
         yield Path(runtime) / "woodward"
+    yield session / "woodward"
 
 
 def _shared() -> list[Path]:

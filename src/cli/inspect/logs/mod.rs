@@ -170,14 +170,28 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[
         .filter_map(|fact| fact.word("log_file"))
         .for_each(|name| *writers.entry(name).or_default() += 1);
     let selected = last_starts.values().filter(|fact| paths::contains(paths, &fact.path));
+    let histories = crate::control::target::host().kept(args.state.as_deref());
     let stores = selected.map(|fact| {
+        let history = fact.path.split('/').next().and_then(|tree| histories.get(tree)?.history.as_ref());
+        // The file is from an earlier run if the last one was in the foreground.
+        let is_current = |log: &PathBuf| {
+            log.metadata().is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)
+        };
+        let detached_log = history.map(|dir| dir.join(crate::record::console::LOG)).filter(is_current);
         let file = fact.word("log_file").map(|name| StoredFile {
             name: name.into(),
             stamp: fact.word("log_stamp").unwrap_or_default().to_owned(),
             writers: writers[name],
             ..StoredFile::default()
         });
-        Store { path: fact.path.clone(), file, journal_uid, opened: u64::MAX, ..Store::default() }
+        Store {
+            path: fact.path.clone(),
+            file,
+            journal_uid,
+            detached_log,
+            opened: u64::MAX,
+            ..Store::default()
+        }
     });
     let stores: Vec<Store> = stores.collect();
     let crashes = facts().filter(|fact| paths::contains(paths, &fact.path));

@@ -114,6 +114,21 @@ impl Cgroups {
         (!Group::new(root.clone()).is_empty()).then_some(Cgroups { root, name })
     }
 
+    /// Writes the location file again, from the cgroup of a process of the service `path`. Returns the generation for which
+    /// that cgroup was created, or `None` if the process is not in a cgroup of this service.
+    pub fn restore_location(state: &Path, path: &str, pid: i32) -> Option<u64> {
+        let group = group_of(&pid.to_string())?;
+        group.rmatch_indices("/woodward-").find_map(|(at, _)| {
+            let name = group[..at + 1 + group[at + 1..].find('/')?].to_owned();
+            let cgroups = Cgroups { root: directory_of(&name)?, name };
+            let below = cgroups.path_of_process(pid)?;
+            let number = below.strip_prefix(path)?.strip_prefix([GENERATION_MARK, '/'])?;
+            let generation = number.split('/').next()?.parse().ok()?;
+            let location = format!("{}\n{}\n", cgroups.root.display(), cgroups.name);
+            fs::write(state.join(LOCATION_FILE), location).ok().map(|()| generation)
+        })
+    }
+
     /// Returns the PID of the keeper that owns these cgroups, if `state` is only a copy of that keeper's
     /// state directory. Running from such a copy, for example a backup, would kill all of that keeper's
     /// services.

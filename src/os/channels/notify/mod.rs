@@ -127,7 +127,17 @@ impl NotifyServer {
         file: &Path,
         on_unauthorized: impl FnMut(UnauthorizedSender) + Send + 'static,
     ) -> io::Result<NotifyServer> {
-        let (names, sockets) = NotifyAddresses::bind(os, file)?;
+        NotifyServer::open_confined(os, file, false, on_unauthorized)
+    }
+
+    /// Like [`NotifyServer::open`]. If `is_confined` is set, no socket is created in root's default directory.
+    pub(crate) fn open_confined(
+        os: &Os,
+        file: &Path,
+        is_confined: bool,
+        on_unauthorized: impl FnMut(UnauthorizedSender) + Send + 'static,
+    ) -> io::Result<NotifyServer> {
+        let (names, sockets) = NotifyAddresses::bind(os, file, is_confined)?;
         let subscribers = Arc::new(Subscribers {
             os: os.clone(),
             sockets: Mutex::default(),

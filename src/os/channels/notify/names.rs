@@ -4,7 +4,7 @@
 //! | Address | Not reachable by |
 //! |---|---|
 //! | `notify` in the run state directory, which is private | Services that run as another user |
-//! | A file in a public directory: next to the run state, such as `/run/woodward/ID.notify`, or else, for root, in `/run/woodward` | Services with a private `/tmp`, if the file is there |
+//! | A file in a public directory: next to the run state, such as `/run/woodward/ID.notify`, or else, for root without the setting `runtime_directory`, in `/run/woodward` | Services with a private `/tmp`, if the file is there |
 //! | An abstract socket | Services in their own network namespace, and programs without support for abstract names |
 //!
 //! Services that an earlier version of woodward started use the first address.
@@ -42,7 +42,7 @@ pub(super) struct NotifyAddresses {
 
 impl NotifyAddresses {
     /// Binds the sockets, or takes over those of a daemon that was killed, along with their queued messages.
-    pub fn bind(os: &Os, file: &Path) -> io::Result<(NotifyAddresses, Vec<UnixDatagram>)> {
+    pub fn bind(os: &Os, file: &Path, is_confined: bool) -> io::Result<(NotifyAddresses, Vec<UnixDatagram>)> {
         let socket = match stored_socket(os, "notify").filter(|_| !is_removed(file)) {
             Some(kept) => kept,
             None => {
@@ -54,11 +54,8 @@ impl NotifyAddresses {
         let system = stored_socket(os, "notify system")
             .filter(|socket| path(socket).is_some_and(|path| path.exists()))
             .or_else(|| {
-                public_link
-                    .as_deref()
-                    .is_none_or(is_temporary)
-                    .then(|| bind_system_socket(os, file))
-                    .flatten()
+                let is_needed = !is_confined && public_link.as_deref().is_none_or(is_temporary);
+                is_needed.then(|| bind_system_socket(os, file)).flatten()
             });
         let hidden = stored_socket(os, "notify abstract").or_else(|| {
             abstract_socket(file).and_then(|socket| configure_and_store(os, "notify abstract", socket).ok())

@@ -1,0 +1,195 @@
+//! Finds a woodward or its services again after their run state was deleted.
+//!
+//! A keeper restores its run state within a second. It cannot do that if it is dead, or if the directory belonged to a login
+//! session that has ended. Without the lock and the table of processes, the next `woodward run` would start every service
+//! a second time.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use woodward_keeper::Noted;
+
+use super::existing::keeper_of;
+use crate::control::places::Places;
+use crate::os::{self, clock};
+use crate::record::fact::FactLine;
+use crate::record::history_tail;
+use crate::record::kinds::FactKind;
+use crate::util::report::{Code, Failure, print_stderr};
+
+/// The unit of a process's start time in `/proc`, in milliseconds.
+const TICK: u64 = 10;
+/// A start is assumed to be recorded within this many milliseconds.
+const RECORDING_DELAY: u64 = 2000;
+/// A killed keeper remains the parent of its daemon for a moment.
+const DYING: std::time::Duration = std::time::Duration::from_millis(300);
+
+/// Makes sure that the run state knows every service that is still running, so that they are adopted or swept. Fails if
+/// their woodward is still running too. With `in_any_session`, that includes one whose run state was in a session's directory.
+pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Result<(), Failure> {
+    let has_table = woodward_keeper::look(&places.run).is_ok();
+    if has_table && !in_any_session || woodward_keeper::served(&places.run).is_some() {
+        return Ok(());
+    }
+    let processes = processes();
+    let mut history = places.history.as_deref();
+    for daemon in processes.iter().filter_map(|pid| Daemon::read(*pid)) {
+        let has_same_history = is_same(daemon.history.as_deref(), places.history.as_deref());
+        let is_in_session = daemon.run.file_name() == places.run.file_name()
+            && daemon.run.parent().is_some_and(|dir| dir.ends_with("woodward"))
+            && (has_same_history || daemon.run.starts_with("/run/user"));
+        let has_same_state = is_same(Some(&daemon.run), Some(&places.run)) && shares(daemon.pid, "mnt");
+        if (has_same_state || in_any_session && is_in_session) && !os::ends_within(daemon.keeper, DYING) {
+            let (pid, run) = (daemon.keeper, daemon.run.display());
+            let message = format!("cannot {what}: another woodward is already running in {run} (pid {pid})");
+            return Err(Failure::new(Code::TryAgain, message).hint(format!(
+                "if woodward status does not find it, run `kill {pid}`, which stops its services in order"
+            )));
+        }
+        // The processes in this history are those of the other woodward.
+        history = history.filter(|_| has_same_state || !has_same_history);
+    }
+    let found = if has_table { Vec::new() } else { services(&processes, &places.run, history) };
+    if found.is_empty() {
+        return Ok(());
+    }
+    let (run, count) = (places.run.display(), found.len());
+    woodward_keeper::restore_table(&places.run, &found).map_err(|error| {
+        Failure::new(
+            Code::TryAgain,
+            format!("cannot {what}: cannot record its running services in {run}: {error}"),
+        )
+    })?;
+    print_stderr(format_args!(
+        "warning: the run state in {run} was deleted; services that still run: {count}"
+    ));
+    Ok(())
+}
+
+/// Returns the processes of this container.
+fn processes() -> Vec<i32> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter(|pid| shares(*pid, "pid") && is_same(Some(&proc(*pid, "root/")), Some(Path::new("/"))))
+        .collect()
+}
+
+fn proc(pid: i32, file: &str) -> PathBuf {
+    PathBuf::from(format!("/proc/{pid}/{file}"))
+}
+
+/// Returns whether a process is in the same namespace of this kind as this process.
+fn shares(pid: i32, namespace: &str) -> bool {
+    is_same(Some(&proc(pid, &format!("ns/{namespace}"))), Some(&Path::new("/proc/self/ns").join(namespace)))
+}
+
+/// Returns whether two paths lead to the same existing file.
+fn is_same(one: Option<&Path>, other: Option<&Path>) -> bool {
+    let id = |path: Option<&Path>| fs::metadata(path?).ok().map(|meta| (meta.dev(), meta.ino()));
+    id(one).is_some_and(|one| Some(one) == id(other))
+}
+
+/// A daemon of this user whose keeper is alive.
+struct Daemon {
+    pid: i32,
+    keeper: i32,
+    run: PathBuf,
+    history: Option<PathBuf>,
+}
+
+impl Daemon {
+    fn read(pid: i32) -> Option<Daemon> {
+        // Reading the command line of a process that is stuck on a file server can block, so few are read.
+        let channel = fs::read_link(proc(pid, &format!("fd/{}", woodward_keeper::CHANNEL))).ok()?;
+        let is_own = fs::metadata(proc(pid, "")).ok()?.uid() == nix::unistd::geteuid().as_raw();
+        if !is_own || !channel.as_os_str().as_bytes().starts_with(b"socket:") {
+            return None;
+        }
+        let keeper = Some(keeper_of(pid)).filter(|keeper| *keeper != pid)?;
+        let line = fs::read(proc(pid, "cmdline")).ok()?;
+        let words: Vec<&OsStr> = line.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
+        let value =
+            |flag: &str| words.windows(2).find(|pair| pair[0] == flag).map(|pair| PathBuf::from(pair[1]));
+        let run = value("--run").filter(|_| words.get(1).is_some_and(|word| *word == "daemon"))?;
+        Some(Daemon { pid, keeper, run, history: value("--history") })
+    }
+}
+
+/// Returns the main processes that belong to the run state `run`, in start order. A process is recognized by the log pipe that
+/// it writes to, or by the event of its start.
+fn services(processes: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
+    let last = last_events(history);
+    let by_pid: HashMap<i64, &FactLine> = last
+        .values()
+        .filter(|fact| fact.is(FactKind::Started))
+        .filter_map(|fact| Some((i64::try_from(fact.number("pid")?).ok()?, fact)))
+        .collect();
+    let pipes = fs::canonicalize(run).unwrap_or_else(|_| run.to_owned()).join("log");
+    let booted = clock::wall().saturating_sub(clock::lasting().0);
+    let mut best = HashMap::new();
+    // Every service is started as the leader of a session.
+    let leads = |pid: &i32| {
+        nix::unistd::getsid(Some(nix::unistd::Pid::from_raw(*pid))).is_ok_and(|id| id.as_raw() == *pid)
+    };
+    for pid in processes.iter().copied().filter(leads) {
+        let began = booted + clock::started(pid) * TICK;
+        let recorded = by_pid.get(&i64::from(pid)).filter(|fact| {
+            (fact.at + 2 * TICK).checked_sub(began).is_some_and(|delay| delay <= RECORDING_DELAY)
+        });
+        let Some(path) = recorded.map(|fact| fact.path.clone()).or_else(|| pipe_owner(pid, &pipes)) else {
+            continue;
+        };
+        // A process that is older than the last exit of its service was spared by a stop.
+        if last.get(&path).is_some_and(|fact| !fact.is(FactKind::Started) && began + 2 * TICK < fact.at) {
+            continue;
+        }
+        let of_cgroup = os::restore_cgroup_location(run, &path, pid);
+        let generation =
+            recorded.map(|fact| fact.generation).or_else(|| generation_of(pid)).or(of_cgroup).unwrap_or(1);
+        // Hooks and probes write to the same pipe, but are younger than the main process.
+        let rank = (recorded.is_some(), generation, Reverse((began, pid)));
+        let known = best.entry(path).or_insert(rank);
+        *known = rank.max(*known);
+    }
+    let mut found: Vec<_> = best.into_iter().collect();
+    found.sort_by_key(|(_, (.., Reverse(order)))| *order);
+    found
+        .into_iter()
+        .map(|(name, (_, generation, Reverse((_, pid))))| Noted { name, generation, pid })
+        .collect()
+}
+
+/// Returns the last start or exit of each service in the last run.
+fn last_events(history: Option<&Path>) -> HashMap<String, FactLine> {
+    let booted = clock::wall().saturating_sub(clock::lasting().0);
+    let mut is_first =
+        |fact: &FactLine| fact.at < booted || fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
+    let facts = history_tail::read_back_to(history, None, &mut is_first).unwrap_or_default().into_iter();
+    let matters =
+        |fact: &FactLine| matches!(fact.kind(), FactKind::Started | FactKind::Ended | FactKind::StartFailed);
+    facts.filter(matters).map(|fact| (fact.path.clone(), fact)).collect()
+}
+
+/// Returns the service whose log pipe, in the directory `pipes`, is the standard output or error of a process.
+fn pipe_owner(pid: i32, pipes: &Path) -> Option<String> {
+    ["fd/1", "fd/2"].into_iter().find_map(|fd| {
+        let link = fs::read_link(proc(pid, fd)).ok()?;
+        let name = link.strip_prefix(pipes).ok()?.to_str()?;
+        let name =
+            name.strip_suffix(" (deleted)").or(is_same(Some(&link), Some(&proc(pid, fd))).then_some(name))?;
+        Some(name.strip_suffix(".fifo")?.split('+').next()?.to_owned())
+    })
+}
+
+/// Returns the generation in the environment of a process. A program that sets its title has overwritten it.
+fn generation_of(pid: i32) -> Option<u64> {
+    let environment = woodward_keeper::environment(pid);
+    let value =
+        environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(b"WOODWARD_GENERATION="))?;
+    std::str::from_utf8(value).ok()?.parse().ok()
+}

@@ -1,0 +1,350 @@
+//! Explains to the user of `run -d` why a start fails or takes long: which service, why, and its last lines.
+//!
+//! Two common causes are recognized: a probed port that belongs to another process, and a service that buffers the line that
+//! `ready.log` waits for. Both are only reported. A probe may rightly reach a proxy, so supervision is not affected.
+
+use std::collections::{HashMap, HashSet};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use woodward_engine::Time;
+
+use crate::control::client::{Client, encode};
+use crate::control::places::Places;
+use crate::control::target::Target;
+use crate::os::clock;
+use crate::os::listeners::Listeners;
+use crate::plan::external::External;
+use crate::plan::{Address, Plan, Probe, WorkerPlan};
+use crate::record::fact::FactLine;
+use crate::record::format::{from_rfc3339, parent, printable};
+use crate::record::kinds::FactKind;
+use crate::record::{Line, history_tail};
+use crate::runtime::readiness::probed_address;
+use crate::runtime::view::{Row, State};
+use crate::util::report::{Code, Failure, print_stderr};
+
+/// A start that takes longer than this is examined, and then again at this interval.
+const SLOW: Duration = Duration::from_secs(3);
+/// How long a service whose probe reaches another process is given to listen itself, or to report that it cannot.
+const BIND_TIME: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of services that are explained. Later failures usually follow from the first ones.
+const MAX_EXPLAINED: usize = 3;
+/// The names of processes that listen on behalf of another one, as the kernel abbreviates them.
+const FORWARDERS: [&str; 12] = [
+    "systemd",
+    "ssh",
+    "sshd",
+    "sshd-session",
+    "socat",
+    "kubectl",
+    "docker-proxy",
+    "rootlessport",
+    "rootlesskit",
+    "slirp4netns",
+    "pasta",
+    "conmon",
+];
+
+const BUFFER_HINT: &str = "a program that writes to a pipe often buffers its output; for Python, set \
+     environment = { PYTHONUNBUFFERED = \"1\" }, and start other programs with stdbuf -oL";
+const PORT_HINT: &str = "stop that process, or give the service and its probe another port";
+
+/// What is known about one start, and what has been reported.
+pub(super) struct Diagnosis {
+    places: Places,
+    plans: Vec<Plan>,
+    /// When the start began, in milliseconds since 1970.
+    began: u64,
+    /// The sockets that were listening before any service was started.
+    earlier: Listeners,
+    last_look: Time,
+    /// The services whose failure has been explained, in that order.
+    explained: Vec<String>,
+    /// The services that a likely cause has been named for.
+    advised: HashSet<String>,
+}
+
+/// The socket that a service's probe reaches, and that is not the service's own.
+struct ForeignPort {
+    address: SocketAddr,
+    holder: String,
+    /// Whether the service may be the intended target of that socket, or listens on another port itself.
+    may_be_forwarded: bool,
+}
+
+impl Diagnosis {
+    /// Notes the state of the host. It starts no thread, so it can be called before the fork.
+    pub(super) fn before_start(places: &Places) -> Diagnosis {
+        // Services that are about to be adopted hold their ports already.
+        let is_fresh = woodward_keeper::noted(&places.run).is_empty();
+        Diagnosis {
+            places: places.clone(),
+            plans: Vec::new(),
+            began: clock::wall(),
+            earlier: if is_fresh { Listeners::now() } else { Listeners::default() },
+            last_look: clock::now(),
+            explained: Vec::new(),
+            advised: HashSet::new(),
+        }
+    }
+
+    /// Sets the plans of the trees that are starting.
+    pub(super) fn expect(&mut self, plans: Vec<Plan>) {
+        self.plans = plans;
+    }
+
+    /// Reports what holds up a slow start. A start can take minutes to fail, or be retried for ever.
+    pub(super) fn while_waiting(&mut self, target: &Target) {
+        if clock::now() < self.last_look + SLOW {
+            return;
+        }
+        self.explain_failures();
+        let rows = rows(target);
+        let slow_before = clock::wall().saturating_sub(SLOW.as_secs() * 1000 / 2);
+        let is_slow = |row: &&Row| {
+            row.state == State::Starting
+                && row.pid.is_some()
+                && from_rfc3339(&row.since).is_some_and(|at| at < slow_before)
+        };
+        let mut advice = Vec::new();
+        for row in
+            rows.iter().filter(is_slow).filter(|row| !self.advised.contains(&row.path)).take(MAX_EXPLAINED)
+        {
+            let path = &row.path;
+            if let Some(port) = self.foreign_port(path, &rows).filter(|port| !port.may_be_forwarded) {
+                advice.push((path, format!("{}\nhint: {PORT_HINT}", port.describe(path))));
+            } else if self.waits_for_line(path) && output(target, row).is_some_and(|lines| lines.is_empty()) {
+                advice.push((path, format!("{path} has printed nothing yet, and `ready.log` waits for a line\nhint: {BUFFER_HINT}")));
+            }
+        }
+        for (path, text) in advice {
+            if self.advised.len() < MAX_EXPLAINED && self.advised.insert(path.clone()) {
+                print_stderr(format_args!("warning: {text}"));
+            }
+        }
+        self.last_look = clock::now();
+    }
+
+    /// Prints the cause and the last lines of each service that has failed and has not recovered.
+    pub(super) fn explain_failures(&mut self) {
+        let events = self.events();
+        for failure in failures(&events) {
+            let path = &failure.path;
+            if self.explained.len() == MAX_EXPLAINED || self.explained.contains(path) {
+                continue;
+            }
+            self.explained.push(path.clone());
+            let of_run =
+                events.iter().filter(|fact| fact.path == *path && fact.generation == failure.generation);
+            let lines = of_run.map(FactLine::last_lines).find(|lines| !lines.is_empty()).unwrap_or_default();
+            let mut text = format!("{path} failed: {}", printable(failure.outcome()));
+            if !lines.is_empty() {
+                text.push_str("\nits last lines:");
+            }
+            text.extend(lines.iter().map(|line| format!("\n  {}", printable(&line.text))));
+            let is_late =
+                failure.word("why") == Some("too_late") || failure.word("reason") == Some("not_ready");
+            let advice = match self.foreign_port(path, &[]).filter(|port| !port.may_be_forwarded) {
+                Some(port) => Some(format!("{}\nhint: {PORT_HINT}", port.describe(path))),
+                None if is_late && lines.is_empty() && self.waits_for_line(path) => {
+                    Some(format!("it printed nothing, and `ready.log` waits for a line\nhint: {BUFFER_HINT}"))
+                }
+                None => None,
+            };
+            text.extend(
+                advice.filter(|_| self.advised.insert(path.clone())).map(|advice| format!("\n{advice}")),
+            );
+            print_stderr(text);
+        }
+    }
+
+    /// Explains the failures of a woodward that has exited. Returns the final error, or `None` if no service has failed.
+    pub(super) fn explain_exit(&mut self, log: &Path) -> Option<Failure> {
+        self.explain_failures();
+        let events = self.events();
+        let path = &failures(&events).first()?.path;
+        let tree = path.split('/').next().unwrap_or(path);
+        let end = events.iter().rfind(|fact| fact.is(FactKind::TreeEnded) && fact.path == tree)?;
+        // With `--state DIR`, the history is in DIR/ID/history and the run state in DIR/ID/run.
+        let own = self
+            .places
+            .history
+            .as_deref()
+            .and_then(Path::parent)
+            .filter(|dir| self.places.run.parent() == Some(dir) && self.places.run.ends_with("run"));
+        let state =
+            own.and_then(|dir| Some(format!(" --state {}", shlex::try_quote(dir.parent()?.to_str()?).ok()?)));
+        let message = format!("cannot start {tree}: {}; woodward has exited", printable(end.outcome()));
+        let hint = format!("run woodward why {path}{}, or read {}", state.unwrap_or_default(), log.display());
+        Some(Failure::new(Code::Failed, message).hint(hint))
+    }
+
+    /// Checks that the probes of the services that are up have reached those services. Returns false, after a warning, if that
+    /// is in doubt. Fails if a service also reports that its address is in use.
+    pub(super) fn check_ports(&mut self, target: &Target) -> Result<bool, Failure> {
+        let end = clock::now() + BIND_TIME;
+        loop {
+            let rows = rows(target);
+            let mut doubts = Vec::new();
+            for (row, port) in self.foreign_ports(&rows) {
+                let is_refusal = |line: &Line| {
+                    line.text.to_lowercase().contains("in use") || line.text.contains("EADDRINUSE")
+                };
+                if let Some(line) = output(target, row).unwrap_or_default().into_iter().rfind(is_refusal) {
+                    let message = format!(
+                        "not everything is up: {}\nthe service printed: {}",
+                        port.describe(&row.path),
+                        printable(&line.text)
+                    );
+                    return Err(Failure::new(Code::Failed, message).hint(PORT_HINT));
+                }
+                doubts.extend((!port.may_be_forwarded).then(|| port.describe(&row.path)));
+            }
+            if doubts.is_empty() || clock::now() >= end {
+                for doubt in &doubts {
+                    print_stderr(format_args!(
+                        "warning: {doubt}, so the service may not be ready\nhint: unless that is intended, {PORT_HINT}"
+                    ));
+                }
+                return Ok(doubts.is_empty());
+            }
+            Client::pause(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the services that are up although their probe reaches another process.
+    fn foreign_ports<'r>(&self, rows: &'r [Row]) -> Vec<(&'r Row, ForeignPort)> {
+        let mut probes: HashMap<SocketAddr, usize> = HashMap::new();
+        let workers = || self.plans.iter().flat_map(|plan| &plan.workers);
+        workers().filter_map(own_address).for_each(|address| *probes.entry(address).or_default() += 1);
+        // A large tree has thousands of ports, and a closer look at each would take seconds.
+        let is_suspect = |address: SocketAddr| probes[&address] > 1 || !self.earlier.at(address).is_empty();
+        let suspects = workers().filter(|worker| own_address(worker).is_some_and(is_suspect));
+        let up = suspects.filter_map(|worker| {
+            rows.iter().find(|row| row.path == worker.path && row.state == State::Up && row.pid.is_some())
+        });
+        up.filter_map(|row| Some((row, self.foreign_port(&row.path, rows)?))).take(MAX_EXPLAINED).collect()
+    }
+
+    /// Returns the port that the service's probe reaches if it was taken before the start, or belongs to another service.
+    fn foreign_port(&self, path: &str, rows: &[Row]) -> Option<ForeignPort> {
+        let address = own_address(self.worker(path)?)?;
+        let all = Listeners::now();
+        let sockets = Some(all.at(address)).filter(|sockets| !sockets.is_empty())?;
+        let processes =
+            |row: &Row| row.pid.map(|pid| woodward_keeper::process_tree(&[pid], &[])).unwrap_or_default();
+        let holds = |pids: &[i32], sockets: &Listeners| {
+            pids.iter().any(|pid| sockets.are_held_by(*pid) == Some(true))
+        };
+        let own = rows.iter().find(|row| row.path == path).map(processes).unwrap_or_default();
+        if holds(&own, &sockets) {
+            return None;
+        }
+        let listens = holds(&own, &all);
+        if sockets.are_all_in(&self.earlier) {
+            let holder = sockets.holder();
+            let forwards = holder.as_ref().is_some_and(|(_, name)| {
+                FORWARDERS.iter().any(|known| name.split('.').next() == Some(known))
+            });
+            let holder = holder.map_or_else(
+                || "a process of another user".to_owned(),
+                |(pid, name)| format!("{}, pid {pid}", printable(&name)),
+            );
+            return Some(ForeignPort { address, holder, may_be_forwarded: listens || forwards });
+        }
+        let is_rival =
+            |row: &&Row| row.path != path && self.worker(&row.path).and_then(own_address) == Some(address);
+        let rival = rows.iter().filter(is_rival).find(|row| holds(&processes(row), &sockets))?;
+        Some(ForeignPort {
+            address,
+            holder: format!("the service {}", rival.path),
+            may_be_forwarded: listens,
+        })
+    }
+
+    fn worker(&self, path: &str) -> Option<&WorkerPlan> {
+        let template = path.split('#').next()?;
+        self.plans.iter().flat_map(|plan| &plan.workers).find(|worker| worker.path == template)
+    }
+
+    fn waits_for_line(&self, path: &str) -> bool {
+        self.worker(path).is_some_and(|worker| matches!(worker.ready, Some(Probe::Log(_))))
+    }
+
+    /// Returns the events since the start began. They are read from files, because the daemon may have exited.
+    fn events(&self) -> Vec<FactLine> {
+        let Places { history, run, .. } = &self.places;
+        let mut is_older = |fact: &FactLine| fact.at < self.began;
+        let mut events =
+            history_tail::read_back_to(history.as_deref(), Some(run), &mut is_older).unwrap_or_default();
+        events.retain(|fact| fact.at >= self.began);
+        events
+    }
+}
+
+impl ForeignPort {
+    fn describe(&self, path: &str) -> String {
+        format!(
+            "the readiness probe of {path} reaches another process: {} belongs to {}",
+            self.address, self.holder
+        )
+    }
+}
+
+/// Returns the address that a service's readiness probe connects to, if the service's own processes should listen on it.
+fn own_address(worker: &WorkerPlan) -> Option<SocketAddr> {
+    let is_plain = worker.listen.is_empty()
+        && worker.container.is_none()
+        && worker.unit.is_none()
+        && External::of(worker).is_none();
+    Address::parse(&probed_address(worker.ready.as_ref().filter(|_| is_plain)?)?).ok()
+}
+
+/// Returns the last failure of each service that has not become ready since, in the order of their first failures.
+fn failures(events: &[FactLine]) -> Vec<&FactLine> {
+    let supervisors: HashSet<&str> = events.iter().filter_map(|fact| parent(&fact.path)).collect();
+    let mut last: HashMap<&str, (usize, Option<&FactLine>)> = HashMap::new();
+    for (at, fact) in events.iter().enumerate().filter(|(_, fact)| !supervisors.contains(fact.path.as_str()))
+    {
+        let known = last.get(fact.path.as_str()).and_then(|(_, failure)| *failure);
+        let has_failed = match fact.kind() {
+            FactKind::StartFailed => true,
+            // The event of a failed start says more than that of the exit that follows it.
+            FactKind::Ended if known.is_some_and(|known| known.generation == fact.generation) => false,
+            FactKind::Ended => {
+                !fact.flag("asked") || matches!(fact.word("reason"), Some("not_ready" | "sick"))
+            }
+            _ => false,
+        };
+        if has_failed {
+            last.entry(&fact.path).or_insert((at, None)).1 = Some(fact);
+        } else if let (FactKind::Ready | FactKind::Done, Some(entry)) =
+            (fact.kind(), last.get_mut(fact.path.as_str()))
+        {
+            entry.1 = None;
+        }
+    }
+    let mut found: Vec<_> = last.into_values().collect();
+    found.sort_by_key(|(first, _)| *first);
+    found.into_iter().filter_map(|(_, failure)| failure).collect()
+}
+
+/// Sends a request to the daemon that is starting. There is no answer while it is not listening.
+fn query<T: serde::de::DeserializeOwned>(target: &Target, uri: &str) -> Option<T> {
+    let client = target.client().ok()?;
+    client.get(client.endpoints().first()?, uri).ok()
+}
+
+fn rows(target: &Target) -> Vec<Row> {
+    query(target, "/v1/status").unwrap_or_default()
+}
+
+/// Returns the recent output of a service's current run.
+fn output(target: &Target, row: &Row) -> Option<Vec<Line>> {
+    let mut lines: Vec<Line> = query(target, &format!("/v1/logs?path={}&n=50", encode(&row.path)))?;
+    lines.retain(|line| line.generation == row.generation);
+    Some(lines)
+}

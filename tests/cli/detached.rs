@@ -1,0 +1,118 @@
+//! Tests what `run -d` reports about a start that fails or is doubtful, and what `logs` reads from its log file.
+
+use std::net::TcpListener;
+
+use super::check;
+use crate::support::bed::{Bed, free_port};
+
+/// Runs a tree with these keys in the background, and checks the result like [`check`].
+fn run(bed: &Bed, keys: &str, code: i32, texts: &[&str]) -> String {
+    bed.write("tree.toml", &format!("id = 't'\n{keys}"));
+    check(bed, &["run", "-d", "tree.toml", "--state", "state"], code, texts)
+}
+
+fn child(id: &str, script: &str, keys: &str) -> String {
+    format!("[[child]]\nid = '{id}'\ncommand = ['sh', '-c', {script:?}]\n{keys}\n")
+}
+
+#[test]
+fn a_failed_start_names_the_service_the_reason_and_its_last_lines() {
+    let db = child(
+        "db",
+        "trap 'seq -f step%g 25; exit' TERM; echo up; while sleep 0.1; do :; done",
+        "ready.log = 'up'",
+    );
+    let api = |keys| {
+        child("api", "echo settings.ini is missing; exit 3", &format!("ready.log = 'listening'\n{keys}"))
+    };
+    let cause = "t/api failed: exit 3 before it was ready\nits last lines:\n  settings.ini is missing\n";
+    let bed = Bed::new();
+    let output =
+        run(&bed, &format!("intensity = 0\n{db}{}", api("")), 1, &[cause, "woodward why t/api --state "]);
+    assert!(!output.contains("step25"), "{output}");
+    let parked = api("limit = { intensity = 0, exhausted = 'park' }");
+    run(&bed, &format!("{db}{parked}"), 1, &[cause, "not everything is up: t/api"]);
+    check(&bed, &["shutdown"], 0, &[]);
+}
+
+#[test]
+fn the_warnings_of_check_are_shown_once() {
+    let bed = Bed::new();
+    let warning = "sh goes into the background";
+    let output = run(
+        &bed,
+        &format!("{}{}", child("a", "sleep 1000 &", "kind = 'oneshot'"), child("b", "exec sleep 1000", "")),
+        0,
+        &[],
+    );
+    check(&bed, &["check", "tree.toml"], 0, &[warning]);
+    assert_eq!(output.matches(warning).count(), 1, "{output}");
+    check(&bed, &["shutdown"], 0, &[]);
+}
+
+#[test]
+fn a_service_that_buffers_its_ready_line_gets_a_hint() {
+    let bed = Bed::new();
+    let ready = "ready = { log = 'listening', within = '1s' }";
+    let buffered = child("a", "(echo listening; sleep 1000) | sed s/x/y/", ready);
+    run(
+        &bed,
+        &format!("intensity = 0\n{buffered}"),
+        1,
+        &["t/a failed: not ready within 1s", "PYTHONUNBUFFERED"],
+    );
+}
+
+#[test]
+fn a_probed_port_of_another_process_is_named() {
+    let other = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = other.local_addr().expect("it is bound");
+    let (ready, taken) = (format!("ready.tcp = '{address}'"), format!("{address} belongs to "));
+    let bed = Bed::new();
+    let output = run(&bed, &child("a", "exec sleep 1000", &ready), 0, &["warning: ", &taken]);
+    assert!(!output.contains("everything is up"), "{output}");
+    check(&bed, &["shutdown"], 0, &[]);
+    run(&bed, &child("a", "echo Address already in use; exec sleep 1000", &ready), 1, &[&taken]);
+    check(&bed, &["shutdown"], 0, &[]);
+    run(
+        &bed,
+        &format!("intensity = 0\n{}", child("a", "exit 1", &ready)),
+        1,
+        &["t/a failed: exit 1", &taken],
+    );
+}
+
+#[test]
+fn a_port_that_is_rightly_held_by_another_process_is_not_reported() {
+    let proxy = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let (held, own) = (free_port(), free_port());
+    let activated = child(
+        "a",
+        "exec sleep 1000",
+        &format!("listen = [{{ stream = '127.0.0.1:{held}' }}]\nready.tcp = '127.0.0.1:{held}'"),
+    );
+    let server = format!(
+        "exec python3 -c \"import socket, time; s = socket.create_server(('127.0.0.1', {own})); time.sleep(1000)\""
+    );
+    let ready = format!("ready.tcp = '{}'\n", proxy.local_addr().expect("it is bound"));
+    let last =
+        child("c", "exec sleep 1000", &format!("ready.exec = ['bash', '-c', ': </dev/tcp/127.0.0.1/{own}']"));
+    let bed = Bed::new();
+    let output =
+        run(&bed, &format!("{activated}{}{last}", child("b", &server, &ready)), 0, &["everything is up"]);
+    assert!(!output.contains("belongs to"), "{output}");
+    check(&bed, &["shutdown"], 0, &[]);
+}
+
+#[test]
+fn logs_reads_each_line_of_the_background_log_once() {
+    let bed = Bed::new();
+    let script = "echo payment failed; yes GET | head -n 3000; echo finished; exec sleep 1000";
+    run(&bed, &child("a", script, "ready.log = 'finished'\noutput = 'inherit'"), 0, &[]);
+    let output = check(&bed, &["logs", "a", "--since", "1h", "--grep", "payment"], 0, &["payment failed"]);
+    assert!(!output.contains("warning"), "{output}");
+    bed.wait("all lines", |bed| {
+        bed.client_ok(&["logs", "a", "--since", "1h"]).matches("GET").count() == 3000
+    });
+    check(&bed, &["shutdown"], 0, &[]);
+}

@@ -1,0 +1,76 @@
+//! Tests several projects on one host.
+
+use std::process::Command;
+
+use super::check;
+use crate::support::bed::Bed;
+
+fn with_two_projects() -> Bed {
+    let bed = Bed::new();
+    for id in ["shop", "wiki"] {
+        bed.write(
+            &format!("{id}.toml"),
+            &format!("id = '{id}'\n[[child]]\nid = 'web'\ncommand = 'sleep 1000'\n"),
+        );
+    }
+    bed
+}
+
+#[test]
+fn a_command_names_the_other_trees_that_it_affects() {
+    let mut bed = with_two_projects();
+    bed.run(&["shop.toml", "wiki.toml"]);
+    bed.wait_until_up();
+    check(&bed, &["shutdown", "wiki"], 0, &["also stops: shop\n", "woodward stop wiki"]);
+    bed.wait_for_exit();
+    bed.run(&["shop.toml", "wiki.toml"]);
+    bed.wait_until_up();
+    bed.kill_keeper();
+    check(
+        &bed,
+        &["sweep", "shop.toml", "--state", "state"],
+        0,
+        &["also stops: wiki\n", "2 processes stopped"],
+    );
+    bed.wait("the daemon to exit", |bed| bed.leftovers().is_empty());
+    check(&bed, &["forget", "shop", "--state", "state"], 0, &["also deletes the history of: wiki\n"]);
+}
+
+#[test]
+fn projects_run_side_by_side_and_none_starts_twice() {
+    let mut bed = with_two_projects();
+    let run = bed.path().join("run");
+    bed.settings(&format!(
+        "runtime_directory = {run:?}\nstate_directory = {:?}\n",
+        bed.path().join("history")
+    ));
+    let woodward = |args: &[&str], code: i32| {
+        let mut command: Command = bed.command();
+        let out = command.env_remove("WOODWARD_SOCKET").args(args).output().expect("the program starts");
+        assert_eq!(out.status.code(), Some(code), "{args:?}: {out:?}");
+        String::from_utf8_lossy(&out.stderr).into_owned()
+    };
+    woodward(&["run", "-d", "shop.toml"], 0);
+    woodward(&["run", "-d", "wiki.toml"], 0);
+    assert_eq!(woodward(&["shutdown", "wiki"], 0), "");
+    woodward(&["is-up", "shop"], 0);
+    let socket = run.join("shop.sock").display().to_string();
+    woodward(&["apply", "wiki.toml", "--socket", &socket], 0);
+    assert!(woodward(&["run", "-d", "wiki.toml"], 75).contains("cannot run wiki: it is already running"));
+    assert_eq!(woodward(&["shutdown", "wiki", "shop"], 0), "");
+}
+
+#[test]
+fn status_in_a_pipe_has_one_whole_line_for_each_service() {
+    let long = "a-service-with-a-name-that-is-wider-than-its-column";
+    let names: Vec<String> = (0..11).map(|n| format!("w{n}x")).chain([long.to_owned()]).collect();
+    let children: Vec<String> =
+        names.iter().map(|id| format!("[[child]]\nid = '{id}'\ncommand = 'sleep 1000'\n")).collect();
+    let bed = Bed::up(&format!("id = 't'\n{}", children.concat()));
+    let reason = "the disk is being replaced, and that will take until the evening";
+    bed.client_ok(&["stop", long, "-m", reason]);
+    let page = bed.client_ok(&["status"]);
+    assert!(names.iter().all(|name| page.contains(name)), "{page}");
+    assert!(page.lines().any(|line| line.contains(long) && line.contains(reason)), "{page}");
+    bed.stop();
+}
