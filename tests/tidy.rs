@@ -16,6 +16,7 @@ const MODULES: &[&str] = &[
     "util::atomic_file",
     "util::secrets",
     "util::input",
+    "util::mounts",
     "util::values",
     "plan::schedule",
     "util::diagnostic",

@@ -1,5 +1,6 @@
 # mypy: disable-error-code="import-not-found", allow-untyped-decorators
-"""Receives alerts with Comet, and acknowledges one when its job is in the queue: what was acknowledged outlives the machine.
+"""Receives alerts with Comet. An alert is acknowledged once its job is in the queue, so it survives a machine
+failure.
 
 receiver.py PORT SEEN COMMAND
 
@@ -28,7 +29,7 @@ SCHEMA = pathlib.Path(comet.__file__).parent / "schema" / "VOEvent-v2.0.xsd"
 
 @implementer(IValidator)
 class Queued:
-    """The last validator: Comet acknowledges what all of them let pass."""
+    """The last validator. Comet acknowledges an alert only if all validators accept it."""
 
     def __init__(self, seen: str, command: str) -> None:
         self.seen = pathlib.Path(seen)
@@ -48,7 +49,7 @@ class Queued:
 
 
 def main() -> None:
-    """Listens until it is asked to stop."""
+    """Listens until the service is stopped."""
     port, seen, command = sys.argv[1:]
     log.startLogging(sys.stdout)
     factory = VOEventReceiverFactory("ivo://demo.example/receiver", validators=[Queued(seen, command)])

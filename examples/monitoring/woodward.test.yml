@@ -61,7 +61,7 @@ tests:
           - exp_labels: { severity: warning, cluster: c, group: g }
             exp_annotations: { summary: A service of g is down or failing, description: woodward cluster status }
 
-  - name: one that is parked is told at once, one that somebody stopped is not
+  - name: a parked service fires an alert at once, and a manually stopped one does not
     interval: 1m
     input_series:
       - { series: 'woodward_state{instance="h", path="t/a", state="parked"}', values: "1x10" }
@@ -84,7 +84,7 @@ tests:
           - exp_labels: { severity: critical, instance: h, path: t/c }
             exp_annotations: { summary: t/c does not come up, description: woodward why t/c }
 
-  - name: a daemon that hangs beside another is told, one that is being replaced is not
+  - name: a hung daemon beside a working one fires an alert, and a daemon that is being replaced does not
     interval: 1m
     input_series:
       - { series: 'woodward_silent{instance="h"}', values: "0 1 0 0 1x10" }
@@ -97,7 +97,7 @@ tests:
         eval_time: 10m
         exp_samples: [{ value: 1 }]
 
-  - name: restarts that somebody wanted are no reason to worry
+  - name: requested restarts fire no alert
     interval: 1m
     input_series:
       - { series: 'woodward_restarts_total{instance="h", path="t/a", reason="signal"}', values: "0+1x40" }

@@ -132,16 +132,16 @@ impl Collector {
         let mut gathered = Collector { clustered, ..Collector::default() };
         let known = record.facts("");
         let last = known.last().map_or(0, |last| last.seq);
-        let told = record.last_alerted_seq().unwrap_or(last);
+        let alerted = record.last_alerted_seq().unwrap_or(last);
         let oldest = clock::wall().saturating_sub(MAX_UNREPORTED_AGE.as_millis() as u64);
         for fact in &known {
-            match fact.seq > told && fact.at >= oldest {
+            match fact.seq > alerted && fact.at >= oldest {
                 true => gathered.handle_event(fact),
                 false => gathered.replay(fact),
             }
         }
         gathered.last_seq = last;
-        record.set_last_alerted_seq(told);
+        record.set_last_alerted_seq(alerted);
         gathered
     }
 

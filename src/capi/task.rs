@@ -91,7 +91,7 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
         let _ = result_sender.send(outcome.map_err(|why| task.failure.take().unwrap_or(why)));
     })?;
     let outcome = tokio::select! {
-        told = &mut result => told?,
+        returned = &mut result => returned?,
         () = context.stopped() => {
             drop(stop_guard);
             result.await?

@@ -12,7 +12,7 @@ use crate::record::condition::{Condition, Verdict};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the cluster task has exited.
-pub(super) async fn publish(cluster: Handle, kernel: crate::runtime::Handle) {
+pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle) {
     while !cluster.requests.is_closed() {
         tokio::time::sleep(POLL_INTERVAL).await;
         let view = cluster.view();
@@ -24,7 +24,7 @@ pub(super) async fn publish(cluster: Handle, kernel: crate::runtime::Handle) {
             if owner.node.as_ref() != Some(&view.me) || state.epoch != epoch || state.phase != Phase::Active {
                 continue;
             }
-            let verdict = conditions.get_or_insert_with(|| kernel.conditions()).at(group);
+            let verdict = conditions.get_or_insert_with(|| dispatcher.conditions()).at(group);
             let trouble = verdict
                 .filter(|verdict| !matches!(verdict.condition, Condition::Healthy | Condition::Starting));
             if cluster.trouble(group).as_ref() == trouble {

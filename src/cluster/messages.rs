@@ -98,13 +98,13 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
         Fact::Fenced { node, result: Ok(()) } => ("node_fenced", format!("{node} was fenced")),
         Fact::Fenced { node, result: Err(why) } => ("node_fenced", format!("cannot fence {node}: {why}")),
         Fact::Given { epoch, from, to, why: reason, .. } => {
-            let whom = match (from, to) {
+            let route = match (from, to) {
                 (Some(from), Some(to)) if from != to => format!("from {from} to {to}"),
                 (_, Some(to)) => format!("to {to}"),
                 (Some(from), None) => format!("from {from} to no node"),
                 (None, None) => "to no node".to_owned(),
             };
-            ("group_given", format!("assigned {whom}, epoch {}: {}", epoch.0, why(reason)))
+            ("group_given", format!("assigned {route}, epoch {}: {}", epoch.0, why(reason)))
         }
         Fact::Starting { epoch, .. } => ("group_starting", format!("is starting here, epoch {}", epoch.0)),
         Fact::Active { took, .. } => ("group_active", format!("is up here, after {}", format_millis(*took))),
@@ -136,14 +136,14 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
 
 /// Returns the log entries for an event on `node`. `at` is in milliseconds since 1970. The end of a lease is
 /// also logged once for each group that it killed.
-pub fn lines(told: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
-    let (kind, text) = fact(told);
+pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
+    let (kind, text) = fact(event);
     let line = |path: &str, text: &str| {
         let line = FactLine::note(at, incident, path, 0, kind, text.to_owned());
         line.with("node", node)
     };
     let name = |name: &Option<Name>| name.as_deref().map_or(Value::Null, Value::from);
-    match told {
+    match event {
         Fact::TermOver { term, groups, why } => {
             let killed = format!("killed on this node because the lease ended (term {}): {why}", term.0);
             let groups = groups.iter().map(|group| line(group, &killed).with("term", term.0));
@@ -221,11 +221,11 @@ mod tests {
             groups: vec!["acs".into(), "grid".into()],
             why: "no heartbeat was confirmed in time".to_owned(),
         };
-        let told = lines(&over, "h1", 7, 1);
-        let paths: Vec<&str> = told.iter().map(|line| line.path.as_str()).collect();
+        let recorded = lines(&over, "h1", 7, 1);
+        let paths: Vec<&str> = recorded.iter().map(|line| line.path.as_str()).collect();
         assert_eq!(paths, ["", "acs", "grid"]);
         assert_eq!(
-            told[0].text,
+            recorded[0].text,
             "the lease ended (term 4): no heartbeat was confirmed in time; killed: acs, grid"
         );
     }

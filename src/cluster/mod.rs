@@ -176,8 +176,8 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
     }
     let term = saved.as_ref().map(|saved| saved.term).unwrap_or_default();
     let network = open_network(run, &lease, term, &directories, &held)?;
-    let (tell, news) = unbounded_channel();
-    let groups = Groups::new(node, tell, going_on);
+    let (news_sender, news) = unbounded_channel();
+    let groups = Groups::new(node, news_sender, going_on);
     groups.keep_hooks_in(run);
     let (node, os, run, plans) = (node.clone(), os.clone(), run.to_owned(), plans.to_vec());
     let settings = Name::default();
@@ -247,7 +247,7 @@ impl Prepared {
     /// ([`woodward_engine::cluster::Request::Leave`]) or it panics.
     pub fn start(
         self,
-        kernel: crate::runtime::Handle,
+        dispatcher: crate::runtime::Handle,
         record: Record,
         store: Arc<dyn Store>,
         mail: Mail,
@@ -255,11 +255,11 @@ impl Prepared {
         let node = self.node.clone();
         let (requests, asked) = unbounded_channel();
         let members = store.clone();
-        let observed = kernel.clone();
-        let (os, of_kernel, of_record) = (self.os.clone(), kernel.clone(), record.clone());
+        let observed = dispatcher.clone();
+        let (os, checks_dispatcher, checks_record) = (self.os.clone(), dispatcher.clone(), record.clone());
         let (refreshes, wanted) = unbounded_channel();
-        let (task, view) = task::Task::new(self, kernel, record, store, mail);
-        let looks = looks::AgentChecks::new(os, of_kernel, of_record, node.clone(), view.clone());
+        let (task, view) = task::Task::new(self, dispatcher, record, store, mail);
+        let looks = looks::AgentChecks::new(os, checks_dispatcher, checks_record, node.clone(), view.clone());
         let handle = Handle { node, requests, refreshes, view, store: members, agent_checks: looks.clone() };
         spawn(conditions::publish(handle.clone(), observed));
         (handle, spawn(task.run(asked, wanted, looks)))

@@ -24,7 +24,7 @@ use tokio::task::{JoinError, JoinSet};
 use woodward_engine::ReqId;
 use woodward_engine::Time;
 use woodward_engine::cluster::{
-    Cluster, Config, Effect, Epoch, Event, Fact, Name, Request, Term, Timing, View,
+    Cluster, Config, Effect, Epoch, Event, Fact, Name, Request, Saved, Term, Timing, View,
 };
 
 use super::changes::Changes;
@@ -107,6 +107,17 @@ enum Requester {
     Internal,
 }
 
+/// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use that daemon's
+/// timing, which is `recorded` if it saved that too.
+fn resume(config: Config, saved: Saved, recorded: Option<Timing>, lease: &Lease, now: Time) -> Cluster {
+    let cautious = || cautious_timing(config.timing, saved.deadline.since(now));
+    let timing = recorded.or_else(|| config.lasting.then(cautious)).unwrap_or(config.timing);
+    lease.resume(recorded.unwrap_or(config.timing).hold);
+    let mut cluster = Cluster::resume(Config { timing, ..config.clone() }, saved, now);
+    cluster.configure(now, config);
+    cluster
+}
+
 impl Task {
     /// Returns the task and the view that it publishes.
     pub(super) fn new(
@@ -118,40 +129,19 @@ impl Task {
     ) -> (Task, Arc<ArcSwap<View>>) {
         let now = clock::lasting();
         let lasting = prepared.lease.found().is_some_and(|found| found.means.lengthens);
-        let Prepared {
-            node,
-            os,
-            lease,
-            run,
-            after,
-            settings,
-            site,
-            saved,
-            file,
-            plans,
-            network,
-            news,
-            groups: shared,
-        } = prepared;
-        let config = Config { lasting, ..config(&node, &plans, after, &settings) };
-        let of_kernel = dispatcher.clone();
-        lease.on_fired(move |_| of_kernel.term_over());
-        let groups: Vec<Name> = config.groups.iter().map(|group| group.name.clone()).collect();
+        let Prepared { node, os, lease, run, after, settings, saved, file, network, news, .. } = prepared;
+        let config = Config { lasting, ..config(&node, &prepared.plans, after, &settings) };
+        let notified = dispatcher.clone();
+        lease.on_fired(move |_| notified.term_over());
+        let names: Vec<Name> = config.groups.iter().map(|group| group.name.clone()).collect();
         let running: HashMap<Name, _> = saved
             .iter()
             .flat_map(|saved| saved.groups.iter().map(|held| (held.group.clone(), held.epoch)))
             .collect();
         let cluster = match saved {
             Some(saved) => {
-                // The keeper and the other nodes still use the earlier daemon's timing.
-                let cautious = || cautious_timing(config.timing, saved.deadline.since(now));
-                let recorded = file.timing();
-                let timing = recorded.or_else(|| lasting.then(cautious)).unwrap_or(config.timing);
-                lease.resume(recorded.unwrap_or(config.timing).hold);
                 network.set_deadline(saved.deadline);
-                let mut cluster = Cluster::resume(Config { timing, ..config.clone() }, saved, now);
-                cluster.configure(now, config);
-                cluster
+                resume(config, saved, file.timing(), &lease, now)
             }
             None => Cluster::new(config, now),
         };
@@ -159,7 +149,7 @@ impl Task {
         let (snapshot_sender, snapshot_receiver) = unbounded_channel();
         let (keeper, lease_events) = (os.keeper(), lease.events());
         let late_hooks_lock = Arc::new(RwLock::new(()));
-        let means = RunnerContext {
+        let runner_context = RunnerContext {
             late_hooks_lock: late_hooks_lock.clone(),
             node: node.clone(),
             os: os.clone(),
@@ -171,15 +161,16 @@ impl Task {
         };
         let mut jobs = JoinSet::new();
         let mut runners = HashMap::new();
-        for group in groups {
-            let (life, tell) = GroupRunner::launch(&group, means.clone(), running.get(&group).copied());
-            jobs.spawn(life);
-            runners.insert(group, tell);
+        for group in names {
+            let (runner, sender) =
+                GroupRunner::launch(&group, runner_context.clone(), running.get(&group).copied());
+            jobs.spawn(runner);
+            runners.insert(group, sender);
         }
         let view = Arc::new(ArcSwap::from_pointee(cluster.view()));
         let timing = Arc::new(ArcSwap::from_pointee(cluster.timing()));
-        shared.review_changes_by(Box::new(Changes {
-            site,
+        prepared.groups.review_changes_by(Box::new(Changes {
+            site: prepared.site,
             lease: lease.clone(),
             network: network.clone(),
             view: view.clone(),
@@ -204,7 +195,7 @@ impl Task {
             keeper,
             saved: file,
             runners,
-            runner_context: means,
+            runner_context,
             jobs,
             event_sender,
             event_receiver,
@@ -283,10 +274,10 @@ impl Task {
                 self.record_note("not_kept", text);
             }
         }
-        let told = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
+        let has_events = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
         effects.drain(..).for_each(|effect| self.carry_out(effect));
         self.effects = effects;
-        if told {
+        if has_events {
             self.record.keep();
         }
         self.view.store(Arc::new(self.cluster.view()));
@@ -317,9 +308,9 @@ impl Task {
     fn add_runners(&mut self, config: &Config) {
         for group in &config.groups {
             if !self.runners.contains_key(&group.name) {
-                let (life, tell) = GroupRunner::launch(&group.name, self.runner_context.clone(), None);
-                self.jobs.spawn(life);
-                self.runners.insert(group.name.clone(), tell);
+                let (runner, sender) = GroupRunner::launch(&group.name, self.runner_context.clone(), None);
+                self.jobs.spawn(runner);
+                self.runners.insert(group.name.clone(), sender);
             }
         }
     }

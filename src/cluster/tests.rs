@@ -109,7 +109,7 @@ async fn agents_are_tried_in_turn_and_failed_ones_are_retried() {
     }
     let all = [broken, other, bed.agent("switch", SWITCH)];
     assert_eq!(fence(&bed.os, "h2", &all).await, Ok(()));
-    std::fs::write(bed.dir.path().join("mended"), "").expect("it is mended");
+    std::fs::write(bed.dir.path().join("mended"), "").expect("the fault is fixed");
     assert_eq!(fence(&bed.os, "h2", &alone).await, Ok(()));
     assert!(!bed.dir.path().join("other.asked").exists(), "an agent of another node was asked");
     assert_eq!(fence(&bed.os, "h2", &[]).await, Err("no fence agent is configured for h2".to_owned()));
@@ -232,8 +232,10 @@ async fn a_move_is_mailed_and_posted() {
     );
     assert!(text.contains("\nWhy:  it gave up: 3 restarts in 5s\n"), "{text}");
     assert_eq!(bed.read("args"), "-t -i\n");
-    let (mut stream, _) =
-        timeout(crate::wait::timeout(), listener.accept()).await.expect("somebody posts").expect("accepted");
+    let (mut stream, _) = timeout(crate::wait::timeout(), listener.accept())
+        .await
+        .expect("a request arrives")
+        .expect("accepted");
     let mut posted = String::new();
     while !posted.contains("\"why\":\"it gave up: 3 restarts in 5s\"") || !posted.trim_end().ends_with('}') {
         let mut piece = [0; 4096];
@@ -335,10 +337,10 @@ async fn a_hung_options_file_times_out_without_blocking() {
         within: Duration::from_millis(300),
         ..bed.agent("switch", SWITCH)
     };
-    let why = fence(&bed.os, "h2", &[agent]).await.expect_err("nobody has said its options");
+    let why = fence(&bed.os, "h2", &[agent]).await.expect_err("its options have not been provided");
     assert!(why.ends_with("/options: timed out"), "{why}");
     // Unblock the thread that is still reading the pipe.
-    std::fs::write(&fifo, "").expect("somebody reads");
+    std::fs::write(&fifo, "").expect("the FIFO has a reader");
 }
 
 #[tokio::test]

@@ -23,6 +23,7 @@ use super::places::Host;
 use super::resolve;
 use super::transport::{self, Incoming, TransportError};
 use crate::util::report::Code;
+use crate::util::values::durations;
 
 /// A daemon that does not respond within this time is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -372,7 +373,7 @@ impl RequestError {
                     .hint("start one with woodward run FILE, or choose another --socket")
             }
             RequestError::TimedOut(time, pid) => {
-                let time = humantime::format_duration(time);
+                let time = durations::span(time);
                 let error = format!("no response from the daemon at {socket}: silent for {time}");
                 let hint = pid.map(|pid| {
                     format!(

@@ -63,10 +63,13 @@ mod tests {
     fn a_local_listener_and_lock_are_not_foreign() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("sock");
-        assert!(!is_foreign_socket(&socket) && !is_foreign_run_state(dir.path()), "nobody is there");
+        assert!(
+            !is_foreign_socket(&socket) && !is_foreign_run_state(dir.path()),
+            "nothing is listening there"
+        );
         let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
         let lock = File::create(dir.path().join("keeper.pid")).unwrap();
-        assert!(!is_foreign_run_state(dir.path()), "nobody has locked it");
+        assert!(!is_foreign_run_state(dir.path()), "it is not locked");
         lock.lock().unwrap();
         assert!(!is_foreign_socket(&socket) && !is_foreign_run_state(dir.path()));
     }

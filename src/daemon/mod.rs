@@ -81,7 +81,7 @@ pub struct Args {
     pub(crate) history: Option<PathBuf>,
     #[cfg_attr(feature = "full", arg(long, value_parser = trees::variable))]
     pub(crate) set: Vec<Flag>,
-    /// Whoever started woodward wants to be told (sd_notify)
+    /// Report the state to the service manager that started woodward (sd_notify)
     #[cfg_attr(feature = "full", arg(long))]
     pub(crate) notified: bool,
 }

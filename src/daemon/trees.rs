@@ -1,4 +1,4 @@
-//! Which trees a woodward runs, and their plans: read and checked whole before anything is bound or started.
+//! Selects the trees to run, and reads and validates them completely before anything is bound or started.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -12,7 +12,7 @@ use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::encoding;
 
-/// Which trees.
+/// The options that select the trees to run.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub(crate) struct Trees {
     /// Tree files [default: all files in the `trees` directory]
@@ -34,19 +34,20 @@ pub(crate) fn variable(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Reads these files: the plans and the warnings. If there are errors, all is said; `Err` carries the exit code.
+/// Reads the files, and returns their plans and warnings. All errors are printed, and `Err` carries the exit
+/// code.
 pub(crate) fn plans(trees: &Trees) -> Result<(Vec<Plan>, Vec<Diagnostic>), Failure> {
     let files = trees.files.iter().map(|file| (file.as_path(), trees.vars.as_slice()));
     read(files, &options(trees))
 }
 
-/// How they are read, but for the variables.
+/// Returns the options for reading the files, apart from the variables.
 pub(crate) fn options(trees: &Trees) -> Options {
     let options = Options::of_this_process();
     Options { init: options.init || trees.init, at: trees.at.clone(), ..options }
 }
 
-/// As above, each file with variables of its own.
+/// Like [`plans`], but each file has its own variables.
 pub(crate) fn read<'t>(
     files: impl Iterator<Item = (&'t Path, &'t [(String, String)])>,
     options: &Options,
@@ -102,7 +103,7 @@ pub(crate) fn check_strict_groups(plans: &[Plan], settings: &Settings) -> Result
     }
 }
 
-/// What keeps a `strict` group from this host.
+/// Returns the reasons why a `strict` group cannot run on this host.
 pub(crate) fn split_brain_risks(plan: &Plan, settings: &Settings) -> Vec<String> {
     let Some(failover) = &plan.failover else { return Vec::new() };
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
@@ -111,12 +112,12 @@ pub(crate) fn split_brain_risks(plan: &Plan, settings: &Settings) -> Vec<String>
     splits.map(|split| format!("{} is strict, and {split}", plan.tree.id)).collect()
 }
 
-/// Settings that cannot be used, for who would start something by them.
+/// Returns the failure of a command that would start services with invalid settings.
 pub(crate) fn cannot_run_with_settings(refused: Refused) -> Failure {
     settings_failure(&refused, |errors| format!("cannot run: {errors} in the settings; nothing was started"))
 }
 
-/// The same for who only wants to know what they say.
+/// Returns the failure of a command that only reads invalid settings.
 #[cfg(feature = "full")]
 pub(crate) fn cannot_read_settings(refused: Refused) -> Failure {
     settings_failure(&refused, |errors| format!("cannot read the settings: {errors}"))

@@ -18,6 +18,9 @@ use crate::util::input::limits::CHILDREN;
 const SHELL_WORDS: &str = "! # . : [[ { alias builtin case cd command eval exec exit export for hash if read readonly set shift source \
                            time times trap type ulimit umask unset until wait while";
 
+/// foreman's first port if none is specified.
+const DEFAULT_PORT: u32 = 5000;
+
 /// The options that correspond to foreman's flags.
 #[derive(Clone, Debug, Default)]
 pub struct Foreman {
@@ -35,37 +38,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     let text = super::text::read(&asked.file).map_err(|why| vec![why])?;
     let (mut out, mut wrong) = (Imported::default(), Vec::new());
     let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
-    let mut types: Vec<(String, &str)> = Vec::new();
-    let mut latest = BTreeMap::new();
-    for (number, line) in text.lines().enumerate() {
-        let place = format!("{shown}:{}", number + 1);
-        if line.trim().is_empty() || line.trim_start().starts_with('#') {
-            continue;
-        }
-        CHILDREN.check(types.len() + out.left.len() + 1).map_err(too_much)?;
-        let named = |name: &str| {
-            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
-        };
-        match line.split_once(':').map(|(name, command)| (name, command.trim())) {
-            Some((name, command)) if named(name) && !command.is_empty() => {
-                types.push((name.to_owned(), command));
-                if let Some((place, line)) = latest.insert(name, (place, line)) {
-                    let why = "a later line with the same name replaces this one, as in foreman".into();
-                    out.notes.push(Remark { place, what: super::abbreviate(line), why });
-                }
-            }
-            _ => out.left.push(Remark {
-                place,
-                what: super::abbreviate(line),
-                why: "this line is not of the form NAME: COMMAND, so foreman ignores it too".into(),
-            }),
-        }
-    }
-    // The last line with a given name wins.
-    let mut names = BTreeSet::new();
-    types.reverse();
-    types.retain(|(name, _)| names.insert(name.clone()));
-    types.reverse();
+    let types = parse_types(&text, &shown, &mut out)?;
     if types.is_empty() {
         wrong.push(format!("{shown}: the file has no NAME: COMMAND line"));
     }
@@ -88,18 +61,12 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     });
     let mut totals = Totals::default();
     totals.add_children(formation.values().map(|count| *count as usize).sum()).map_err(too_much)?;
-    let first = variables.get("PORT").or_else(|| asked.environment.get("PORT"));
-    let first = match (foreman.port, first.map(|port| port.trim()).filter(|port| !port.is_empty())) {
-        (Some(port), _) => port,
-        (None, None) => 5000,
-        (None, Some(port)) => port.parse().unwrap_or_else(|_| {
-            wrong.push(format!(
-                "{shown}: PORT={} is not a port number; choose one with --port",
-                super::abbreviate(port)
-            ));
-            5000
-        }),
-    };
+    let configured = variables.get("PORT").or_else(|| asked.environment.get("PORT"));
+    let first = foreman.port.map_or_else(|| parse_port(configured.map_or("", String::as_str)), Ok);
+    let first = first.unwrap_or_else(|why| {
+        wrong.push(format!("{shown}: {why}"));
+        DEFAULT_PORT
+    });
     if u16::try_from(first).is_err() {
         wrong.push(format!("{shown}: the first port, {first}, is above 65535; choose another with --port"));
         return Err(wrong);
@@ -144,6 +111,59 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     let why = "foreman stops all processes when one exits; the tree restarts that process".into();
     out.notes.push(Remark { place: shown, what: String::new(), why });
     if wrong.is_empty() { Ok(Imported { text: super::render_tree(&root), ..out }) } else { Err(wrong) }
+}
+
+/// Returns the name and command of each process type, and adds the ignored lines to `out`. `shown` is the name
+/// of the file in messages.
+fn parse_types<'a>(
+    text: &'a str,
+    shown: &str,
+    out: &mut Imported,
+) -> Result<Vec<(String, &'a str)>, Vec<String>> {
+    let mut types: Vec<(String, &str)> = Vec::new();
+    let mut latest = BTreeMap::new();
+    for (number, line) in text.lines().enumerate() {
+        let place = format!("{shown}:{}", number + 1);
+        if line.trim().is_empty() || line.trim_start().starts_with('#') {
+            continue;
+        }
+        CHILDREN
+            .check(types.len() + out.left.len() + 1)
+            .map_err(|exceeded| vec![format!("{shown}: {exceeded}")])?;
+        let named = |name: &str| {
+            !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+        };
+        match line.split_once(':').map(|(name, command)| (name, command.trim())) {
+            Some((name, command)) if named(name) && !command.is_empty() => {
+                types.push((name.to_owned(), command));
+                if let Some((place, line)) = latest.insert(name, (place, line)) {
+                    let why = "a later line with the same name replaces this one, as in foreman".into();
+                    out.notes.push(Remark { place, what: super::abbreviate(line), why });
+                }
+            }
+            _ => out.left.push(Remark {
+                place,
+                what: super::abbreviate(line),
+                why: "this line is not of the form NAME: COMMAND, so foreman ignores it too".into(),
+            }),
+        }
+    }
+    // The last line with a given name wins.
+    let mut names = BTreeSet::new();
+    types.reverse();
+    types.retain(|(name, _)| names.insert(name.clone()));
+    types.reverse();
+    Ok(types)
+}
+
+/// Parses the value of `PORT`. An empty value means the default.
+fn parse_port(text: &str) -> Result<u32, String> {
+    match text.trim() {
+        "" => Ok(DEFAULT_PORT),
+        port => port.parse().map_err(|_| {
+            format!("PORT={} is not a port number; choose one with --port", super::abbreviate(port))
+        }),
+    }
 }
 
 /// Reads the environment files and returns their variables. The tree refers to the files if woodward parses

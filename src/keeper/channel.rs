@@ -65,7 +65,7 @@ pub(crate) struct PendingReports<'a> {
 impl Channel {
     /// Fills `message` with as many pending reports as fit, and returns what it contains.
     pub fn compose(&self, message: &mut Message, state: &PendingReports) -> MessageContents {
-        let &PendingReports { table, held, lease, signals, orphans } = state;
+        let &PendingReports { table, held, lease, .. } = state;
         let mut composed = MessageContents {
             phase: self.phase,
             held: 0,
@@ -125,52 +125,56 @@ impl Channel {
                     composed.phase = Phase::Live;
                 }
             }
-            Phase::Live => {
-                // Report an expired lease before the exits of the processes that were killed because of it.
-                if lease.changed
-                    && let Some(standing) = lease.status()
-                {
-                    message.report(&Report::Lease(standing));
-                    composed.lease = true;
-                }
-                while let Some(&(slot, generation)) = self.refused.get(composed.refused)
-                    && message.has_room()
-                {
-                    message.report(&Report::Refused { slot, generation });
-                    if let Some(entry) = table.get(slot) {
-                        message.report(&entry.report(slot, false));
-                    }
-                    composed.refused += 1;
-                }
-                while let Some(slot) = table.pending(composed.pending)
-                    && message.has_room()
-                {
-                    if let Some(entry) = table.get(slot) {
-                        message.report(&entry.report(slot, false));
-                    }
-                    composed.pending += 1;
-                }
-                if message.has_room() {
-                    for signal in (1..=64).filter(|s| signals >> (s - 1) & 1 == 1) {
-                        message.report(&Report::Signalled { signal });
-                        composed.signals |= 1 << (signal - 1);
-                    }
-                    if self.log_reader_changed {
-                        message.report(&Report::Logs);
-                    }
-                    if self.orphans != orphans {
-                        message.report(&Report::Orphans { count: orphans });
-                        composed.orphans = orphans;
-                    }
-                    // The answer to this ping confirms that the daemon has read the signal reports.
-                    if self.ping_due || composed.signals != 0 {
-                        message.report(&Report::Ping);
-                        composed.ping = true;
-                    }
-                }
-            }
+            Phase::Live => self.compose_changes(message, state, &mut composed),
         }
         composed
+    }
+
+    /// Adds the changes since the snapshot to `message`, and records them in `composed`.
+    fn compose_changes(&self, message: &mut Message, state: &PendingReports, composed: &mut MessageContents) {
+        let &PendingReports { table, lease, signals, orphans, .. } = state;
+        // Report an expired lease before the exits of the processes that were killed because of it.
+        if lease.changed
+            && let Some(standing) = lease.status()
+        {
+            message.report(&Report::Lease(standing));
+            composed.lease = true;
+        }
+        while let Some(&(slot, generation)) = self.refused.get(composed.refused)
+            && message.has_room()
+        {
+            message.report(&Report::Refused { slot, generation });
+            if let Some(entry) = table.get(slot) {
+                message.report(&entry.report(slot, false));
+            }
+            composed.refused += 1;
+        }
+        while let Some(slot) = table.pending(composed.pending)
+            && message.has_room()
+        {
+            if let Some(entry) = table.get(slot) {
+                message.report(&entry.report(slot, false));
+            }
+            composed.pending += 1;
+        }
+        if message.has_room() {
+            for signal in (1..=64).filter(|s| signals >> (s - 1) & 1 == 1) {
+                message.report(&Report::Signalled { signal });
+                composed.signals |= 1 << (signal - 1);
+            }
+            if self.log_reader_changed {
+                message.report(&Report::Logs);
+            }
+            if self.orphans != orphans {
+                message.report(&Report::Orphans { count: orphans });
+                composed.orphans = orphans;
+            }
+            // The answer to this ping confirms that the daemon has read the signal reports.
+            if self.ping_due || composed.signals != 0 {
+                message.report(&Report::Ping);
+                composed.ping = true;
+            }
+        }
     }
 
     pub fn mark_sent(&mut self, composed: MessageContents) {

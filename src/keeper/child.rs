@@ -4,6 +4,7 @@
 //! descriptor table. So the child only makes raw system calls, reads its [`Job`] and writes the outcome into
 //! it. It must not use libc, allocate or panic.
 
+use std::convert::Infallible;
 use std::ffi::c_char;
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
@@ -62,7 +63,7 @@ pub(crate) unsafe extern "C" fn child_main(job: usize) -> ! {
     let job = unsafe { &*(job as *const Job) };
     job.outcome.store(0, Ordering::Release);
     // SAFETY: every pointer in the job points into its slot, as `set_up_and_exec` requires.
-    let (step, errno) = unsafe { set_up_and_exec(job) };
+    let Err((step, errno)) = unsafe { set_up_and_exec(job) };
     job.outcome.store(encode_failure(step, errno as i32), Ordering::Release);
     loop {
         // SAFETY: this exits only the child.
@@ -89,24 +90,28 @@ fn padded<const N: usize>(given: [usize; N]) -> [usize; 5] {
     args
 }
 
-/// Runs every setup step and executes the program. Returns only on failure, with the step and its errno.
+/// A failed step with its errno.
+type Failed = (Step, isize);
+
+/// Makes a system call and evaluates to its result. If the call fails, the function returns `step` with the errno.
+macro_rules! step {
+    ($step:expr, $number:expr $(, $arg:expr)*) => {{
+        let given = [$($arg as usize),*];
+        let result = raw($number, padded(given));
+        if result < 0 {
+            return Err(($step, -result));
+        }
+        result
+    }};
+}
+
+/// Runs every setup step and executes the program. Returns only on failure.
 ///
 /// # Safety
 /// The same as for [`child_main`].
-unsafe fn set_up_and_exec(job: &Job) -> (Step, isize) {
-    macro_rules! step {
-        ($step:expr, $number:expr $(, $arg:expr)*) => {{
-            let given = [$($arg as usize),*];
-            let result = raw($number, padded(given));
-            if result < 0 {
-                return ($step, -result);
-            }
-            result
-        }};
-    }
+unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
     let head = &job.head;
-    // SAFETY: all pointers come from the job. Once the table is unshared, the descriptors are the child's own
-    // copies.
+    // SAFETY: all pointers come from the job.
     unsafe {
         if job.cgroup >= 0 {
             let file = c"cgroup.procs".as_ptr();
@@ -115,11 +120,76 @@ unsafe fn set_up_and_exec(job: &Job) -> (Step, isize) {
             let entered = raw(libc::SYS_write, [procs as usize, c"0".as_ptr() as usize, 1, 0, 0]);
             raw(libc::SYS_close, [procs as usize, 0, 0, 0, 0]);
             if entered < 0 {
-                return (Step::Cgroup, -entered);
+                return Err((Step::Cgroup, -entered));
             }
         }
         step!(Step::Session, libc::SYS_setsid);
 
+        set_up_descriptors(job)?;
+
+        // This fails if the keeper's own limit has been lowered since. The child then keeps the lower limit.
+        let files = job.inherited.files.as_ptr() as usize;
+        raw(libc::SYS_prlimit64, [0, libc::RLIMIT_NOFILE as usize, files, 0, 0]);
+        let mut i = 0;
+        while i < head.limits as usize {
+            let limit = job.limits.add(i);
+            step!(Step::Limits, libc::SYS_prlimit64, 0, (*limit).resource, &raw const (*limit).soft, 0);
+            i += 1;
+        }
+        if head.flags & HAS_NICE != 0 {
+            step!(Step::Nice, libc::SYS_setpriority, libc::PRIO_PROCESS, 0, head.nice);
+        }
+        if head.flags & HAS_UMASK != 0 {
+            raw(libc::SYS_umask, [head.umask as usize, 0, 0, 0, 0]);
+        }
+        if head.flags & HAS_IDS != 0 {
+            step!(Step::Groups, libc::SYS_setgroups, head.groups, job.groups);
+            step!(Step::Group, libc::SYS_setresgid, head.gid, head.gid, head.gid);
+            step!(Step::User, libc::SYS_setresuid, head.uid, head.uid, head.uid);
+        }
+        if head.flags & BOUND != 0 {
+            // This must follow the change of user, which would clear the setting. The signal is not sent if
+            // the keeper has already died, so check the parent as well.
+            step!(Step::Lease, libc::SYS_prctl, libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
+            if raw(libc::SYS_getppid, [0; 5]) != job.keeper_pid as isize {
+                return Err((Step::Lease, libc::ESRCH as isize));
+            }
+        }
+        if head.flags & HAS_DIRECTORY != 0 {
+            step!(Step::Directory, libc::SYS_chdir, job.directory);
+        }
+
+        if !job.own_pid.is_null() {
+            write_own_pid(job.own_pid);
+        }
+
+        raw(libc::SYS_prctl, [libc::PR_SET_TIMERSLACK as usize, job.inherited.slack, 0, 0, 0]);
+
+        // The clone has reset the signal handlers, but ignored signals are still ignored.
+        let default = [0usize; 4];
+        i = 1;
+        while i <= 64 {
+            if job.inherited.ignored >> (i - 1) & 1 == 1 {
+                raw(libc::SYS_rt_sigaction, [i, default.as_ptr() as usize, 0, 8, 0]);
+            }
+            i += 1;
+        }
+        let none = 0u64;
+        raw(libc::SYS_rt_sigprocmask, [SIG_SETMASK, &raw const none as usize, 0, 8, 0]);
+        let failed =
+            raw(libc::SYS_execve, [job.program as usize, job.argv as usize, job.envp as usize, 0, 0]);
+        Err((Step::Execute, -failed))
+    }
+}
+
+/// Gives the child its own descriptor table, with the standard and additional descriptors in their places.
+///
+/// # Safety
+/// The same as for [`child_main`].
+unsafe fn set_up_descriptors(job: &Job) -> Result<(), Failed> {
+    // SAFETY: all pointers come from the job. Once the table is unshared, the descriptors are the child's own
+    // copies.
+    unsafe {
         // The child still shares the keeper's descriptor table, so it must not change any of the keeper's
         // descriptors before this call.
         let unshared = raw(
@@ -161,69 +231,28 @@ unsafe fn set_up_and_exec(job: &Job) -> (Step, isize) {
             step!(Step::Descriptors, libc::SYS_dup3, *moved.as_ptr().add(i), target, 0);
             i += 1;
         }
+    }
+    Ok(())
+}
 
-        // This fails if the keeper's own limit has been lowered since. The child then keeps the lower limit.
-        let files = job.inherited.files.as_ptr() as usize;
-        raw(libc::SYS_prlimit64, [0, libc::RLIMIT_NOFILE as usize, files, 0, 0]);
-        i = 0;
-        while i < head.limits as usize {
-            let limit = job.limits.add(i);
-            step!(Step::Limits, libc::SYS_prlimit64, 0, (*limit).resource, &raw const (*limit).soft, 0);
-            i += 1;
+/// Writes the child's PID in decimal, followed by a NUL byte.
+///
+/// # Safety
+/// `to` must have room for [`PID_DIGITS`] digits and the NUL byte.
+unsafe fn write_own_pid(to: *mut u8) {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        let mut left = raw(libc::SYS_getpid, [0; 5]) as usize;
+        let mut length = 0;
+        let mut rest = left;
+        while rest > 0 {
+            (rest, length) = (rest / 10, length + 1);
         }
-        if head.flags & HAS_NICE != 0 {
-            step!(Step::Nice, libc::SYS_setpriority, libc::PRIO_PROCESS, 0, head.nice);
+        to.add(length).write(0);
+        while length > 0 {
+            length -= 1;
+            to.add(length).write(b'0' + (left % 10) as u8);
+            left /= 10;
         }
-        if head.flags & HAS_UMASK != 0 {
-            raw(libc::SYS_umask, [head.umask as usize, 0, 0, 0, 0]);
-        }
-        if head.flags & HAS_IDS != 0 {
-            step!(Step::Groups, libc::SYS_setgroups, head.groups, job.groups);
-            step!(Step::Group, libc::SYS_setresgid, head.gid, head.gid, head.gid);
-            step!(Step::User, libc::SYS_setresuid, head.uid, head.uid, head.uid);
-        }
-        if head.flags & BOUND != 0 {
-            // This must follow the change of user, which would clear the setting. The signal is not sent if
-            // the keeper has already died, so check the parent as well.
-            step!(Step::Lease, libc::SYS_prctl, libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0);
-            if raw(libc::SYS_getppid, [0; 5]) != job.keeper_pid as isize {
-                return (Step::Lease, libc::ESRCH as isize);
-            }
-        }
-        if head.flags & HAS_DIRECTORY != 0 {
-            step!(Step::Directory, libc::SYS_chdir, job.directory);
-        }
-
-        if !job.own_pid.is_null() {
-            let mut left = raw(libc::SYS_getpid, [0; 5]) as usize;
-            let mut length = 0;
-            let mut rest = left;
-            while rest > 0 {
-                (rest, length) = (rest / 10, length + 1);
-            }
-            job.own_pid.add(length).write(0);
-            while length > 0 {
-                length -= 1;
-                job.own_pid.add(length).write(b'0' + (left % 10) as u8);
-                left /= 10;
-            }
-        }
-
-        raw(libc::SYS_prctl, [libc::PR_SET_TIMERSLACK as usize, job.inherited.slack, 0, 0, 0]);
-
-        // The clone has reset the signal handlers, but ignored signals are still ignored.
-        let default = [0usize; 4];
-        i = 1;
-        while i <= 64 {
-            if job.inherited.ignored >> (i - 1) & 1 == 1 {
-                raw(libc::SYS_rt_sigaction, [i, default.as_ptr() as usize, 0, 8, 0]);
-            }
-            i += 1;
-        }
-        let none = 0u64;
-        raw(libc::SYS_rt_sigprocmask, [SIG_SETMASK, &raw const none as usize, 0, 8, 0]);
-        let failed =
-            raw(libc::SYS_execve, [job.program as usize, job.argv as usize, job.envp as usize, 0, 0]);
-        (Step::Execute, -failed)
     }
 }

@@ -64,7 +64,7 @@ mod tests {
     fn checking_the_lock_does_not_look_like_a_running_keeper() {
         let state = std::env::temp_dir().join(format!("woodward-lock-{}", std::process::id()));
         std::fs::create_dir(&state).expect("a directory");
-        let lock = lock(&state).expect("a lock").expect("nobody has it");
+        let lock = lock(&state).expect("a lock").expect("it is not locked");
         let during = locked_by(&state);
         lock.set_len(0).expect("written");
         drop(lock);

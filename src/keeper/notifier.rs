@@ -51,8 +51,8 @@ impl Notifier {
     /// Sends the queued messages. Returns false if some still do not fit.
     pub fn flush(&mut self) -> bool {
         let waiting = std::mem::take(&mut self.queue);
-        let told = waiting.iter().take_while(|text| self.try_send(text, None)).count();
-        self.queue = waiting.into_iter().skip(told).collect();
+        let sent = waiting.iter().take_while(|text| self.try_send(text, None)).count();
+        self.queue = waiting.into_iter().skip(sent).collect();
         self.queue.is_empty()
     }
 

@@ -156,37 +156,11 @@ impl Keeper {
                 let cgroup = if cgroup { Some(descriptors.next().ok_or(())?) } else { None };
                 let targets = targets.as_slice();
                 let extras = targets.iter().copied().zip(descriptors.by_ref().take(targets.len())).collect();
-                let entry = self.table.get_mut(slot).ok_or(())?;
-                let stopping =
-                    matches!(self.shutdown.stage, ShutdownStage::Terminated { .. } | ShutdownStage::Killed);
-                if stopping || entry.state() != EntryState::Idle || generation <= entry.generation {
-                    if let Some(channel) = &mut self.daemon.channel {
-                        channel.refused.push_back((slot, generation));
-                    }
-                    return Ok(());
-                }
-                (entry.generation, entry.pid) = (generation, 0);
-                if entry.image.is_none() {
-                    // The slot has no image, because the descriptors of its definition were lost.
-                    self.table.set_state(slot, EntryState::Failed(NO_DESCRIPTORS));
-                    return Ok(());
-                }
-                self.table.set_state(slot, EntryState::Waiting);
                 let additions = additions.to_vec();
-                self.start_queue.push_back(QueuedStart { slot, generation, cgroup, extras, additions });
-                self.start_queued(now);
+                self.queue_start(QueuedStart { slot, generation, cgroup, extras, additions }, now)?;
             }
             Order::Signal { slot, generation, signal, group } => {
-                let Some(entry) = self.table.get(slot).filter(|e| e.generation == generation) else {
-                    return Ok(());
-                };
-                if entry.is_alive() {
-                    entry.signal(i32::from(signal), group);
-                } else if entry.state() == EntryState::Waiting
-                    && matches!(i32::from(signal), libc::SIGTERM | libc::SIGKILL)
-                {
-                    self.cancel_start(slot);
-                }
+                self.signal_generation(slot, generation, i32::from(signal), group);
             }
             Order::Follow { slot, generation, pid } => {
                 if !self.follow(slot, generation, pid)
@@ -236,16 +210,7 @@ impl Keeper {
                     }
                 }
             }
-            Order::Notify { text } => {
-                if text.split(|&byte| byte == b'\n').any(|line| line == b"READY=1") {
-                    // Startup is complete, so memory can be released. Wait a second, because the last startup
-                    // requests are still in transit.
-                    self.trim_at = Some(now + SECOND);
-                }
-                if let Some(listener) = &mut self.notifier {
-                    listener.notify(text);
-                }
-            }
+            Order::Notify { text } => self.forward_notification(text, now),
             Order::Begin { term, hold } => self.begin_term(term, hold)?,
             Order::Bind { group, term, cgroup, messages } => {
                 let files = if cgroup { descriptors.next().zip(descriptors.next()) } else { None };
@@ -262,6 +227,53 @@ impl Keeper {
             }
         }
         Ok(())
+    }
+
+    /// Queues a start, or refuses it if the slot is busy, the generation is outdated or the services are being
+    /// terminated. Fails if the slot does not exist.
+    fn queue_start(&mut self, start: QueuedStart, now: u64) -> Result<(), ()> {
+        let (slot, generation) = (start.slot, start.generation);
+        let entry = self.table.get_mut(slot).ok_or(())?;
+        let stopping =
+            matches!(self.shutdown.stage, ShutdownStage::Terminated { .. } | ShutdownStage::Killed);
+        if stopping || entry.state() != EntryState::Idle || generation <= entry.generation {
+            if let Some(channel) = &mut self.daemon.channel {
+                channel.refused.push_back((slot, generation));
+            }
+            return Ok(());
+        }
+        (entry.generation, entry.pid) = (generation, 0);
+        if entry.image.is_none() {
+            // The slot has no image, because the descriptors of its definition were lost.
+            self.table.set_state(slot, EntryState::Failed(NO_DESCRIPTORS));
+            return Ok(());
+        }
+        self.table.set_state(slot, EntryState::Waiting);
+        self.start_queue.push_back(start);
+        self.start_queued(now);
+        Ok(())
+    }
+
+    /// Sends a signal to a generation. SIGTERM and SIGKILL also cancel a start that is still queued.
+    fn signal_generation(&mut self, slot: u32, generation: u64, signal: i32, group: bool) {
+        let Some(entry) = self.table.get(slot).filter(|entry| entry.generation == generation) else { return };
+        if entry.is_alive() {
+            entry.signal(signal, group);
+        } else if entry.state() == EntryState::Waiting && matches!(signal, libc::SIGTERM | libc::SIGKILL) {
+            self.cancel_start(slot);
+        }
+    }
+
+    /// Passes an sd_notify message from the daemon to the service manager.
+    fn forward_notification(&mut self, text: &[u8], now: u64) {
+        if text.split(|&byte| byte == b'\n').any(|line| line == b"READY=1") {
+            // Startup is complete, so memory can be released. Wait a second, because the last startup
+            // requests are still in transit.
+            self.trim_at = Some(now + SECOND);
+        }
+        if let Some(listener) = &mut self.notifier {
+            listener.notify(text);
+        }
     }
 
     /// Handles a request whose descriptors did not arrive.

@@ -2,6 +2,9 @@
 //!
 //! It has no pool, redirects or retries, because only the caller knows whether a request may
 //! be repeated. It distinguishes a request that was certainly not sent from one whose outcome is unknown.
+//!
+//! Every client that uses hyper is set up here: [`Connection`] for etcd and webhooks, [`request_once`] for a
+//! daemon's control socket, and [`tunnel`] for proxies.
 
 use std::fmt;
 use std::io;
@@ -9,8 +12,10 @@ use std::net::SocketAddr;
 
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper::{Request, Response, header};
+use hyper::client::conn::http1::{Builder, SendRequest};
+use hyper::ext::ReasonPhrase;
+use hyper::header::HeaderValue;
+use hyper::{Method, Request, Response, Uri, header};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -150,11 +155,7 @@ impl Connection {
             (true, Some(tls)) => Box::new(tls.connect(&place.host, stream).await?),
             (true, None) => return Err(io::Error::other("TLS is not configured for this https:// URL")),
         };
-        let (sender, connection) = handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        let driver = spawn(async move {
-            // Errors also reach the caller through the request.
-            let _ = connection.await;
-        });
+        let (sender, driver) = handshake(&Builder::new(), stream).await.map_err(io::Error::other)?;
         Ok(Connection { sender, driver })
     }
 
@@ -194,6 +195,69 @@ impl Connection {
     }
 }
 
+/// Starts HTTP on a stream. Returns the sender of requests, and the task that drives the connection until it
+/// closes.
+async fn handshake(
+    options: &Builder,
+    stream: impl Stream + 'static,
+) -> hyper::Result<(SendRequest<Full<Bytes>>, JoinHandle<()>)> {
+    let (sender, connection) = options.handshake(TokioIo::new(stream)).await?;
+    let driver = spawn(async move {
+        // Errors also reach the caller through the request.
+        let _ = connection.with_upgrades().await;
+    });
+    Ok((sender, driver))
+}
+
+/// Sends a request without a body on a stream that leads to a daemon, and returns when the response head has
+/// arrived. The stream is closed when the response has been read or dropped.
+pub(crate) async fn request_once(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    method: Method,
+    uri: Uri,
+) -> hyper::Result<Response<Incoming>> {
+    let mut request = Request::new(Full::default());
+    *request.method_mut() = method;
+    *request.uri_mut() = uri;
+    request.headers_mut().insert(header::HOST, HeaderValue::from_static("w"));
+    let (mut sender, _) = handshake(&Builder::new(), stream).await?;
+    sender.send_request(request).await
+}
+
+/// Opens a tunnel to `place` through the proxy at the other end of `stream`. `authorization` is the value of the
+/// `Proxy-Authorization` header.
+pub(crate) async fn tunnel(
+    stream: TcpStream,
+    place: &Place,
+    authorization: Option<&str>,
+) -> Result<TcpStream, String> {
+    let mut request = Request::connect(place.authority()).header(header::HOST, place.authority());
+    if let Some(authorization) = authorization {
+        request = request.header(header::PROXY_AUTHORIZATION, authorization);
+    }
+    let request = request.body(Full::default()).map_err(|error| error.to_string())?;
+    let failed = |error: hyper::Error| error_chain(&error);
+    // Header names get their usual capitals, in case a proxy compares them exactly.
+    let (sender, driver) =
+        handshake(Builder::new().title_case_headers(true), stream).await.map_err(failed)?;
+    let mut connection = Connection { sender, driver };
+    let response = connection.sender.send_request(request).await.map_err(failed)?;
+    let status = response.status();
+    if !status.is_success() {
+        let reason = response.extensions().get::<ReasonPhrase>();
+        let status = match reason.map(|reason| String::from_utf8_lossy(reason.as_bytes())) {
+            Some(reason) => format!("{} {reason}", status.as_str()),
+            None => status.to_string(),
+        };
+        return Err(format!("it responded with {status}"));
+    }
+    // In TLS the client sends first, so hyper cannot have read anything from inside the tunnel.
+    let upgraded = hyper::upgrade::on(response).await.map_err(failed)?;
+    let parts =
+        upgraded.downcast::<TokioIo<TcpStream>>().expect("hyper returns the stream that it was given");
+    Ok(parts.io.into_inner())
+}
+
 /// Reads a whole response body.
 pub async fn whole(body: Incoming) -> Result<Bytes, String> {
     let body = Limited::new(body, MAX_BODY).collect().await.map_err(|error| error.to_string())?;
@@ -218,7 +282,43 @@ pub(crate) fn is_loopback(host: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
+
+    /// Opens a tunnel through a proxy that sends `response`, and returns what the client then reads from it.
+    async fn through_proxy(response: &'static str) -> Result<u8, String> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (mut proxy, _) = listener.accept().await.unwrap();
+        spawn(async move {
+            let expected =
+                "CONNECT [::1]:443 HTTP/1.1\r\nHost: [::1]:443\r\nProxy-Authorization: Basic eA==\r\n\r\n";
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(proxy.read_u8().await.unwrap());
+            }
+            assert_eq!(String::from_utf8_lossy(&request), expected);
+            proxy.write_all(response.as_bytes()).await.unwrap();
+            if let Ok(byte) = proxy.read_u8().await {
+                proxy.write_u8(byte + 1).await.unwrap();
+            }
+        });
+        let place = Place::read("https://[::1]", None).unwrap();
+        let mut stream = tunnel(client, &place, Some("Basic eA==")).await?;
+        stream.write_u8(1).await.unwrap();
+        Ok(stream.read_u8().await.unwrap())
+    }
+
+    #[tokio::test]
+    async fn a_tunnel_carries_data_and_a_refusal_keeps_the_reason_of_the_proxy() {
+        assert_eq!(through_proxy("HTTP/1.0 200 Connection established\r\n\r\n").await, Ok(2));
+        assert_eq!(through_proxy("HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await, Ok(2));
+        let refused = |status: &str| Err(format!("it responded with {status}"));
+        assert_eq!(through_proxy("HTTP/1.1 403 Forbidden\r\n\r\n").await, refused("403 Forbidden"));
+        assert_eq!(through_proxy("HTTP/1.1 403 Port denied\r\n\r\n").await, refused("403 Port denied"));
+        assert!(through_proxy("SSH-2.0\r\n\r\n").await.is_err());
+    }
 
     #[test]
     fn only_plain_http_to_another_host_is_exposed() {

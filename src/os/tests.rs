@@ -359,7 +359,7 @@ async fn spared_processes_survive_a_new_daemon_and_their_cgroup_is_removed_later
     // This service's main process is running, but the next keeper does not know it.
     let mut lost = launch("t/lost", "exec sleep 1000", KillMode::Process);
     let lost = lost.started().await;
-    let group = bed.os.client.group("t/alone", 1).expect("a control group");
+    let group = bed.os.client.group("t/alone", 1).expect("a cgroup");
 
     let next = Os::connect(library().expect("a keeper"), bed.dir.path()).await.expect("connected");
     assert!(!is_dead(job) && is_dead(lost));
@@ -390,7 +390,7 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
         let mut events = launch(script, 1);
         events.started().await;
         events.emptied().await;
-        let before = bed.os.client.group(path, 1).expect("a control group");
+        let before = bed.os.client.group(path, 1).expect("a cgroup");
         let begun = clock::now();
         let mut events = launch("exec sleep 1000", 2);
         let pid = events.started().await;
@@ -404,7 +404,7 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
             let expected = if same { pressure::Source::Machine } else { pressure::Source::Group };
             assert_eq!(source, expected, "{path}");
         }
-        let after = bed.os.client.group(path, 2).expect("a control group");
+        let after = bed.os.client.group(path, 2).expect("a cgroup");
         assert_eq!(before == after, same, "{path}: {before:?}, {after:?}");
         assert!(bed.os.owns(path, 2, pid) && !bed.os.owns(path, 1, pid), "{path}");
         // Read the generation's time before the total, because its shell may still be using CPU.
@@ -437,7 +437,7 @@ impl Bed {
         let mut events = self.launch(program, 1);
         events.started().await;
         assert_eq!(events.emptied().await, ExitStatus::Signal(libc::SIGKILL));
-        self.os.client.group(path, 1).expect("a control group")
+        self.os.client.group(path, 1).expect("a cgroup")
     }
 }
 
@@ -527,9 +527,9 @@ async fn a_crash_loop_reuses_one_cgroup_until_it_is_removed_or_subdivided() {
         let mut events = bed.launch_as(program("t/loop", &["false"]), generation, |_| ());
         events.started().await;
         events.emptied().await;
-        let group = bed.os.client.group("t/loop", generation).expect("a control group");
+        let group = bed.os.client.group("t/loop", generation).expect("a cgroup");
         match generation {
-            3 => std::fs::remove_dir(group.directory()).expect("nobody is in it"),
+            3 => std::fs::remove_dir(group.directory()).expect("the cgroup is empty"),
             6 => std::fs::create_dir(group.directory().join("below")).expect("made"),
             _ => {}
         }
@@ -548,7 +548,7 @@ async fn a_start_through_the_stage_also_removes_the_previous_cgroup() {
     };
     let mut events = launch(1);
     events.started().await;
-    let former = bed.os.client.group("t/a", 1).expect("a control group");
+    let former = bed.os.client.group("t/a", 1).expect("a cgroup");
     bed.os.kill("t/a", 1);
     events.emptied().await;
     assert!(former.directory().exists());
@@ -565,7 +565,7 @@ async fn adopting_a_service_removes_limits_that_are_no_longer_configured() {
     events.started().await;
     let home = match Controller::Pids.home() {
         Home::V1(own) => own.join(cgroup::instance_id(bed.dir.path()).expect("a number")).join("t/a"),
-        Home::V2 => bed.os.client.limits_state("t/a").0.expect("a control group"),
+        Home::V2 => bed.os.client.limits_state("t/a").0.expect("a cgroup"),
         Home::Nowhere => panic!("this test needs the pids controller"),
     };
     let limit = || std::fs::read_to_string(home.join("pids.max")).expect("it has the controller");
@@ -767,7 +767,7 @@ async fn without_cgroups_a_notification_sent_before_the_start_report_is_delivere
     nix::unistd::read(&reader, &mut word).expect("a pipe");
     assert_eq!(&word, b"sent");
     bed.os.client.notify_flush.get().expect("a server")();
-    assert!(notices.try_recv().is_err(), "nobody knows whose it is");
+    assert!(notices.try_recv().is_err(), "its sender is unknown");
     events.started().await;
     let notice = tokio::time::timeout(crate::wait::timeout(), notices.recv()).await;
     assert_eq!(notice.expect("in time"), Some(notify::Notice::Ready));

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use super::{Resource, WorkerPlan};
+use crate::util::mounts::{self, Mount};
 use crate::util::values::quantities;
 
 /// The cgroup limits of a service. `None` means no limit.
@@ -184,7 +185,7 @@ pub fn without_leaf(group: &str) -> &str {
 
 fn locate_controller(controller: Controller) -> (Home, PathBuf) {
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mounts = mounts::read().unwrap_or_default();
     let writable = |file: &Path| nix::unistd::access(file, nix::unistd::AccessFlags::W_OK).is_ok();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':');
@@ -192,26 +193,20 @@ fn locate_controller(controller: Controller) -> (Home, PathBuf) {
             continue;
         };
         let own = without_leaf(own);
-        let place = |is: &dyn Fn(&str) -> bool| {
-            mounts.lines().find_map(|mount| {
-                let (before, after) = mount.split_once(" - ")?;
-                let mut fields = before.split(' ').skip(3);
-                let (root, at) = (fields.next()?, fields.next()?);
-                let below = Path::new(own).strip_prefix(root).ok()?;
-                is(after).then(|| Path::new(at).join(below))
-            })
+        let place = |is: &dyn Fn(&Mount) -> bool| {
+            mounts.iter().filter(|mount| is(mount)).find_map(|mount| mount.locate(own))
         };
         if names.is_empty() {
-            let Some(dir) = place(&|after| after.starts_with("cgroup2 ")) else { continue };
+            let Some(dir) = place(&|mount| mount.file_system == "cgroup2") else { continue };
             // The cgroup of a login shell lacks most controllers, but root can enable them in its ancestors.
             let mut above = dir.ancestors().take_while(|dir| writable(&dir.join("cgroup.subtree_control")));
             if above.any(|dir| controller.is_in(dir)) {
                 return (Home::V2, dir);
             }
         } else if names.split(',').any(|name| name == controller.v1_name()) {
-            let is = |after: &str| {
-                let options = after.rsplit(' ').next().unwrap_or_default();
-                after.starts_with("cgroup ") && options.split(',').any(|o| o == controller.v1_name())
+            let is = |mount: &Mount| {
+                mount.file_system == "cgroup"
+                    && mount.super_options.split(',').any(|option| option == controller.v1_name())
             };
             if let Some(dir) = place(&is).filter(|dir| writable(dir)) {
                 return (Home::V1(dir.clone()), dir);

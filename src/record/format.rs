@@ -6,6 +6,7 @@ use std::time::Duration;
 use woodward_engine::Exit;
 
 pub use crate::util::values::durations::{about, span};
+use crate::util::values::timestamps;
 
 /// Returns the time of day, such as `03:12:40`. `at` is in milliseconds since 1970 (UTC), and `zone` is the
 /// UTC offset in seconds.
@@ -24,15 +25,10 @@ pub fn clock_ms(at: u64, zone: i32) -> String {
     format!("{}.{:03}", clock(at, zone), at % 1000)
 }
 
-/// The last millisecond of the year 9999. RFC 3339 cannot express a later time, so later times are shown as this date.
-const LAST_TIME: u64 = 253_402_300_799_999;
-
 /// Returns the date, such as `2026-11-21`.
 pub fn day(at: u64, zone: i32) -> String {
     let local = i64::try_from(at / 1000).unwrap_or(0) + i64::from(zone);
-    let time =
-        std::time::UNIX_EPOCH + Duration::from_secs(u64::try_from(local).unwrap_or(0).min(LAST_TIME / 1000));
-    humantime::format_rfc3339_seconds(time).to_string().chars().take(10).collect()
+    timestamps::utc(Duration::from_secs(u64::try_from(local).unwrap_or(0))).date().to_string()
 }
 
 /// Returns an RFC 3339 timestamp with a UTC offset, such as `2026-11-21T03:12:40.118+01:00`.
@@ -43,14 +39,12 @@ pub fn stamp(at: u64, zone: i32) -> String {
 
 /// Returns an RFC 3339 timestamp in UTC, with milliseconds.
 pub fn rfc3339(at: u64) -> String {
-    humantime::format_rfc3339_millis(std::time::UNIX_EPOCH + Duration::from_millis(at.min(LAST_TIME)))
-        .to_string()
+    timestamps::format(Duration::from_millis(at), 3)
 }
 
 /// Parses an RFC 3339 timestamp in UTC into milliseconds since 1970. Returns `None` if it is invalid.
 pub fn from_rfc3339(text: &str) -> Option<u64> {
-    let since = humantime::parse_rfc3339(text).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;
-    u64::try_from(since.as_millis()).ok()
+    timestamps::parse(text)
 }
 
 /// Returns the name of a signal, such as `SIGTERM`, or `signal 64` if it has none.
@@ -151,7 +145,7 @@ mod tests {
     #[test]
     fn a_time_after_the_year_9999_is_shown_as_its_last_day() {
         assert_eq!(day(u64::MAX, 3600), "9999-12-31");
-        assert_eq!(day(LAST_TIME, 3600), "9999-12-31");
+        assert_eq!(day(253_402_300_799_999, 3600), "9999-12-31");
         assert_eq!(rfc3339(u64::MAX), "9999-12-31T23:59:59.999Z");
     }
 }

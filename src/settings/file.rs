@@ -36,7 +36,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let pipe = dir.path().join("pipe");
         nix::unistd::mkfifo(&pipe, Mode::S_IRWXU).expect("a pipe can be made");
-        let error = read_within(&pipe, Duration::from_millis(200)).expect_err("nobody writes");
+        let error = read_within(&pipe, Duration::from_millis(200)).expect_err("the pipe has no writer");
         assert_eq!(error.kind(), ErrorKind::TimedOut);
         let writes = std::thread::spawn({
             let pipe = pipe.clone();

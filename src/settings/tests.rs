@@ -113,7 +113,7 @@ fn the_example_names_every_key_with_its_default() {
         .lines()
         .filter_map(|line| line.strip_prefix('#')?.split_once(" = "))
         .map(|(key, value)| {
-            let known = keys::find(key).unwrap_or_else(|| panic!("{key} is no key"));
+            let known = keys::find(key).unwrap_or_else(|| panic!("{key} is not a key"));
             assert_eq!(value.trim_matches('"'), known.default, "{key}");
             known.name
         })
@@ -200,7 +200,7 @@ fn settings_files_may_be_utf16_or_have_latin1_comments() {
     assert_eq!(read(b"# f\xfcr alle\nnode = \"n1\"\n"), Ok("n1".to_owned()));
     let wide: Vec<u8> = "\u{feff}node = \"n2\"\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(read(&wide), Ok("n2".to_owned()));
-    let refused = read(b"etcd_user = \"j\xfcrgen\"\n").expect_err("that is somebody else");
+    let refused = read(b"etcd_user = \"j\xfcrgen\"\n").expect_err("that would be a different user");
     assert!(refused.to_string().contains("save the file as UTF-8"), "{refused}");
 }
 

@@ -213,7 +213,7 @@ impl PlanFormatter<'_> {
         let all = self.by_crash_tolerance.len() == 1;
         for (patience, paths) in std::mem::take(&mut self.by_crash_tolerance) {
             let names: Vec<&str> = paths.iter().map(|path| format::leaf(path)).collect();
-            let whom = if all { "any child".to_owned() } else { names.join(", ") };
+            let subject = if all { "any child".to_owned() } else { names.join(", ") };
             let limit = if patience.never() {
                 "never exceeded, because the backoff delays spread the restarts over more than `period`"
                     .to_owned()
@@ -230,7 +230,7 @@ impl PlanFormatter<'_> {
                     format::span(patience.slowest)
                 ),
             };
-            self.text += &wrap_indented(&format!("restart limit for {whom}: {limit}{slow}"), 2);
+            self.text += &wrap_indented(&format!("restart limit for {subject}: {limit}{slow}"), 2);
         }
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod atomic_file;
 pub(crate) mod diagnostic;
 pub(crate) mod input;
+pub(crate) mod mounts;
 #[doc(hidden)]
 pub mod report;
 pub(crate) mod secrets;

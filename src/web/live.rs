@@ -160,9 +160,9 @@ impl Live {
     pub async fn remember(self: Arc<Live>) {
         loop {
             let endpoints = self.endpoints().await.unwrap_or_default();
-            let told = client::ask_all::<Vec<ChildUsage>>(&endpoints, "/v1/usage").await;
+            let responses = client::ask_all::<Vec<ChildUsage>>(&endpoints, "/v1/usage").await;
             // Daemons that are unreachable, or from an earlier release, are skipped.
-            let all: Vec<ChildUsage> = told.into_iter().flatten().flatten().collect();
+            let all: Vec<ChildUsage> = responses.into_iter().flatten().flatten().collect();
             self.usage_history.add(&all, clock::wall());
             sleep(past::SAMPLE_INTERVAL).await;
         }
@@ -195,8 +195,8 @@ impl Live {
             if self.frames.receiver_count() == 0 {
                 known = None;
             } else {
-                let told = client::ask_all::<Report>(endpoints, "/v1/status").await;
-                if told.iter().any(Result::is_err) {
+                let responses = client::ask_all::<Report>(endpoints, "/v1/status").await;
+                if responses.iter().any(Result::is_err) {
                     // The events of an exiting daemon say why it exits, and may not have been read yet.
                     while let Ok(Some(Ok(fact))) = tokio::time::timeout(EVENT_BATCH_TIME, facts.recv()).await
                     {
@@ -205,10 +205,10 @@ impl Live {
                             break;
                         }
                     }
-                    return answers.without_silent(told).map(Some);
+                    return answers.without_silent(responses).map(Some);
                 }
                 let mut rows = Report::default();
-                told.into_iter().flatten().for_each(|report| rows.extend(report));
+                responses.into_iter().flatten().for_each(|report| rows.extend(report));
                 self.absent.note_rows(&rows);
                 rows.extend(self.absent_trees(endpoints, silent.is_some()).await);
                 known = Some(self.broadcast_status(endpoints, silent.as_ref(), known.take(), rows));
@@ -483,7 +483,7 @@ mod tests {
         crate::os::tests::wait_for_pending_execs();
         let found = client::look(None, &host).await.unwrap();
         assert_eq!(found.endpoints.len(), 1);
-        assert!(!live.have_daemons_changed(&found).await, "nobody is back yet");
+        assert!(!live.have_daemons_changed(&found).await, "no daemon is back yet");
         std::fs::remove_file(&killed).unwrap();
         *live.daemons.lock().unwrap() = Ok(found.clone());
         small_daemon(dir.path(), "two");
@@ -503,12 +503,16 @@ mod tests {
         let _page = live.frames.subscribe();
         let left = live.follow(&before).await.unwrap().expect("one is left");
         assert_eq!(left.endpoints.len(), 1);
-        let silent = left.silent.clone().expect("it is said");
-        assert!(silent.error.ends_with("two.sock: silent for 2s"), "nobody waits longer: {}", silent.error);
+        let silent = left.silent.clone().expect("the silent daemon is reported");
+        assert!(
+            silent.error.ends_with("two.sock: silent for 2s"),
+            "the short timeout applies: {}",
+            silent.error
+        );
         assert!(!live.have_daemons_changed(&left).await, "it still hangs");
         drop(listener);
         std::fs::remove_file(&hangs).unwrap();
-        assert!(live.have_daemons_changed(&left).await, "nobody is missing any more");
+        assert!(live.have_daemons_changed(&left).await, "no daemon is missing any more");
     }
 
     #[tokio::test]
@@ -579,9 +583,9 @@ mod tests {
         found.endpoints.insert(0, Endpoint { socket: hangs, ..found.endpoints[0].clone() });
         // This is the default scrape timeout of Prometheus.
         let read = tokio::time::timeout(Duration::from_secs(10), metrics::read_all(found)).await;
-        let told = read.expect("the others were not kept back");
-        let silent = told.silent.as_ref().expect("what is missing is said");
+        let responses = read.expect("the other daemons were not delayed");
+        let silent = responses.silent.as_ref().expect("the missing daemon is reported");
         assert!(silent.error.ends_with("two.sock: silent for 5s"), "{}", silent.error);
-        assert!(told.all.len() == 1 && metrics::text(&told).contains("\nwoodward_silent 1\n"));
+        assert!(responses.all.len() == 1 && metrics::text(&responses).contains("\nwoodward_silent 1\n"));
     }
 }

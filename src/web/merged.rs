@@ -43,15 +43,15 @@ impl MergedQuery<'_> {
     }
 
     async fn fetch(&self, endpoint: &Endpoint, follow: bool) -> Result<TimedItems, Problem> {
-        let told: Vec<Value> = client::ask(Method::GET, &endpoint.socket, &self.uri("")).await?;
+        let received: Vec<Value> = client::ask(Method::GET, &endpoint.socket, &self.uri("")).await?;
         // Only events and lines have a timestamp. Other items keep their order.
         let at = |value: &Value| value["at"].as_u64().unwrap_or_default();
         let facts = match self.address {
-            "events" => serde_json::from_value::<Vec<FactLine>>(Value::Array(told.clone())).ok(),
+            "events" => serde_json::from_value::<Vec<FactLine>>(Value::Array(received.clone())).ok(),
             _ => None,
         };
         let Some(facts) = facts else {
-            return Ok(told.into_iter().map(|value| (at(&value), value)).collect());
+            return Ok(received.into_iter().map(|value| (at(&value), value)).collect());
         };
         // Correct for changes of the clock. A daemon does that for clients that follow, so do the same here.
         // Other clients get the original timestamps and correct them themselves.
@@ -59,12 +59,12 @@ impl MergedQuery<'_> {
             true => (fact.at, serde_json::to_value(&fact).unwrap_or(value)),
             false => (fact.at, value),
         };
-        Ok(steady(facts).into_iter().zip(told).map(right).collect())
+        Ok(steady(facts).into_iter().zip(received).map(right).collect())
     }
 
     /// Sorts the items of all daemons by time, and keeps the requested number of the latest.
-    fn merge(&self, told: impl Iterator<Item = TimedItems>) -> Vec<Value> {
-        let mut all: TimedItems = told.flatten().collect();
+    fn merge(&self, received: impl Iterator<Item = TimedItems>) -> Vec<Value> {
+        let mut all: TimedItems = received.flatten().collect();
         all.sort_by_key(|(at, _)| *at);
         let asked = self.params.iter().find(|(name, _)| name == "n").and_then(|(_, n)| n.parse().ok());
         let most = asked.unwrap_or(if self.address == "logs" { DEFAULT_LINES } else { usize::MAX });
@@ -74,18 +74,18 @@ impl MergedQuery<'_> {
 
     /// Returns the merged items of the given daemons.
     pub async fn fetch_all(&self, there: &[Endpoint]) -> Result<Vec<Value>, Problem> {
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         for endpoint in there {
-            told.push(self.fetch(endpoint, false).await);
+            received.push(self.fetch(endpoint, false).await);
         }
-        Ok(self.merge(successes_or_first_error(told)?.into_iter()))
+        Ok(self.merge(successes_or_first_error(received)?.into_iter()))
     }
 
     /// Returns the availability figures of all daemons, for a period that spans all of theirs.
     pub async fn availability(&self, there: &[Endpoint]) -> Result<Availability, Problem> {
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         for endpoint in there {
-            told.push(client::ask::<Availability>(Method::GET, &endpoint.socket, &self.uri("")).await);
+            received.push(client::ask::<Availability>(Method::GET, &endpoint.socket, &self.uri("")).await);
         }
         let around = |one: Availability, other: Availability| Availability {
             records_since: one.records_since.min(other.records_since),
@@ -93,7 +93,7 @@ impl MergedQuery<'_> {
             until: one.until.max(other.until),
             rows: one.rows.into_iter().chain(other.rows).collect(),
         };
-        Ok(successes_or_first_error(told)?.into_iter().reduce(around).unwrap_or_default())
+        Ok(successes_or_first_error(received)?.into_iter().reduce(around).unwrap_or_default())
     }
 
     /// Returns the incidents of all daemons. The limit `n` applies to each daemon.
@@ -112,20 +112,20 @@ impl MergedQuery<'_> {
         there: &[Endpoint],
         is_let_in: impl Fn() -> bool + Send + 'static,
     ) -> Result<axum::response::Response, Problem> {
-        let mut told = Vec::new();
+        let mut received = Vec::new();
         for endpoint in there {
             let answer = client::open(Method::GET, &endpoint.socket, &self.uri("&n=0&follow=true")).await;
-            told.push(match answer {
-                Ok(answer) => self.fetch(endpoint, true).await.map(|told| (answer, told)),
+            received.push(match answer {
+                Ok(answer) => self.fetch(endpoint, true).await.map(|received| (answer, received)),
                 Err(problem) => Err(problem),
             });
         }
         let (news, mut coming) = mpsc::channel(256);
         let mut followers = JoinSet::new();
         let mut first = Vec::new();
-        for (answer, told) in successes_or_first_error(told)? {
-            followers.spawn(forward_new_lines(answer, AlreadySent::from_items(&told), news.clone()));
-            first.push(told);
+        for (answer, received) in successes_or_first_error(received)? {
+            followers.spawn(forward_new_lines(answer, AlreadySent::from_items(&received), news.clone()));
+            first.push(received);
         }
         let mut text: String =
             self.merge(first.into_iter()).iter().map(|value| format!("{value}\n")).collect();
@@ -146,11 +146,11 @@ impl MergedQuery<'_> {
 }
 
 /// Returns the successful results, or the first error if there are none.
-fn successes_or_first_error<T>(told: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
+fn successes_or_first_error<T>(received: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
     let (mut all, mut refused) = (Vec::new(), None);
-    for told in told {
-        match told {
-            Ok(told) => all.push(told),
+    for result in received {
+        match result {
+            Ok(received) => all.push(received),
             Err(problem) => refused = refused.or(Some(problem)),
         }
     }
@@ -186,9 +186,9 @@ struct AlreadySent {
 }
 
 impl AlreadySent {
-    fn from_items(told: &TimedItems) -> AlreadySent {
+    fn from_items(received: &TimedItems) -> AlreadySent {
         let mut seen = AlreadySent::default();
-        for (_, value) in told {
+        for (_, value) in received {
             if let Ok(fact) = FactLine::deserialize(value) {
                 seen.fact = Some(fact.seq);
             } else if let Ok(line) = Line::deserialize(value) {

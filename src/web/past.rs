@@ -58,12 +58,12 @@ impl UsageHistory {
     /// Adds a sample for each child, and forgets the children that were removed. A tree that reports nothing
     /// is kept, because its daemon is down and operators will want to see the hour before that.
     pub fn add(&self, children: &[ChildUsage], at: u64) {
-        let told: HashSet<&str> = children.iter().map(|child| tree_of(&child.path)).collect();
+        let reported: HashSet<&str> = children.iter().map(|child| tree_of(&child.path)).collect();
         let mut all = self.0.locked();
         let mut before = std::mem::take(&mut *all);
         let is_recent = |last: &Sample| at.saturating_sub(last.at) < MAX_AGE;
         let is_away = |path: &str, samples: &VecDeque<Sample>| {
-            !told.contains(tree_of(path)) && samples.back().is_some_and(is_recent)
+            !reported.contains(tree_of(path)) && samples.back().is_some_and(is_recent)
         };
         all.extend(before.extract_if(|path, samples| is_away(path, samples)));
         for child in children {

@@ -201,10 +201,15 @@ async fn serve_metrics(State(console): State<Console>, headers: HeaderMap) -> Ha
     let format = metrics::Format::accepted_by(accept.unwrap_or_default());
     let answers = console.live.answers().await.unwrap_or_default();
     let endpoints = answers.endpoints.clone();
-    let told = metrics::read_all(answers).await;
-    let answering: Vec<_> = endpoints.into_iter().filter(|endpoint| told.has_answer_from(endpoint)).collect();
-    let absent = console.live.absent_trees(&answering, told.all.is_empty() || told.silent.is_some()).await;
-    Ok(([(header::CONTENT_TYPE, format.content_type())], metrics::text_with_absent(&told, &absent, format))
+    let readings = metrics::read_all(answers).await;
+    let answering: Vec<_> =
+        endpoints.into_iter().filter(|endpoint| readings.has_answer_from(endpoint)).collect();
+    let absent =
+        console.live.absent_trees(&answering, readings.all.is_empty() || readings.silent.is_some()).await;
+    Ok((
+        [(header::CONTENT_TYPE, format.content_type())],
+        metrics::text_with_absent(&readings, &absent, format),
+    )
         .into_response())
 }
 

@@ -95,7 +95,7 @@ fn following_exits_when_the_daemon_exits() {
     assert!(matches!(told.next(), Some(Ok(_))), "it has reached the daemon");
     bed.client_ok(&["restart", "first"]);
     line.clear();
-    reader.read_line(&mut line).expect("what comes is told");
+    reader.read_line(&mut line).expect("new events are printed");
     assert!(line.contains("first is here"), "{line}");
     kill(bed.keeper_pid(), libc::SIGTERM);
     assert_eq!(bed.wait_for_exit().code(), Some(0));

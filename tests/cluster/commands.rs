@@ -197,7 +197,7 @@ fn groups_are_moved_and_drained_and_the_audit_proves_it() {
     let (text, code) = site.output("n1", &["move", "acs", "n2"]);
     assert_eq!((text.contains("n2 cannot run acs: drained by "), code), (true, Some(1)), "{text}");
     assert_eq!(site.output("n1", &["undrain", "n2"]).1, Some(0));
-    site.wait("the one that was told to hear of it", |_| {
+    site.wait("the notified node to receive it", |_| {
         let sheet = site.status_on("n1");
         let nodes = sheet["nodes"].as_array().cloned().unwrap_or_default();
         nodes.iter().any(|node| node["name"] == "n2" && node["drained"].is_null())
@@ -293,7 +293,7 @@ fn jobs_that_survive_a_service_stop_die_with_their_group() {
     kill(bed.keeper_pid(), libc::SIGKILL);
     kill(daemon, libc::SIGKILL);
     bed.wait_for_exit();
-    assert!(all_live(&of_n2[..1]), "nobody was there to end it");
+    assert!(all_live(&of_n2[..1]), "no keeper was running to kill it");
     site.start("n2");
     site.bed("n2").wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());
     assert!(!of_n2.into_iter().any(is_alive), "they were left by another keeper");
@@ -369,7 +369,7 @@ fn a_dead_node_with_more_groups_than_one_transaction_is_removed() {
     assert_eq!((code, owners(&site)), (Some(0), 1), "{text}");
     let keys = site.etcd.ctl(&["get", "", "--prefix", "--keys-only"]);
     let left: Vec<&str> = keys.lines().filter(|key| key.contains("/old") || key.contains("/n1/")).collect();
-    assert_eq!(left, Vec::<&str>::new(), "of the node, and of trees that nobody else has");
+    assert_eq!(left, Vec::<&str>::new(), "the keys of the node, and of trees that no other node has");
     site.stop();
 }
 
@@ -381,7 +381,7 @@ fn a_group_that_gave_up_everywhere_waits_for_an_operator() {
     let (text, _) = site.output("n2", &["status"]);
     assert!(text.contains("will not retry n1 for ") && text.contains("it gave up"), "{text}");
     site.crash("acs", "n2");
-    site.wait("nobody to have it", |sheet| sheet["groups"][0]["node"].is_null());
+    site.wait("the group to have no owner", |sheet| sheet["groups"][0]["node"].is_null());
     let why = || site.output("n1", &["why", "acs"]).0;
     site.wait("the reason", |_| {
         why().starts_with("acs is on no node: no node is able to run it: n1: gave up there")
@@ -392,7 +392,7 @@ fn a_group_that_gave_up_everywhere_waits_for_an_operator() {
 
     // A group that an operator has stopped stays down until an operator starts it.
     assert!(site.bed("n1").client(&["stop", "acs"]).status.success());
-    site.wait("nobody to have it", |sheet| sheet["groups"][0]["node"].is_null());
+    site.wait("the group to have no owner", |sheet| sheet["groups"][0]["node"].is_null());
     let (text, code) = site.output("n2", &["start", "acs"]);
     assert_eq!(code, Some(0), "{text}");
     assert!(text.contains("acs is on n1, epoch ") || text.contains("acs is on n2, epoch "), "{text}");

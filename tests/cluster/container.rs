@@ -31,7 +31,7 @@ fn a_container_moves_with_its_tree() {
         bed.wait("it to run elsewhere", |_| HOSTS.into_iter().find(|host| *host != first && runs(host)));
     let other = HOSTS.into_iter().find(|host| *host != first && *host != second).expect("three hosts");
     let woodward = program().canonicalize().expect("the program is built").display().to_string();
-    bed.wait("it to follow a person's wish", |bed| {
+    bed.wait("it to follow the operator's request", |bed| {
         // Repeating the move is harmless, and may be needed if etcd had no leader.
         bed.exec(other, &[&woodward, "cluster", "move", "t", other]);
         runs(other) && !runs(second)

@@ -355,7 +355,7 @@ impl Storage {
     /// Starts a writer and waits until it is writing.
     fn start_and_await_writer(&self, token: u64) -> Process {
         let mut writer = self.writer(token);
-        wait::until_some("somebody to write", || {
+        wait::until_some("a node to write", || {
             // The whole machine may stall for longer than `--fuse`, which kills the writer.
             if writer.child.try_wait().expect("it is ours").is_some() {
                 writer = self.writer(token);

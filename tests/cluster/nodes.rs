@@ -236,7 +236,7 @@ within = "1m"
     let told = |what: &str| fs::read_to_string(dir.join("mails")).unwrap_or_default().contains(what);
     nodes.nodes[1].wait("the first mail", |_| told("Subject: [woodward woodward] n0 cannot be fenced\n"));
     assert!(runs_nothing(&nodes.nodes[1]), "it runs though its node was not fenced");
-    fs::write(dir.join("mended"), "").expect("it can be mended");
+    fs::write(dir.join("mended"), "").expect("the file can be written");
     nodes.wait_until_up(1);
     nodes.wait_for_starts(&["n0", "n1"]);
     nodes.nodes[1].wait("the second mail", |_| {
@@ -275,7 +275,7 @@ fn a_group_moves_when_it_gives_up_or_on_request() {
     assert_eq!(stays.status.code(), Some(1), "{stays:?}");
     nodes.nodes[1].wait("the refusal", |bed| !events_of_kind(bed, "move_refused").is_empty());
     let refused = events_of_kind(&nodes.nodes[1], "move_refused");
-    let text = refused.last().expect("that is told")["text"].to_string();
+    let text = refused.last().expect("the refusal is recorded")["text"].to_string();
     assert!(text.contains("before_move") && text.contains("exit 1: no room"), "{text}");
     fs::write(nodes.shared.path().join("room"), "").expect("there is room now");
     nodes.nodes[0].client_ok(&["cluster", "move", "g", "n2"]);
@@ -302,7 +302,10 @@ fn a_stopped_node_leaves_cleanly_and_hands_over_its_groups() {
     assert!(
         given.last().expect("it was given")["text"].to_string().contains("its node was shut down cleanly")
     );
-    assert!(events_of_kind(&nodes.nodes[1], "node_dead").is_empty(), "nobody had to find it dead");
+    assert!(
+        events_of_kind(&nodes.nodes[1], "node_dead").is_empty(),
+        "the node left without being declared dead"
+    );
     // The last node has no other node to hand the group to.
     kill(nodes.nodes[1].keeper_pid(), libc::SIGTERM);
     assert!(nodes.nodes[1].wait_for_exit().success());
@@ -357,7 +360,7 @@ fn an_etcd_outage_stops_the_group_until_etcd_is_back() {
     let before = pids(&nodes.nodes[0]);
     nodes.etcd.freeze(0);
     nodes.nodes[0]
-        .wait("the end of its right to run", |bed| runs_nothing(bed) && !before.iter().any(|p| is_alive(*p)));
+        .wait("its lease to expire", |bed| runs_nothing(bed) && !before.iter().any(|p| is_alive(*p)));
     let node = &nodes.nodes[0];
     assert_eq!(
         (events_of_kind(node, "restart").len(), events_of_kind(node, "limit_exceeded").len()),
@@ -438,7 +441,7 @@ fn a_frozen_daemon_loses_its_groups_at_the_deadline_and_rejoins() {
     nodes.wait_until_up(1);
     assert!(!before.iter().any(|pid| is_alive(*pid)));
     kill(daemon, libc::SIGCONT);
-    nodes.nodes[0].wait("the node to join anew", |bed| events_of_kind(bed, "cluster_joined").len() >= 2);
+    nodes.nodes[0].wait("the node to join again", |bed| events_of_kind(bed, "cluster_joined").len() >= 2);
     assert!(runs_nothing(&nodes.nodes[0]));
     let node = &nodes.nodes[0];
     assert_eq!((events_of_kind(node, "restart").len(), events_of_kind(node, "limit_exceeded").len()), (0, 0));

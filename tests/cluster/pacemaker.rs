@@ -109,7 +109,7 @@ fn the_pcs_script_creates_missing_resources_and_updates_existing_ones() {
         shell.args(["-c", &generated(&["--format", "pcs"])]).env("CIB", place("cib")).env("PATH", path);
         let out = shell.output().expect("it starts");
         assert!(out.status.success(), "{}", text(&out));
-        let told = fs::read_to_string(place("cib.told")).expect("something was told");
+        let told = fs::read_to_string(place("cib.told")).expect("a command was recorded");
         fs::remove_file(place("cib.told")).expect("it is there");
         told
     };
@@ -304,7 +304,7 @@ fn the_exit_reason_is_reported_even_if_the_host_process_is_slow() {
     assert!(out.status.code() == Some(1), "{}", text(&out));
     assert!(text(&out).contains("ocf-exit-reason:t gave up: t/a ended: exit 3"), "{}", text(&out));
     assert!(act("stop").output().expect("it starts").status.success());
-    assert!(!place("told").exists(), "it was told a second time, from outside");
+    assert!(!place("told").exists(), "the command was run a second time, from outside");
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn run_fault(site: &Site, fault: &Fault, group: &str, lasts: Duration, beside: O
             });
         }
         Outcome::Nowhere => {
-            bed.wait(&format!("nobody to work on {group} ({fault:?})"), |bed| {
+            bed.wait(&format!("{group} to be inactive on all hosts ({fault:?})"), |bed| {
                 bed.active(group).is_none() && bed.active(&format!("{group}/local")).is_none()
             });
             sleep(lasts);

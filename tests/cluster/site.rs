@@ -25,13 +25,13 @@ pub struct Site {
 impl Site {
     /// Starts a site and waits until all groups run. Every group may run on all hosts; the first prefers h1,
     /// the second h2, and so on.
-    pub fn up(name: &str, groups: &[&str], rhythm: &Profile) -> Site {
+    pub fn up(name: &str, groups: &[&str], profile: &Profile) -> Site {
         let bed = Bed::up(name);
         bed.etcd();
         let groups = groups.iter().map(|group| (*group).to_owned()).collect();
-        let site = Site { bed, groups, own_clock: matches!(rhythm, Profile::FastOwnClock) };
+        let site = Site { bed, groups, own_clock: matches!(profile, Profile::FastOwnClock) };
         for host in HOSTS {
-            site.write_files(host, rhythm);
+            site.write_files(host, profile);
             site.start(host);
         }
         site.wait_until_active();
@@ -39,12 +39,12 @@ impl Site {
     }
 
     /// Writes a host's files: the settings, the trees, and the program whose `exec` can be made to hang.
-    fn write_files(&self, host: &str, rhythm: &Profile) {
+    fn write_files(&self, host: &str, profile: &Profile) {
         let etcd = HOSTS.map(|host| format!("\"http://{host}:2379\"")).join(", ");
         self.bed.write(host, "/etc/woodward/woodward.toml", &format!("etcd = [{etcd}]\n"));
         for (n, group) in self.groups.iter().enumerate() {
             let path = format!("/etc/woodward/trees/{group}.toml");
-            self.bed.write(host, &path, &tree(group, n, rhythm));
+            self.bed.write(host, &path, &tree(group, n, profile));
         }
         self.bed.write(host, "/usr/local/bin/worker", "#!/bin/sh\nexec sleep 100000\n");
         self.bed.shell(host, "chmod 755 /usr/local/bin/worker");
@@ -75,7 +75,7 @@ impl Site {
 
     /// Waits until a host is running `group`, and returns that host.
     pub fn owner(&self, group: &str) -> String {
-        self.bed.wait(&format!("somebody to work on {group}"), |bed| bed.active(group)).host
+        self.bed.wait(&format!("{group} to be active on a host"), |bed| bed.active(group)).host
     }
 
     /// Returns the PID of a host's keeper.
@@ -114,10 +114,10 @@ impl Site {
 pub const PATIENT_TIMING: &str = r#"{ beat = "500ms", hold = "15s", wait = "18s" }"#;
 
 /// Returns a tree whose services misbehave when a marker file appears in `/run/mischief`.
-fn tree(group: &str, n: usize, rhythm: &Profile) -> String {
+fn tree(group: &str, n: usize, profile: &Profile) -> String {
     let mut nodes = HOSTS.map(|host| format!("{host:?}"));
     nodes.rotate_left(n % HOSTS.len());
-    let timing = match rhythm {
+    let timing = match profile {
         Profile::Fast | Profile::FastOwnClock => "\"fast\"",
         Profile::LongLease => PATIENT_TIMING,
     };

@@ -122,7 +122,7 @@ fn a_storage_pair_loses_no_acknowledged_file_when_the_active_host_dies() {
         let dead = now();
         bed.run(&["kill", "h1"]);
         let read = |bed: &Bed| bed.lines("c1", "tail -n 1 /var/mission/reads").first()?.parse::<f64>().ok();
-        bed.wait("somebody to serve again", |bed| read(bed).filter(|at| *at > dead + 1.0));
+        bed.wait("a node to serve again", |bed| read(bed).filter(|at| *at > dead + 1.0));
         bed.wait("what was acknowledged before to be withdrawn", |bed| {
             bed.shell("c1", "[ -z \"$(ls /var/mission/done)\" ]").status.success()
         });

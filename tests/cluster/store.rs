@@ -255,7 +255,7 @@ fn requests_fail_without_a_quorum_and_resume_with_one() {
         etcd.freeze(1);
         assert_eq!(store.commit(put(&[], &key, 2), true).await, Answer::Unknown);
         assert_eq!(store.commit(put(&[], &key, 2), false).await, Answer::Unknown);
-        let error = message(store.read().await.expect_err("nobody can know"));
+        let error = message(store.read().await.expect_err("the state cannot be read"));
         assert!(error.starts_with("cannot reach etcd at http://127.0.0.1:"), "{error}");
         etcd.thaw(0);
         etcd.thaw(1);

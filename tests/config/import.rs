@@ -74,7 +74,7 @@ fn each_sample_database_produces_its_expected_trees() {
             compare(&dir.join("expected").join(&host).join("acs.toml"), &text, &mut wrong);
         }
     }
-    assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 writes it anew:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 regenerates it:\n{}", wrong.join("\n"));
 }
 
 /// Returns an input that contains one file from `damaged/`. The part of its name before the first `-`
@@ -120,7 +120,7 @@ fn every_damaged_file_is_refused_with_its_line_and_column() {
             Ok(_) => wrong.push(format!("{} was taken", file.display())),
         }
     }
-    assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 writes it anew:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 regenerates it:\n{}", wrong.join("\n"));
 }
 
 /// An ACS database in a temporary directory.
@@ -212,7 +212,7 @@ fn a_manually_edited_tree_is_not_overwritten_unless_forced() {
     let site = Site::new(&["a"]);
     site.import(&[], 0, &[]);
     let changed = site.text("gas01").replace("intensity = 5", "intensity = 6");
-    fs::write(site.tree("gas01"), &changed).expect("a change by hand");
+    fs::write(site.tree("gas01"), &changed).expect("a manual change");
     let output = [
         "edited manually, and differs",
         "-",
@@ -223,7 +223,7 @@ fn a_manually_edited_tree_is_not_overwritten_unless_forced() {
     site.import(&["--force"], 0, &["edited manually"]);
     site.import(&["--check"], 0, &["no tree changes"]);
 
-    fs::write(site.tree("gas01"), "id = \"mine\"\n").expect("a tree of somebody else");
+    fs::write(site.tree("gas01"), "id = \"mine\"\n").expect("an existing tree");
     site.import(&[], 1, &["was not written by an import"]);
     assert_eq!(site.text("gas01"), "id = \"mine\"\n");
 }

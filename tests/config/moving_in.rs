@@ -237,7 +237,7 @@ fn env_files_give_a_service_the_same_values_as_under_compose() {
         &output,
         &["a.env: woodward would parse URL, OLD differently", "b.env: woodward would parse RAW differently"],
     );
-    assert!(!bed.read("shop.toml").contains("s3c"), "what needs not stand in the tree does not");
+    assert!(!bed.read("shop.toml").contains("s3c"), "the secret is not copied into the tree");
     bed.run(&["shop.toml"]);
     bed.wait("its variables", |bed| bed.read("web") == "sql://db/x s3c$ret new \"$HOST\"\n");
     bed.stop();
@@ -256,7 +256,7 @@ fn limits_that_supervisord_raises_are_never_lowered() {
         let tree = bed.read("site.toml");
         tree.lines().find(|line| line.starts_with("defaults.limits")).map(str::to_owned)
     };
-    assert_eq!(limits("1024"), None, "everybody has as many");
+    assert_eq!(limits("1024"), None, "that is the default limit");
     let raised = limits("1025").unwrap_or_default();
     assert!(raised.starts_with("defaults.limits = { nofile = \"1025:"), "{raised}");
 }

@@ -82,7 +82,7 @@ fn settings_that_become_invalid_do_not_stop_running_services() {
     assert_eq!((bed.pid("t/a"), setting(&bed, "history_keep").0), (pid, "3".to_owned()));
     assert!(bed.client_ok(&["events", "--json"]).contains("keeping the previous settings"));
     kill(daemon_pid(&bed).expect("a daemon runs"), libc::SIGKILL);
-    bed.wait("the mended setting", |bed| {
+    bed.wait("the corrected setting", |bed| {
         bed.client(&["settings"]).status.success() && setting(bed, "history_keep").0 == "5"
     });
     bed.stop();

@@ -217,7 +217,7 @@ fn check_notes_a_shared_restart_limit_and_its_hint_works() {
     let check = |text: &str| {
         std::fs::write(&file, text).expect("a file can be written");
         let output = woodward(&["check", "--strict", file.to_str().expect("a path of letters")]);
-        assert_eq!(output.status.code(), Some(0), "a remark is no warning");
+        assert_eq!(output.status.code(), Some(0), "a remark is not a warning");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let children =

@@ -192,7 +192,7 @@ fn the_trees_that_come_with_woodward_are_valid() {
 fn the_schema_for_editors_is_up_to_date() {
     let mut wrong = Vec::new();
     compare(Path::new("supervisors/schema.json"), &tree::schema::schema(), &mut wrong);
-    assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 writes it anew:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "WOODWARD_UPDATE=1 regenerates it:\n{}", wrong.join("\n"));
 }
 
 #[test]
@@ -289,7 +289,8 @@ fn tree_files_are_read_in_common_encodings_and_line_endings() {
     }
     let given = read(&latin1(&text.replace("\"x\"", "\"gr\u{fc}n\""))).expect_err("it would be another word");
     assert!(given.contains("t.toml:7:15") && given.contains("0xFC") && given.contains("UTF-8"), "{given}");
-    let given = read(text.replace("\"x\"", "\u{201c}x\u{201d}").as_bytes()).expect_err("these are no quotes");
+    let given =
+        read(text.replace("\"x\"", "\u{201c}x\u{201d}").as_bytes()).expect_err("these are not valid quotes");
     assert!(given.contains("write \"x\""), "{given}");
 }
 

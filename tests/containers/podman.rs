@@ -160,7 +160,7 @@ fn a_container_restarts_whichever_of_its_processes_dies() {
     site.0.wait("its container to be gone", |_| site.containers() == ["analysis.page"]);
 
     let page = "analysis/page";
-    for whom in ["what stands for it", "the engine's monitor", "its first process"] {
+    for target in ["what stands for it", "the engine's monitor", "its first process"] {
         let before = site.0.generation(page);
         let own = site.0.pid(page);
         let found = Cell::new(None);
@@ -169,16 +169,17 @@ fn a_container_restarts_whichever_of_its_processes_dies() {
             found.get().is_some()
         });
         let (monitor, first) = found.get().expect("it was waited for");
-        let victim = match whom {
+        let victim = match target {
             "what stands for it" => own,
             "the engine's monitor" => monitor,
             _ => first,
         };
         kill(victim, libc::SIGKILL);
-        site.0.wait(&format!("a new container after the end of {whom}"), |bed| bed.generation(page) > before);
+        site.0
+            .wait(&format!("a new container after the end of {target}"), |bed| bed.generation(page) > before);
         site.0.wait_until_up();
-        assert!(!crate::support::bed::is_alive(first), "the old one lives on after the end of {whom}");
-        assert_eq!(site.containers(), ["analysis.page"], "after the end of {whom}");
+        assert!(!crate::support::bed::is_alive(first), "the old one lives on after the end of {target}");
+        assert_eq!(site.containers(), ["analysis.page"], "after the end of {target}");
     }
 
     let before = (site.0.generation(page), site.0.pid(page));

@@ -188,7 +188,7 @@ fn services_stop_however_the_program_exits() {
             host.kill().expect("it lives");
         }
         let _ = host.wait();
-        wait::until(&format!("{way}: no control group is left"), || cgroups(dir.path()).is_empty());
+        wait::until(&format!("{way}: no cgroup is left"), || cgroups(dir.path()).is_empty());
     }
 }
 
@@ -210,7 +210,7 @@ fn services_that_outlive_the_program_are_taken_over() {
     assert!(host.wait().expect("it ends").success());
     assert!(!is_alive(third), "stopped");
     // The keeper removes the cgroups as it exits, and the program waits only a limited time for that.
-    wait::until("no control group is left", || cgroups(dir.path()).is_empty());
+    wait::until("no cgroup is left", || cgroups(dir.path()).is_empty());
 }
 
 fn surviving_services_do_not_keep_the_programs_output_open() {

@@ -41,7 +41,7 @@ pub fn run(dir: &Path) -> ExitCode {
         let (mut daemon, found) =
             (Daemon { dir: dir.to_path_buf(), os, lease, term: Term(0), hold: None, number: 0 }, "found by");
         daemon.log(&format!("{found} {}: {:?}", std::process::id(), daemon.lease.found()));
-        let root = daemon.os.tree_group("db").expect("control groups").directory().to_path_buf();
+        let root = daemon.os.tree_group("db").expect("cgroups").directory().to_path_buf();
         daemon.log(&format!("root {}", root.parent().expect("a root").display()));
         if let (Some(held), Ok(hold)) = (daemon.lease.found(), fs::read_to_string(dir.join("beat"))) {
             let hold = Duration::from_millis(hold.parse().expect("a number"));
@@ -143,7 +143,7 @@ impl Daemon {
             }
             "kill" => self.os.kill(words[1], 1),
             "owns" => {
-                let processes = self.os.processes().expect("control groups");
+                let processes = self.os.processes().expect("cgroups");
                 let pids: Vec<i32> =
                     processes.iter().filter(|m| *m.path == *words[1]).flat_map(|m| m.pids.clone()).collect();
                 let owns = pids.iter().map(|&pid| self.os.owns(words[1], 1, pid).to_string());

@@ -283,14 +283,14 @@ fn a_frozen_keeper_is_killed_after_the_groups_that_it_guards() {
     // SIGCONT cannot wake a process that its cgroup has frozen.
     let group = PathBuf::from(bed.wait_for_line("root ", ""))
         .with_file_name(format!("frozen-{}", std::process::id()));
-    fs::create_dir(&group).expect("a control group");
+    fs::create_dir(&group).expect("a cgroup");
     fs::write(group.join("cgroup.procs"), bed.keeper.id().to_string()).expect("the keeper in it");
     fs::write(group.join("cgroup.freeze"), "1").expect("frozen");
     bed.wait_for_line("unguarded", "");
     bed.until("an empty group", || !is_alive(service) && bed.processes().is_empty());
     bed.wait_for_keeper_exit();
     bed.wait_for_line("no keeper: 75", "");
-    fs::remove_dir(&group).expect("nobody is left in it");
+    fs::remove_dir(&group).expect("the cgroup is empty");
 }
 
 fn a_daemon_without_its_keeper_kills_bound_groups_and_exits() {

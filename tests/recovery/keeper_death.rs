@@ -171,7 +171,7 @@ fn descendants_started_without_cgroups_stop_with_the_adopted_service_as_root() {
     let tree = format!("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {script:?}]\n");
     let file = bed.write("tree.toml", &tree);
     bed.run_as(65534, &[file.as_os_str()]);
-    bed.wait("it to have said whom it has started", |bed| bed.read("left").ends_with('\n'));
+    bed.wait("the PID of its child process", |bed| bed.read("left").ends_with('\n'));
     let left = bed.read("left").trim().parse().expect("a process id");
     bed.wait_until_up();
     let before = bed.pid("t/a");
@@ -179,7 +179,7 @@ fn descendants_started_without_cgroups_stop_with_the_adopted_service_as_root() {
     run_again(&mut bed);
     assert_eq!(bed.pid("t/a"), before);
     bed.client_ok(&["stop", "t/a"]);
-    bed.wait("the end of whom it has started", |_| !is_alive(left));
+    bed.wait("its child process to exit", |_| !is_alive(left));
     bed.stop();
 }
 
@@ -207,7 +207,7 @@ fn an_unobserved_exit_is_reported_and_the_service_restarted() {
     bed.wait("both to have said so", |bed| bed.read("log").lines().count() == 2);
     let (kept, ended) = (bed.pid("t/a"), bed.pid("t/b"));
     // The test adopts the orphans and reaps the service, which discards its exit status as init would.
-    nix::sys::prctl::set_child_subreaper(true).expect("allowed to everybody");
+    nix::sys::prctl::set_child_subreaper(true).expect("it needs no privileges");
     kill_keeper(&mut bed, true);
     kill(ended, libc::SIGKILL);
     nix::sys::wait::waitpid(nix::unistd::Pid::from_raw(ended), None).expect("it is ours now");

@@ -75,11 +75,11 @@ fn move_to_legacy_cgroup(bed: &Bed, path: &str, processes: &[i32]) {
     let own = bed.cgroup_dir(path);
     let id = path.rsplit('/').next().expect("a path has an id");
     let group = own.with_file_name(id).join(bed.generation(path).to_string());
-    fs::create_dir_all(&group).expect("a control group can be made");
+    fs::create_dir_all(&group).expect("a cgroup can be created");
     for pid in processes {
         fs::write(group.join("cgroup.procs"), pid.to_string()).expect("a process can be moved");
     }
-    fs::remove_dir(own).expect("nobody is left there");
+    fs::remove_dir(own).expect("the cgroup is empty");
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn leftover_processes_of_an_adopted_service_are_still_killed_as_root() {
         Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"s\"\ncommand = [\"sh\", \"-c\", {script:?}]\n"));
     let tree = bed.path().join("tree.toml").display().to_string();
     for death in ["daemon", "keeper", "daemon of the first release"] {
-        bed.wait("somebody to be left behind", |bed| bed.read("left").ends_with('\n'));
+        bed.wait("a leftover process", |bed| bed.read("left").ends_with('\n'));
         let (service, left) = (bed.pid("t/s"), bed.read("left").trim().parse().expect("a process"));
         if death == "keeper" {
             bed.kill_keeper();

@@ -70,11 +70,11 @@ impl Acs {
         .collect()
     }
 
-    /// Runs `harm`, and waits until `victim` has restarted and everything is up. Returns the paths of all
+    /// Runs `inject_fault`, and waits until `victim` has restarted and everything is up. Returns the paths of all
     /// restarted services.
-    fn restarted_by(&self, victim: &str, harm: impl FnOnce()) -> Vec<String> {
+    fn restarted_by(&self, victim: &str, inject_fault: impl FnOnce()) -> Vec<String> {
         let before = self.generations();
-        harm();
+        inject_fault();
         self.bed
             .wait(&format!("{victim} to be started again"), |_| self.generations()[victim] > before[victim]);
         self.bed.wait_until_up();
@@ -146,7 +146,7 @@ pub fn free_instance() -> Instance {
 #[test]
 fn a_hung_channel_is_restarted_with_only_its_logger() {
     let acs = Acs::up_with(&["check=500ms"]);
-    acs.bed.wait("everybody to have answered", |bed| {
+    acs.bed.wait("all services to respond", |bed| {
         let services = bed.status().into_iter().filter(|row| row["kind"] == "service");
         // The interface repository is not critical, so it is checked only once a minute.
         services
@@ -221,13 +221,13 @@ fn a_container_that_crashes_or_exits_restarts_alone_and_logs_in_again() {
     for (container, fault) in [("AcquisitionContainer", ["crash", "0"]), ("ScheduleContainer", ["exit", "7"])]
     {
         let path = format!("acs/containers/{container}");
-        let harm = || {
+        let inject_fault = || {
             assert!(
                 acs.ctl(&["fault", container, fault[0], fault[1]]).is_some(),
                 "{container} takes no fault"
             )
         };
-        assert_eq!(acs.restarted_by(&path, harm), [path.as_str()]);
+        assert_eq!(acs.restarted_by(&path, inject_fault), [path.as_str()]);
         acs.containers();
     }
 }

@@ -3,7 +3,9 @@
 
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
 
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::daemon_pid;
@@ -124,8 +126,8 @@ fn the_next_daemon_runs_queued_starts_without_counting_a_crash() {
 }
 
 /// Returns the stop deadlines of the services that have one, in the order of the tree.
-fn deadlines(bed: &Bed) -> Vec<SystemTime> {
-    bed.status().iter().filter_map(|row| humantime::parse_rfc3339(row["next"].as_str()?).ok()).collect()
+fn deadlines(bed: &Bed) -> Vec<Timestamp> {
+    bed.status().iter().filter_map(|row| row["next"].as_str()?.parse().ok()).collect()
 }
 
 #[test]
@@ -145,7 +147,8 @@ fn the_timeout_of_a_queued_stop_command_counts_from_its_launch() {
     kill(bed.keeper_pid(), libc::SIGCONT);
     bed.wait("all stop commands", |bed| bed.read("ran").len() == SERVICES);
     // Timestamps are rounded, so a difference of one millisecond means nothing.
-    let has_moved = |(now, before): &(SystemTime, &SystemTime)| *now > **before + Duration::from_millis(2);
+    let has_moved =
+        |(now, before): &(Timestamp, &Timestamp)| now.as_millisecond() > before.as_millisecond() + 2;
     bed.wait("the deadlines to move", |bed| {
         deadlines(bed).into_iter().zip(&before).filter(has_moved).count() > SERVICES / 2
     });

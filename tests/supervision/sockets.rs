@@ -297,7 +297,7 @@ fn sockets_are_recovered_from_a_surviving_background_process_as_root() {
             bed.wait("its end", |bed| bed.state("t/s") == "stopped");
         }
         // The background process does not accept connections, so this client is served after the next start.
-        let mut waits = TcpStream::connect(address).expect("somebody listens");
+        let mut waits = TcpStream::connect(address).expect("the socket is listening");
         if keeper_dies {
             bed.run(&[&tree]);
             bed.wait("the next daemon", |bed| bed.client(&["status", "--json"]).status.success());

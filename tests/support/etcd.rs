@@ -191,7 +191,7 @@ impl Etcd {
                 }
                 let _ = member;
             }
-            assert!(begun.elapsed() < wait::timeout(), "nobody leads");
+            assert!(begun.elapsed() < wait::timeout(), "etcd has no leader");
             sleep(Duration::from_millis(50));
         }
     }

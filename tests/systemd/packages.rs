@@ -105,7 +105,7 @@ fn a_package_is_installed_upgraded_under_running_services_and_removed() {
     host.sh("dpkg -r woodward 2>&1");
     let left = "pgrep -x sleep || true; ls /usr/bin/woodward 2>/dev/null || true";
     assert_eq!(host.sh(left), "");
-    assert_eq!(host.sh("ls /etc/woodward/trees"), "t.toml", "a person's files stay");
+    assert_eq!(host.sh("ls /etc/woodward/trees"), "t.toml", "the operator's files are kept");
 
     // Repeat with rpm, using a database that contains no other package.
     host.sh(&format!("{RPM} -i --nodeps /packages/woodward-{VERSION}-*.rpm; {run}"));

@@ -1,7 +1,8 @@
-/* Stands in for every program of a package: writes down how it was started, and ends well.
+/* Replaces every program of a package. It records how it was started, and exits successfully.
  *
- * A file in /records/SIDE, where SIDE is the first word of /records/side, holds, each followed by a NUL: the control
- * group, the directory, "UID GID UMASK", the number of arguments, the arguments, the environment. */
+ * It writes a file in /records/SIDE, where SIDE is the first word of /records/side. The file contains the
+ * cgroup, the directory, "UID GID UMASK", the number of arguments, the arguments and the environment, each
+ * followed by a NUL. */
 #define _GNU_SOURCE
 #include <fcntl.h>
 #include <stddef.h>

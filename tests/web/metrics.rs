@@ -176,7 +176,7 @@ fn prometheus_counts_restarts_and_alerts_on_a_parked_service() {
     }
     let alarm = format!("ALERTS{{alertname=\"WoodwardParked\",alertstate=\"firing\",path=\"{parked}\"}}");
     bed.wait("the alarm", |_| prometheus.value(&alarm) == Some(1.0));
-    bed.wait("nobody else to be down", |_| up() == Some(13.0));
+    bed.wait("all other services to be up", |_| up() == Some(13.0));
     // Check that Prometheus accepts every query in the dashboard.
     let dashboard = repository("examples/monitoring/dashboard.json");
     let dashboard = std::fs::read_to_string(dashboard).expect("the dashboard is there");

@@ -1,4 +1,4 @@
-# The client for C: `make`, `make install` with the usual PREFIX, LIBDIR and DESTDIR. BUILD: where it is built.
+# Builds the C client. `make install` uses the usual PREFIX, LIBDIR and DESTDIR. BUILD is the build directory.
 PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 BUILD ?= build
@@ -21,7 +21,7 @@ $(BUILD)/libwoodward-client.a: $(BUILD)/woodward-client.o
 $(BUILD)/$(SONAME): $(BUILD)/woodward-client.o
 	$(CC) -shared -Wl,-soname,$(SONAME) $(CFLAGS) $(LDFLAGS) -o $@ $<
 
-# Anew each time: it says where the library will be.
+# This file is written every time, because it contains the path where the library is installed.
 $(BUILD)/woodward-client.pc: woodward-client.pc.in always | $(BUILD)
 	sed 's|@PREFIX@|$(PREFIX)|; s|@LIBDIR@|$(LIBDIR)|; s|@VERSION@|$(VERSION)|' $< >$@
 

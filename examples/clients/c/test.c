@@ -1,5 +1,5 @@
-/* The client against a woodward that runs, and its reader against texts that no woodward sends. test.toml is
- * the tree; WOODWARD_SOCKET names its socket. */
+/* Tests the client against a running woodward, and its JSON parser against text that woodward never sends.
+ * The tree is test.toml, and WOODWARD_SOCKET names its socket. */
 #include "woodward-client.c"
 
 #include <assert.h>
@@ -16,7 +16,7 @@
 
 static woodward_error error;
 
-/* The texts of `a` and `b` in a copy that ends where the memory ends. */
+/* Parses the strings `a` and `b` from a copy that ends at the end of its allocation. */
 static void reads(const char *json, const char *a, const char *b) {
   char *copy = malloc(strlen(json) + 1);
   const char *found[] = {"", ""};
@@ -97,7 +97,7 @@ int main(void) {
   CHECK(woodward_status("/nobody", NULL, &count, &error) == NULL && error.code == 69 && count == 0);
   CHECK(woodward_stop("/nobody", "web", NULL, 1, NULL) == 69);
 
-  /* Without the variable the directory of the sockets is looked through, and no other. */
+  /* Without the variable, only the socket directory is searched. */
   char own[SOCKET_SIZE], directory[SOCKET_SIZE], other[SOCKET_SIZE + 16];
   strcpy(own, getenv("WOODWARD_SOCKET"));
   strcpy(directory, own);

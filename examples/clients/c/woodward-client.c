@@ -16,14 +16,14 @@
 
 enum { FAILED = 1, WRONG_USE = 64, NO_DAEMON = 69, TRY_AGAIN = 75, NOT_PERMITTED = 77 };
 
-/* A daemon that does not answer a question within so many seconds hangs. */
-enum { PATIENCE = 10 };
+/* A daemon that does not respond within this many seconds is considered hung. */
+enum { RESPONSE_TIMEOUT = 10 };
 
 enum { SOCKET_SIZE = sizeof(((struct sockaddr_un *)0)->sun_path) };
 
 /* ---- errors */
 
-/* Copies what fits, in whole characters. */
+/* Copies a string, and truncates it at a character boundary if it does not fit. */
 static void copy(char *to, size_t size, const char *from) {
   size_t length = strlen(from);
   if (length >= size) {
@@ -51,7 +51,7 @@ static void clear(woodward_error *error) {
   if (error != NULL) memset(error, 0, sizeof *error);
 }
 
-/* ---- text that grows */
+/* ---- growable strings */
 
 struct text {
   char *data; /* ends with a NUL */
@@ -77,7 +77,7 @@ static int append(struct text *text, const char *more) {
   return 1;
 }
 
-/* Everything but the letters of paths is escaped. */
+/* Percent-encodes everything except the characters that occur in paths. */
 static int append_encoded(struct text *text, const char *more) {
   static const char plain[] = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.~/:";
   if (!reserve(text, 3 * strlen(more))) return 0;
@@ -92,11 +92,11 @@ static int append_encoded(struct text *text, const char *more) {
   return 1;
 }
 
-/* ---- JSON, read in place: texts lose their quotes and escapes and end with a NUL */
+/* ---- JSON, parsed in place: strings are unquoted, unescaped and terminated with a NUL */
 
 typedef struct value {
-  char kind;  /* '"', '{', '[', 't', 'f', 'n', or '0' for a number; '\0': broken */
-  char *text; /* of a text what it says; of anything else, where it stands */
+  char kind;  /* '"', '{', '[', 't', 'f', 'n', '0' for a number, or '\0' if invalid */
+  char *text; /* the content of a string, or the start of any other value */
 } value;
 
 static char *blank(char *at) {
@@ -135,8 +135,8 @@ static char *put_character(char *to, unsigned code) {
   return to;
 }
 
-/* Reads from behind the first quote; what comes out is never longer than what stands there. NULL: it does not
- * end. */
+/* Unescapes the string that starts after the opening quote. The result is never longer than the input.
+ * Returns the position after the closing quote, or NULL if there is none. */
 static char *unquote(char *at) {
   char *to = at;
   for (; *at != '"'; at++) {
@@ -163,7 +163,7 @@ static char *unquote(char *at) {
             at += 6;
           }
         }
-        /* Half a character, and the one that would end the text, are none. */
+        /* NUL and unpaired surrogates become the replacement character. */
         if (code == 0 || (code >= 0xD800 && code < 0xE000)) code = 0xFFFD;
         to = put_character(to, code);
         break;
@@ -175,7 +175,7 @@ static char *unquote(char *at) {
   return at + 1;
 }
 
-/* Takes the next value and goes behind it. What is in an object or array is left as it is. */
+/* Returns the next value and advances past it. The contents of an object or array are not parsed. */
 static value take(char **at) {
   char *from = blank(*at);
   value found = {*from, from};
@@ -203,7 +203,7 @@ static value take(char **at) {
   return found;
 }
 
-/* The next member of an object, from behind its brace on. */
+/* Reads the next member of an object. The first call starts after the opening brace. */
 static int member(char **at, const char **key, value *of) {
   *at = blank(*at);
   if (**at != '"') return 0;
@@ -212,7 +212,7 @@ static int member(char **at, const char **key, value *of) {
   return of->kind != '\0';
 }
 
-/* What is asked for of an object. */
+/* A member to extract from an object. */
 typedef struct wish {
   const char *key;
   const char **text;
@@ -245,13 +245,13 @@ static int problem(woodward_error *error, char *object) {
   return fail(error, code == 0 ? FAILED : (int)code, hint, "%s", message);
 }
 
-/* ---- questions and answers */
+/* ---- requests and responses */
 
 struct answer {
   int fd;
-  int is_head;      /* read byte by byte: what comes behind it stays where poll() sees it */
-  struct text text; /* what came and is not taken */
-  size_t taken;     /* of it, bytes that are */
+  int is_head;      /* the head is read byte by byte, so that poll() still sees the body */
+  struct text text; /* the received bytes */
+  size_t taken;     /* how many of them have been consumed */
 };
 
 static void hang_up(struct answer *answer) {
@@ -261,7 +261,7 @@ static void hang_up(struct answer *answer) {
   answer->text = (struct text){NULL, 0, 0};
 }
 
-/* 1: there is more; 0: that was all; -1: errno says why not. */
+/* Receives more bytes. Returns 1 on success, 0 at the end of the stream, or -1 with errno set. */
 static int more(struct answer *answer) {
   struct text *text = &answer->text;
   if (answer->taken > 0) {
@@ -283,7 +283,7 @@ static int more(struct answer *answer) {
   return 1;
 }
 
-/* Takes everything up to the mark, which becomes a NUL. 0 and -1 as more() says. */
+/* Consumes everything up to the mark, which is replaced by a NUL. The result is that of more(). */
 static int take_until(struct answer *answer, const char *mark, char **found) {
   size_t seen = 0, length = strlen(mark);
   for (;;) {
@@ -306,7 +306,7 @@ static int take_until(struct answer *answer, const char *mark, char **found) {
 
 static int unheard(woodward_error *error, const char *path, int got) {
   if (got < 0 && (errno == EAGAIN || errno == EWOULDBLOCK))
-    return fail(error, TRY_AGAIN, "", "no response from the daemon at %s: silent for %ds", path, PATIENCE);
+    return fail(error, TRY_AGAIN, "", "no response from the daemon at %s: silent for %ds", path, RESPONSE_TIMEOUT);
   return fail(error, TRY_AGAIN, "", "cannot read the response of the daemon at %s: %s", path,
               got < 0 ? strerror(errno) : "the connection closed too early");
 }
@@ -320,7 +320,7 @@ static int reach(const char *path) {
   strcpy(address.sun_path, path);
   int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
   if (fd < 0) return -1;
-  struct timeval patience = {.tv_sec = PATIENCE};
+  struct timeval patience = {.tv_sec = RESPONSE_TIMEOUT};
   setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
   setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
   if (connect(fd, (struct sockaddr *)&address, sizeof address) == 0) return fd;
@@ -330,7 +330,7 @@ static int reach(const char *path) {
   return -1;
 }
 
-/* Asks, and reads the head of the answer. An answer that is no success becomes the error. */
+/* Sends a request and reads the response head. An unsuccessful response fills in `error`. */
 static int ask(struct answer *answer, const char *path, const char *method, const char *target,
                woodward_error *error) {
   *answer = (struct answer){.fd = reach(path), .is_head = 1};
@@ -346,7 +346,7 @@ static int ask(struct answer *answer, const char *path, const char *method, cons
                 path, why);
   }
   struct text question = {NULL, 0, 0};
-  /* Of version 1.0, so that the end of the connection is the end of the answer. */
+  /* With HTTP/1.0, the response ends when the connection closes. */
   int whole = append(&question, method) && append(&question, " ") && append(&question, target) &&
               append(&question, " HTTP/1.0\r\nhost: woodward\r\n\r\n");
   for (size_t sent = 0; whole && sent < question.length;) {
@@ -372,9 +372,10 @@ static int ask(struct answer *answer, const char *path, const char *method, cons
   return code;
 }
 
-/* ---- which daemon */
+/* ---- finding the daemon */
 
-/* Containers may have a directory together: a daemon of another one has no number here, or another root. */
+/* Containers may share a socket directory. The daemon of another container has no PID in this namespace,
+ * or has a different root directory. */
 static int is_of_another(int fd) {
   struct ucred peer;
   socklen_t size = sizeof peer;
@@ -386,7 +387,7 @@ static int is_of_another(int fd) {
                            (theirs.st_dev != ours.st_dev || theirs.st_ino != ours.st_ino));
 }
 
-/* Whether the daemon behind this socket has such a path. */
+/* Returns whether the daemon at this socket has the path. */
 static int has(const char *socket, const char *path) {
   struct text target = {NULL, 0, 0};
   struct answer answer;
@@ -408,7 +409,7 @@ static int has(const char *socket, const char *path) {
 struct search {
   const char *path; /* NULL: any daemon will do */
   int daemons, found, others;
-  char sockets[2][SOCKET_SIZE]; /* the one that has the path, the last that answers */
+  char sockets[2][SOCKET_SIZE]; /* the daemon that has the path, and the last one that responded */
 };
 
 static void look(struct search *search, const char *directory, int shared) {
@@ -437,7 +438,7 @@ static void look(struct search *search, const char *directory, int shared) {
   closedir(entries);
 }
 
-/* Where the sockets of root's daemons are, for everybody to ask who may. */
+/* The socket directory of root's daemons, which every user searches. */
 static const char *roots = "/run/woodward";
 
 static const char *variable(const char *name) {
@@ -445,7 +446,8 @@ static const char *variable(const char *name) {
   return said != NULL && *said != '\0' ? said : NULL;
 }
 
-/* The socket to ask: as named, else the one daemon there is, else the one that has the path. */
+/* Finds the socket to use: the specified one, or else the only daemon, or else the daemon that has the
+ * path. */
 static int locate(char *found, const char *socket, const char *path, woodward_error *error) {
   if (socket == NULL) socket = variable("WOODWARD_SOCKET");
   if (socket != NULL) {
@@ -536,7 +538,7 @@ woodward_row *woodward_status(const char *socket, const char *path, size_t *coun
   if (got != 0) {
     unheard(error, where, got == -1 ? -1 : 0);
   } else {
-    /* The texts stand behind the rows, so that both are one piece. */
+    /* The strings are stored after the rows, so that one free() releases both. */
     size_t length = strlen(body) + 1;
     all = malloc((rows + 1) * sizeof *all + length);
     if (all == NULL) {
@@ -552,7 +554,7 @@ woodward_row *woodward_status(const char *socket, const char *path, size_t *coun
   return all;
 }
 
-/* ---- verbs */
+/* ---- commands */
 
 static int last_step(char *line, woodward_error *error) {
   const char *what = "", *output = "";
@@ -589,7 +591,7 @@ static int change(const char *verb, const char *socket, const char *path, const 
   code = whole ? ask(&answer, where, "POST", target.data, error) : fail(error, FAILED, "", "out of memory");
   free(target.data);
   if (code != 0) return code;
-  /* From here on it takes the time that services take. */
+  /* The rest of the response takes as long as the services do. */
   struct timeval forever = {0, 0};
   setsockopt(answer.fd, SOL_SOCKET, SO_RCVTIMEO, &forever, sizeof forever);
   char *line;
@@ -614,7 +616,7 @@ int woodward_restart(const char *socket, const char *path, const char *reason, i
   return change("restart", socket, path, reason, wait, error);
 }
 
-/* ---- facts */
+/* ---- events */
 
 struct woodward_facts {
   struct answer answer;
@@ -666,7 +668,7 @@ void woodward_facts_close(woodward_facts *facts) {
 
 /* ---- services */
 
-/* A busy manager is waited for, unless what is said is said again anyway. */
+/* Sends a notification. It waits for a busy manager, unless the message is going to be repeated anyway. */
 static int say(const char *message, int again) {
   const char *address = variable("NOTIFY_SOCKET");
   struct sockaddr_un manager = {.sun_family = AF_UNIX};
@@ -697,7 +699,7 @@ int woodward_service_stopping(void) { return say("STOPPING=1", 0); }
 int woodward_service_status(const char *words) {
   char message[1024] = "STATUS=";
   copy(message + 7, sizeof message - 7, words);
-  /* A new line would be another message. */
+  /* A line break would start another message. */
   for (char *at = message; *at != '\0'; at++) {
     if (*at == '\n') *at = ' ';
   }

@@ -308,7 +308,7 @@ mod tests {
         silent.bind("127.0.0.1:0".parse().expect("an address")).expect("a port");
         let addresses = [silent.local_addr(), listener.local_addr()].map(|address| address.expect("its own"));
         assert!(connect(addresses.into_iter()).await.is_ok());
-        let why = connect(addresses[..1].iter().copied()).await.expect_err("nobody is there");
+        let why = connect(addresses[..1].iter().copied()).await.expect_err("nothing is listening there");
         assert!(why.starts_with("cannot connect: "), "{why}");
     }
 }

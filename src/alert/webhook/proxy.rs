@@ -2,16 +2,12 @@
 
 use hyper::Uri;
 use hyper_util::client::proxy::matcher::Matcher;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::super::address::Address;
 use super::super::notification::one_line;
 use super::{basic, connect_to};
-use crate::net::http::{Place, is_loopback};
-
-/// The longest response to `CONNECT` that is read, in bytes.
-const MAX_RESPONSE: usize = 8192;
+use crate::net::http::{Place, is_loopback, tunnel};
 
 /// An HTTP proxy.
 pub(super) struct Proxy {
@@ -55,31 +51,11 @@ impl Proxy {
     /// Connects to the proxy. For an https endpoint, it also opens a tunnel, so that the proxy sees only TLS.
     pub(super) async fn connect(&self, endpoint: &Place) -> Result<TcpStream, String> {
         let failed = |why: String| format!("cannot use the proxy {}:{}: {why}", self.host, self.port);
-        let mut stream = connect_to(&self.host, self.port).await.map_err(failed)?;
-        if endpoint.secure {
-            let status = self.open_tunnel(&mut stream, &endpoint.authority()).await;
-            let status = status.map_err(|error| failed(error.to_string()))?;
-            if !status.starts_with('2') {
-                return Err(failed(format!("it responded with {}", one_line(&status))));
-            }
+        let stream = connect_to(&self.host, self.port).await.map_err(failed)?;
+        if !endpoint.secure {
+            return Ok(stream);
         }
-        Ok(stream)
-    }
-
-    /// Sends `CONNECT`, and returns the status code with its reason.
-    async fn open_tunnel(&self, stream: &mut TcpStream, target: &str) -> std::io::Result<String> {
-        let login = self.authorization.as_ref().map(|value| format!("Proxy-Authorization: {value}\r\n"));
-        let request =
-            format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{}\r\n", login.unwrap_or_default());
-        stream.write_all(request.as_bytes()).await?;
-        // The response is read byte by byte, because everything after it belongs to TLS.
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_RESPONSE {
-            head.push(stream.read_u8().await?);
-        }
-        let head = String::from_utf8_lossy(&head);
-        let line = head.lines().next().unwrap_or_default();
-        Ok(line.split_once(' ').map_or(line, |(_, status)| status).to_owned())
+        tunnel(stream, endpoint, self.authorization.as_deref()).await.map_err(|why| failed(one_line(&why)))
     }
 }
 

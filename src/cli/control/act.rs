@@ -129,9 +129,9 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
 }
 
 fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
-    let whom =
+    let subject =
         if request.selection.all { "all trees".to_owned() } else { request.selection.paths.join(", ") };
-    let wait = WaitMonitor::start(&format!("{} {whom}", request.command), &args.timeout);
+    let wait = WaitMonitor::start(&format!("{} {subject}", request.command), &args.timeout);
     let client = args.target.client()?;
     // `reload --all` skips trees that have nothing to reload, unless that is true of all trees.
     let (mut skipped, mut succeeded) = (None, false);
@@ -193,8 +193,8 @@ fn send_one(
     let mut along = Vec::new();
     client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
-        let told = printer.step(&step, clock::wall());
-        wait::print(&if args.json { format!("{text}\n") } else { told });
+        let printed = printer.step(&step, clock::wall());
+        wait::print(&if args.json { format!("{text}\n") } else { printed });
         if let Step::Plan { goes_along, .. } = step {
             wait.waiting_for_paths(&endpoint.socket, [&[path.to_owned()], &goes_along[..]].concat());
             along = goes_along;

@@ -211,7 +211,7 @@ fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
     };
     let (above, paths, after) =
         accounts.iter().take(MAX_BUDGETS_EXAMINED).find_map(ends).filter(|_| services > 1)?;
-    let whom = if paths.len() > 1 { format!("any service of {above}") } else { paths[0].clone() };
+    let subject = if paths.len() > 1 { format!("any service of {above}") } else { paths[0].clone() };
     let after = format::about(after);
     let text = input::peek(file, limits::FILE_SIZE.max)
         .and_then(|bytes| encoding::decode(&bytes).ok())
@@ -231,7 +231,7 @@ fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
         "these lines above the first [[child]]:\n[defaults]\n"
     };
     Some(format!(
-        "note: if {whom} keeps crashing, {} gives up after {after} and the whole tree stops\n\
+        "note: if {subject} keeps crashing, {} gives up after {after} and the whole tree stops\n\
          hint: to keep the other services running, add {place}limit = {{ exhausted = \"park\", retry_after = \"1m\" }}\n",
         plan.tree.id
     ))

@@ -114,14 +114,15 @@ impl Debugger {
     /// Processes one input event. Returns the event, its effects and the state changes, as text and as JSON.
     fn step(&mut self, at: Time, event: Event, all: usize) -> (String, serde_json::Value) {
         self.steps += 1;
-        let whom = generation(&event).map(|generation| match self.engine.path_of(generation) {
+        let subject = generation(&event).map(|generation| match self.engine.path_of(generation) {
             Some(path) => format!("  ({})", self.engine.path(path)),
             None => "  (not current: dropped)".to_owned(),
         });
-        let told = trace::line_of(&event);
+        let description = trace::line_of(&event);
         let mut effects = Vec::new();
         self.engine.handle(at, event, &mut effects);
-        let mut text = format!("{}/{all}  at {} ms  {told}{}\n", self.steps, at.0, whom.unwrap_or_default());
+        let mut text =
+            format!("{}/{all}  at {} ms  {description}{}\n", self.steps, at.0, subject.unwrap_or_default());
         let effects: Vec<String> = effects.iter().map(|effect| self.describe_effect(at, effect)).collect();
         for effect in &effects {
             let _ = writeln!(text, "    {effect}");
@@ -137,7 +138,10 @@ impl Debugger {
             }
         }
         self.states = states;
-        (text, json!({"step": self.steps, "at": at.0, "input": told, "effects": effects, "changes": changes}))
+        (
+            text,
+            json!({"step": self.steps, "at": at.0, "input": description, "effects": effects, "changes": changes}),
+        )
     }
 
     fn summary(&self) -> String {

@@ -47,12 +47,12 @@ fn print(args: &Args) -> Result<Code, Failure> {
             return Err(failure);
         }
     };
-    let told = client.wait(metrics::read_all(client.answers()));
-    match &told.silent {
-        Some(silent) if told.all.is_empty() => return Err(silent.clone().into()),
+    let readings = client.wait(metrics::read_all(client.answers()));
+    match &readings.silent {
+        Some(silent) if readings.all.is_empty() => return Err(silent.clone().into()),
         silent => warn_about_silent(silent.as_ref(), "its metrics are missing"),
     }
     let running: Vec<String> = client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect();
-    report::print(&metrics::text_with_absent(&told, &failed_trees(&running), args.format));
+    report::print(&metrics::text_with_absent(&readings, &failed_trees(&running), args.format));
     Ok(Code::Done)
 }

@@ -125,14 +125,14 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
 fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
     const MISSING: &str = "that daemon's trees were not checked and may have more urgent problems";
     warn_if_silent(client, MISSING);
-    let told = query_each(client.endpoints(), MISSING, |endpoint| {
+    let responses = query_each(client.endpoints(), MISSING, |endpoint| {
         let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
         let facts: Vec<FactLine> = client.get(endpoint, "/v1/events?n=2000")?;
         Ok(choose_subject(&rows, &steady(facts)).map(|subject| (endpoint, subject)))
     })?;
     // Prefer the most urgent problem, then the most recent event, then the first daemon.
     let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgency, subject.at);
-    let most = told.into_iter().flatten().rev().max_by_key(rank);
+    let most = responses.into_iter().flatten().rev().max_by_key(rank);
     most.map(|(endpoint, subject)| (endpoint, subject.path)).ok_or_else(|| {
         Failure::usage("cannot look for a problem to explain: no tree is running").hint("woodward status")
     })

@@ -80,7 +80,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     let (tell, told) = channel();
     let every = args.every;
     let mut looking = lock.clone();
-    // The file is watched on another thread. A hung file server is no reason to kill the command, and must
+    // The file is watched on another thread. A hung file server is not a reason to kill the command, and must
     // not block this loop.
     std::thread::spawn(move || looking.watch(every, &tell));
     loop {
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn only_a_newer_token_takes_the_lock() {
         let dir = tempfile::tempdir().expect("a directory");
-        lock(dir.path(), 5, "h1").take().expect("nobody has it");
+        lock(dir.path(), 5, "h1").take().expect("it is not locked");
         lock(dir.path(), 5, "h1").take().expect("a service that was restarted");
         lock(dir.path(), 5, "h2").take().expect_err("an epoch has one owner");
         lock(dir.path(), 6, "h2").take().expect("it is newer");

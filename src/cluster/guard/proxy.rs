@@ -150,8 +150,8 @@ async fn open_session(
     to: &str,
     newest: &Mutex<TokenStore>,
 ) -> Result<Option<Session>, Refusal> {
-    let said = timeout(TIMEOUT, read_preamble(client)).await.map_err(|_| Refusal::TimedOut)??;
-    let Some((Preamble { group, epoch }, rest)) = said else { return Ok(None) };
+    let opening = timeout(TIMEOUT, read_preamble(client)).await.map_err(|_| Refusal::TimedOut)??;
+    let Some((Preamble { group, epoch }, rest)) = opening else { return Ok(None) };
     let receiver = lock(newest).admit(&group, epoch).map_err(Refusal::Rejected)?;
     let connected = async {
         let resource = TcpStream::connect(to).await;

@@ -14,8 +14,50 @@ use crate::record::format as time;
 /// milliseconds since 1970.
 pub(super) fn for_event(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Option<Notification> {
     let (kind, clause) = messages::fact(fact);
+    let (what, rows, repeats) = describe(fact, me)?;
+    let group = match fact {
+        Fact::Given { group, .. } | Fact::Broken { group, .. } | Fact::Stuck { group, .. } => {
+            Some(group.to_string())
+        }
+        _ => None,
+    };
+    let mut all = vec![("What", format!("{what}: {clause}"))];
+    all.extend(rows);
+    all.push(("When", format!("{} (reported by {me}, cluster {cluster})", time::rfc3339(at))));
+    // The caller limits the rate of outage alerts itself.
+    let repeats = repeats && !matches!(fact, Fact::StoreAway { .. } | Fact::StoreBack);
+    let subject = format!("[woodward {cluster}] {what}");
+    let (severity, course) = match fact {
+        Fact::StoreBack => (Severity::Warning, Course::Over),
+        Fact::StoreAway { .. } => (Severity::Warning, Course::Unattended),
+        Fact::Given { to: Some(_), .. } | Fact::TermOver { .. } => (Severity::Warning, Course::Once),
+        _ => (Severity::Critical, Course::Unattended),
+    };
+    let started_by = match fact {
+        Fact::StoreBack => messages::fact(&Fact::StoreAway { left: 0 }).0,
+        _ => kind,
+    };
+    let path = group.clone().unwrap_or_default();
+    let problem = Problem { kind: started_by.to_owned(), path, summary: what, since: at, severity, course };
+    let fields = json!({ "cluster": cluster, "node": &**me, "group": group, "at": at });
+    Some(Notification {
+        subject: one_line(&subject),
+        kind: kind.to_owned(),
+        rows: all,
+        repeats,
+        lost: 0,
+        fields,
+        problems: vec![problem],
+    })
+}
+
+/// A labelled line of an alert.
+type Row = (&'static str, String);
+
+/// Returns an alert's summary, the rows that follow it, and whether repeats of it are suppressed.
+fn describe(fact: &Fact, me: &Name) -> Option<(String, Vec<Row>, bool)> {
     let plain = |what: String, help: &str| (what, vec![("Do", help.to_owned())], true);
-    let (what, rows, repeats) = match fact {
+    Some(match fact {
         // Both the deciding node and the new owner log a move. The new owner sends the alert, or the deciding
         // node if there is no new owner.
         Fact::Given { group, from, to: Some(to), why, .. } if to == me && from.as_ref() != Some(to) => {
@@ -78,40 +120,6 @@ pub(super) fn for_event(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Optio
             "a process is stuck in the kernel, possibly on a failed disk or file server; if the group is needed, power off this node so that another can take over",
         ),
         _ => return None,
-    };
-    let group = match fact {
-        Fact::Given { group, .. } | Fact::Broken { group, .. } | Fact::Stuck { group, .. } => {
-            Some(group.to_string())
-        }
-        _ => None,
-    };
-    let mut all = vec![("What", format!("{what}: {clause}"))];
-    all.extend(rows);
-    all.push(("When", format!("{} (reported by {me}, cluster {cluster})", time::rfc3339(at))));
-    // The caller limits the rate of outage alerts itself.
-    let repeats = repeats && !matches!(fact, Fact::StoreAway { .. } | Fact::StoreBack);
-    let subject = format!("[woodward {cluster}] {what}");
-    let (severity, course) = match fact {
-        Fact::StoreBack => (Severity::Warning, Course::Over),
-        Fact::StoreAway { .. } => (Severity::Warning, Course::Unattended),
-        Fact::Given { to: Some(_), .. } | Fact::TermOver { .. } => (Severity::Warning, Course::Once),
-        _ => (Severity::Critical, Course::Unattended),
-    };
-    let started_by = match fact {
-        Fact::StoreBack => messages::fact(&Fact::StoreAway { left: 0 }).0,
-        _ => kind,
-    };
-    let path = group.clone().unwrap_or_default();
-    let problem = Problem { kind: started_by.to_owned(), path, summary: what, since: at, severity, course };
-    let fields = json!({ "cluster": cluster, "node": &**me, "group": group, "at": at });
-    Some(Notification {
-        subject: one_line(&subject),
-        kind: kind.to_owned(),
-        rows: all,
-        repeats,
-        lost: 0,
-        fields,
-        problems: vec![problem],
     })
 }
 
@@ -144,7 +152,7 @@ mod tests {
     fn the_new_owner_sends_a_complete_alert_for_a_move() {
         let fact = given("h1", Some("h2"), Why::Dead { silent: 3000, fenced: Some(false) });
         assert_eq!(for_event(&fact, &"h1".into(), "site", 0), None);
-        let notification = for_event(&fact, &"h2".into(), "site", 0).expect("it is told");
+        let notification = for_event(&fact, &"h2".into(), "site", 0).expect("it causes an alert");
         assert_eq!(notification.subject, "[woodward site] acs moves from h1 to h2");
         let mail = notification.to_email(&["ops@site".to_owned(), "x@y\nBcc: z".to_owned()], Some("w@h2"));
         let (head, body) = mail.split_once("\n\n").expect("head and body");
@@ -186,7 +194,7 @@ mod tests {
             Fact::Stuck { group: "acs".into(), epoch: Epoch(9) },
         ];
         for fact in loud {
-            let notification = for_event(&fact, &me, "site", 0).expect("it is told");
+            let notification = for_event(&fact, &me, "site", 0).expect("it causes an alert");
             let mail = notification.to_email(&["ops@site".to_owned()], None);
             let (head, body) = mail.split_once("\n\n").expect("head and body");
             assert_eq!(head.lines().filter(|line| line.starts_with("Subject: ")).count(), 1, "{mail}");

@@ -646,7 +646,7 @@ mod tests {
             assert_eq!(prefix.read_key(key), None, "{key}");
             assert!(prefix.read(key.as_bytes(), b"1").is_err());
         }
-        let result = prefix.read(b"/woodward/c/node/h1/beat", b"x").expect_err("it is no number");
+        let result = prefix.read(b"/woodward/c/node/h1/beat", b"x").expect_err("it is not a number");
         assert!(result.to_string().starts_with("cannot read /woodward/c/node/h1/beat in etcd: "), "{result}");
     }
 }

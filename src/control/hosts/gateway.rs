@@ -10,9 +10,8 @@ use std::time::Duration;
 
 use axum::extract::{self, State};
 use axum::response::{IntoResponse, Response};
-use http_body_util::{BodyExt, Empty};
-use hyper::body::Bytes;
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt;
+use hyper::Uri;
 use nix::unistd::{Pid, geteuid};
 use tokio::net::UnixListener;
 use tokio::runtime::Runtime;
@@ -24,6 +23,7 @@ use super::rename;
 use crate::control::json_lines_response;
 use crate::control::message::Problem;
 use crate::control::places::Host;
+use crate::net::http::request_once;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 
@@ -227,20 +227,13 @@ impl Forwarded {
         let (link, socket) = self.daemon(number)?;
         let failed = |error: &dyn std::fmt::Display| link.problem(&std::io::Error::other(error.to_string()));
         let prefix = format!("{}:", self.name);
-        let channel = TokioIo::new(link.request(&Request::Connect(socket)).await);
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(channel).await.map_err(|error| failed(&error))?;
-        spawn(connection);
-        let request = hyper::Request::builder()
-            .method(request.method)
-            .uri(rename::request(&request.uri.to_string(), &prefix))
-            .header(hyper::header::HOST, "w")
-            .body(Empty::<Bytes>::new())
-            .map_err(|error| failed(&error))?;
+        let channel = link.request(&Request::Connect(socket)).await;
+        let uri = rename::request(&request.uri.to_string(), &prefix);
+        let uri = uri.parse::<Uri>().map_err(|error| failed(&error))?;
         // The names of failover groups are the same on every node, and stay as they are.
-        let prefix = if request.uri().path().starts_with("/v1/cluster") { String::new() } else { prefix };
+        let prefix = if uri.path().starts_with("/v1/cluster") { String::new() } else { prefix };
         let (head, mut body) =
-            sender.send_request(request).await.map_err(|error| failed(&error))?.into_parts();
+            request_once(channel, request.method, uri).await.map_err(|error| failed(&error))?.into_parts();
         let (lines, mut response) = json_lines_response();
         *response.status_mut() = head.status;
         if let Some(kind) = head.headers.get(hyper::header::CONTENT_TYPE) {

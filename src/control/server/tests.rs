@@ -136,7 +136,7 @@ impl DaemonApi for FakeDaemon {
     }
 
     fn memory(&self, _: &str, _: u64, _: i32) -> Option<message::Memory> {
-        assert!(self.thread.get() != Some(&std::thread::current().id()), "nobody else is answered meanwhile");
+        assert!(self.thread.get() != Some(&std::thread::current().id()), "this would block other requests");
         Some(message::Memory { bytes: 4096, group: true })
     }
 

@@ -1,14 +1,13 @@
 //! Sends a request with hyper.
 
 use bytes::Bytes;
-use http::{Method, Request, Response};
-use http_body_util::{BodyExt, Empty};
+use http::{Method, Response, Uri};
+use http_body_util::BodyExt;
 pub use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
-use tokio::task::spawn;
 
 use super::TransportError;
+use crate::net::http::request_once;
 
 /// Sends a request without a body, and returns the response as soon as its headers have arrived.
 pub async fn send(
@@ -16,16 +15,8 @@ pub async fn send(
     method: Method,
     uri: &str,
 ) -> Result<Response<Incoming>, TransportError> {
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(classify_error)?;
-    spawn(connection);
-    let request = Request::builder()
-        .method(method)
-        .uri(uri)
-        .header(http::header::HOST, "w")
-        .body(Empty::<Bytes>::new())
-        .map_err(|error| TransportError::Invalid(error.to_string()))?;
-    sender.send_request(request).await.map_err(classify_error)
+    let uri = uri.parse::<Uri>().map_err(|error| TransportError::Invalid(error.to_string()))?;
+    request_once(stream, method, uri).await.map_err(classify_error)
 }
 
 /// Returns the next piece of a response body, or `None` at its end.

@@ -241,7 +241,7 @@ impl Cluster {
             && (0..self.local_groups.len()).any(|i| self.owned_epoch(i).is_some())
     }
 
-    // ------------------------------------------------------------------ takeovers from dead nodes
+    // -------------------------------------------------------- taking over the groups of dead nodes
 
     /// Ends the term of one silent node that owns groups, and reassigns those groups that need no fencing.
     fn take_over_from_dead_node(
@@ -395,13 +395,13 @@ impl Cluster {
                 PlacementResult::WaitsFor(_) => wake.extend((watched > self.now).then_some(watched)),
                 PlacementResult::NoEligibleNode(reasons) => {
                     let owner = self.register.owner(&group.name).map(|(_, owner)| owner);
-                    let told = owner
+                    let reported = owner
                         .is_some_and(|owner| matches!(owner.why, Why::Broken(_)) && owner.node.is_none());
                     let moment = watched
                         .max(since + STAGGER * self.assignment_rank(group, &self.config.me, placement));
                     if moment > self.now {
                         wake.push(moment);
-                    } else if !told {
+                    } else if !reported {
                         self.assign(i, None, Why::Broken(reasons), placement, draft);
                     }
                 }

@@ -87,7 +87,7 @@ impl Cluster {
         // Shortening the lease before a heartbeat gets through would make it expire at once. No node could
         // take over either, because the others still wait for the longer time.
         let may_end =
-            |s: &ActiveTerm| matches!(s.rhythm, LeaseMode::Extended { .. }) && s.is_heard(now, hold);
+            |s: &ActiveTerm| matches!(s.lease_mode, LeaseMode::Extended { .. }) && s.is_heard(now, hold);
         if !leaves && paused.is_none() && self.active_term().is_some_and(may_end) {
             self.shorten_lease(effects);
         }
@@ -99,7 +99,7 @@ impl Cluster {
             return;
         };
         let usual = self.timing_to_publish();
-        let timing = match standing.rhythm {
+        let timing = match standing.lease_mode {
             _ if leaves => known.timing,
             LeaseMode::Normal => paused.map_or(usual, |(lasts, _)| usual.lasting(lasts)),
             LeaseMode::Shortened { number } if standing.answered >= number => usual,
@@ -115,13 +115,13 @@ impl Cluster {
         let member = Member { timing, versions, groups, apart, lost_links, ..known.clone() };
         // Writing the same value again changes the key's revision, which voids any earlier write that is still in flight.
         let must_write =
-            self.wants_longer_hold() && !standing.may_lengthen && standing.rhythm == LeaseMode::Normal;
+            self.wants_longer_hold() && !standing.may_lengthen && standing.lease_mode == LeaseMode::Normal;
         if (member == *known && !must_write)
             || self.register.revision_of(&self.own_epoch_key()) != standing.revision
         {
             return;
         }
-        if let Some(at) = standing.saying.map(|at| at + hold).filter(|at| *at > self.now) {
+        if let Some(at) = standing.rewriting_since.map(|at| at + hold).filter(|at| *at > self.now) {
             return self.wake_at(at);
         }
         let transaction = Transaction {
@@ -139,7 +139,7 @@ impl Cluster {
         });
         let now = self.now;
         if let Some(standing) = self.active_term_mut() {
-            standing.saying = Some(now);
+            standing.rewriting_since = Some(now);
             standing.may_lengthen = false;
         }
         self.wake_at(now + hold);
@@ -155,7 +155,7 @@ impl Cluster {
         let Some(standing) = self.active_term_mut().filter(|standing| standing.revision == revision) else {
             return;
         };
-        let LeaseMode::Extended { hold, until } = &mut standing.rhythm else { return };
+        let LeaseMode::Extended { hold, until } = &mut standing.lease_mode else { return };
         *until = end.max(*until);
         if *hold < known {
             *hold = known;
@@ -179,20 +179,20 @@ impl Cluster {
         let until = self.current_pause().filter(|_| self.config.lasting).map(|(_, until)| until);
         let Some(standing) = self.active_term_mut() else { return };
         standing.revision = revision;
-        standing.saying = None;
+        standing.rewriting_since = None;
         standing.may_lengthen = may_lengthen;
         let longer = timing.hold > usual;
-        standing.rhythm = match (&standing.rhythm, until) {
+        standing.lease_mode = match (&standing.lease_mode, until) {
             (LeaseMode::Normal, Some(until)) if longer => {
                 effects.push(Effect::Lengthen { term: standing.term, hold: timing.hold });
                 LeaseMode::Extended { hold: timing.hold, until }
             }
             // The pause ended before it was announced.
             (LeaseMode::Normal, None) if longer => LeaseMode::Shortened { number: 0 },
-            (rhythm, _) if longer => rhythm.clone(),
+            (lease_mode, _) if longer => lease_mode.clone(),
             // A pause is left only through `shorten_lease`, even if the wanted `hold` is longer than the
             // pause.
-            (rhythm @ LeaseMode::Extended { .. }, _) if timing.hold > in_effect => rhythm.clone(),
+            (lease_mode @ LeaseMode::Extended { .. }, _) if timing.hold > in_effect => lease_mode.clone(),
             _ => LeaseMode::Normal,
         };
         self.dirty = true;
@@ -202,7 +202,7 @@ impl Cluster {
     pub(super) fn shorten_lease(&mut self, effects: &mut Vec<Effect>) {
         let usual = self.config.timing.hold;
         let Some(standing) = self.active_term_mut() else { return };
-        standing.rhythm = LeaseMode::Shortened { number: standing.number + 1 };
+        standing.lease_mode = LeaseMode::Shortened { number: standing.number + 1 };
         standing.deadline = standing.deadline.min(standing.confirmed + usual);
         let term = standing.term;
         self.send_deadline_to_keeper(effects);
@@ -213,7 +213,7 @@ impl Cluster {
     /// epoch key.
     pub(super) fn lease_duration(&self, sent: Time, under: u64) -> Duration {
         let usual = self.config.timing.hold;
-        match self.active_term().map(|standing| (&standing.rhythm, standing.revision)) {
+        match self.active_term().map(|standing| (&standing.lease_mode, standing.revision)) {
             Some((LeaseMode::Extended { hold, until }, revision)) if revision == under => {
                 until.since(sent).min(*hold).max(usual)
             }
@@ -228,7 +228,7 @@ impl Cluster {
         self.active_term().is_some_and(|standing| {
             standing.revision != under
                 || standing.resumed.is_some()
-                || standing.saying.is_some_and(|at| self.now < at + hold)
+                || standing.rewriting_since.is_some_and(|at| self.now < at + hold)
         })
     }
 }

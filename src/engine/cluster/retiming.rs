@@ -46,7 +46,7 @@ impl Cluster {
             return;
         }
         let Some(standing) = self.active_term_mut() else { return };
-        if standing.rhythm != LeaseMode::Normal || standing.revision != under {
+        if standing.lease_mode != LeaseMode::Normal || standing.revision != under {
             return;
         }
         if new.hold > old.hold {

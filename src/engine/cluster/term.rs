@@ -68,11 +68,11 @@ pub(super) struct ActiveTerm {
     /// Since when an acknowledgement from the keeper has been outstanding.
     pub unanswered: Option<Time>,
     /// How long a confirmed heartbeat extends the lease.
-    pub rhythm: LeaseMode,
+    pub lease_mode: LeaseMode,
     /// The epoch key has the wanted, longer `hold`, and no write that could replace it is in flight.
     pub may_lengthen: bool,
     /// Since when a rewrite of this node's epoch key has been in flight.
-    pub saying: Option<Time>,
+    pub rewriting_since: Option<Time>,
     /// When this daemon resumed the term, if that was less than `hold` ago. The previous daemon may have
     /// rewritten the epoch key after its last save, and that write may still be in flight.
     pub resumed: Option<Time>,
@@ -98,9 +98,9 @@ impl ActiveTerm {
             armed: false,
             answered: 0,
             unanswered: None,
-            rhythm: LeaseMode::Normal,
+            lease_mode: LeaseMode::Normal,
             may_lengthen: false,
-            saying: None,
+            rewriting_since: None,
             resumed: None,
             ahead: 0,
             away: false,
@@ -145,13 +145,13 @@ impl Cluster {
         let standing = ActiveTerm::new(saved.term, saved.revision, saved.seen, self.now, sent, &self.config);
         // A deadline more than `hold` ahead means that the previous daemon was in a pause.
         let until = saved.deadline;
-        let rhythm =
+        let lease_mode =
             if until > self.now + hold { LeaseMode::Extended { hold, until } } else { LeaseMode::Normal };
         self.membership = Membership::Member(ActiveTerm {
             next_beat: self.now,
             armed: true,
             deadline: until,
-            rhythm,
+            lease_mode,
             resumed: Some(self.now),
             ..standing
         });
@@ -161,8 +161,9 @@ impl Cluster {
     /// and a slow join.
     pub(super) fn check_term_timeouts(&mut self, effects: &mut Vec<Effect>) {
         let (now, timing) = (self.now, self.config.timing);
-        if let Membership::Member(ActiveTerm { rhythm: LeaseMode::Extended { until, .. }, deadline, .. }) =
-            &self.membership
+        if let Membership::Member(ActiveTerm {
+            lease_mode: LeaseMode::Extended { until, .. }, deadline, ..
+        }) = &self.membership
             && *until <= now
             && *deadline > now
         {
@@ -199,7 +200,7 @@ impl Cluster {
                     standing.keeper_is_responsive(self.now, timing.hold).then_some(standing.next_beat);
                 let unanswered = standing.unanswered.map(|since| since + timing.hold * 2 / 3);
                 let away = (!standing.away).then_some(standing.confirmed + timing.hold / 2);
-                let pause = match standing.rhythm {
+                let pause = match standing.lease_mode {
                     LeaseMode::Extended { until, .. } => Some(until),
                     _ => None,
                 };
@@ -380,7 +381,7 @@ impl Cluster {
         // The keeper has just responded, so the timeout for any remaining acknowledgements starts now.
         standing.unanswered = (number < standing.number).then_some(now);
         standing.answered = standing.answered.max(number);
-        let short = matches!(standing.rhythm, LeaseMode::Shortened { .. });
+        let short = matches!(standing.lease_mode, LeaseMode::Shortened { .. });
         let first = !std::mem::replace(&mut standing.armed, true);
         self.dirty |= first || short;
     }

@@ -123,7 +123,7 @@ impl Cluster {
             // happened.
             (Purpose::Announce, Answer::Refused) => {
                 if let Some(standing) = self.active_term_mut() {
-                    standing.saying = None;
+                    standing.rewriting_since = None;
                 }
             }
             // The watch delivers the new value.

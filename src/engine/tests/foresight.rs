@@ -271,7 +271,7 @@ fn an_apply_does_exactly_what_its_preview_predicts() {
             let waits = world.waiting();
             let mut seen = BTreeSet::new();
             for Prospect { path, what, .. } in &foreseen {
-                assert!(seen.insert(path), "{path} is told twice");
+                assert!(seen.insert(path), "{path} is listed twice");
                 let (was, is) = (before.get(path).map(|r| r.0), world.running.get(path).map(|r| r.0));
                 let oneshot = is_oneshot(&world.tree, path) || is_oneshot(&old, path);
                 let waits = waits.iter().any(|w| path == w || path.starts_with(&format!("{w}/")));

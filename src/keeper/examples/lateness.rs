@@ -66,7 +66,7 @@ fn daemon(dir: &Path, rounds: u64) {
         OwnedFd::from_raw_fd(woodward_keeper::CHANNEL)
     };
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-    let line = mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("control groups, version 2");
+    let line = mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("cgroup v2 is mounted");
     let hierarchy = PathBuf::from(line.split(' ').nth(4).expect("a place"));
     let group = hierarchy.join(dir.file_name().expect("a name"));
     let image = Image {
@@ -88,7 +88,7 @@ fn daemon(dir: &Path, rounds: u64) {
     let (mut late, mut last) = (Vec::new(), Standing::default());
     for round in 1..=rounds {
         let place = group.join("s");
-        fs::create_dir_all(&place).expect("a control group");
+        fs::create_dir_all(&place).expect("a cgroup");
         let open = |name: &str, write: bool| {
             File::options().read(!write).write(write).open(group.join(name)).expect("a file of the group")
         };

@@ -73,7 +73,7 @@ impl LeaseBed {
     fn new(name: &str) -> LeaseBed {
         let bed = Bed::new(name);
         let group = hierarchy().join(format!("guard-{}-{name}", std::process::id()));
-        fs::create_dir_all(group.join("db")).expect("a control group");
+        fs::create_dir_all(group.join("db")).expect("a cgroup");
         bed.line("ready ");
         LeaseBed { bed, group }
     }
@@ -155,7 +155,7 @@ impl Drop for LeaseBed {
 /// Returns the mount point of the cgroup v2 hierarchy.
 fn hierarchy() -> PathBuf {
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("mounts");
-    let line = mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("control groups, version 2");
+    let line = mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("cgroup v2 is mounted");
     line.split(' ').nth(4).expect("a place").into()
 }
 
@@ -585,7 +585,7 @@ fn run_command(daemon: &Daemon, line: &str) {
             // Use a new cgroup, because the kernel may kill a process that starts in one that was killed
             // before.
             let directory = group().join(format!("{slot}-{generation}"));
-            fs::create_dir(&directory).expect("a control group");
+            fs::create_dir(&directory).expect("a cgroup");
             let directory = open(&directory, false);
             let targets = Targets::default();
             daemon.request(

@@ -187,7 +187,7 @@ fn the_keeper_exits_with_the_code_that_the_daemon_requests() {
     let left: i32 = bed.line("left ").parse().expect("a process id");
     bed.wait("end of what a service has left behind", |_| (!is_alive(left)).then_some(()));
     let other: i32 = bed.line("other ").parse().expect("a process id");
-    assert!(is_alive(other), "the child of whoever has executed the keeper is no service's");
+    assert!(is_alive(other), "a child of the process that executed the keeper belongs to no service");
     kill(other, libc::SIGKILL);
 }
 

@@ -136,9 +136,9 @@ fn machine_pressure() -> Option<Pressure> {
 
 fn load() -> Pressure {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    let processors = std::thread::available_parallelism().map_or(1, |n| n.get());
+    let cpus = std::thread::available_parallelism().map_or(1, |n| n.get());
     match text.split(' ').next().and_then(|minute| minute.parse::<f64>().ok()) {
-        Some(minute) => Pressure::Load(minute / processors as f64),
+        Some(minute) => Pressure::Load(minute / cpus as f64),
         None => Pressure::Unknown,
     }
 }

@@ -1,11 +1,12 @@
 //! Sends the daemon's requests to the keeper, and tracks the generation and the cgroup of each service.
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::task::spawn;
+use woodward_keeper::image::Image;
 use woodward_keeper::wire::{self, Order, Targets};
 
 use super::client::{Client, LocalEvent, ProcessSet};
@@ -16,7 +17,7 @@ use crate::os::cgroups::limits;
 use crate::os::cgroups::remover::Remover;
 use crate::os::process::process_tree::{self, MARK, ProcessTree};
 use crate::os::process::program::{self, StartDetails};
-use crate::os::{Launch, Role, Scope, Sink, SpawnError, clock, stage};
+use crate::os::{Launch, Program, Role, Scope, Sink, SpawnError, clock, stage};
 use crate::plan::KillMode;
 use crate::plan::resources::Resources;
 use crate::util::sync::Locked;
@@ -24,6 +25,10 @@ use crate::util::sync::Locked;
 /// The number of starts that should wait for the keeper at once. It is more than can hang in exec there. Any
 /// further starts pass their images in files, because thousands of images would fragment the keeper's heap.
 const MAX_IN_FLIGHT: usize = 128;
+
+fn step_failed(step: &str, source: io::Error) -> SpawnError {
+    SpawnError::Step { step: step.to_owned(), source }
+}
 
 impl Client {
     pub fn lock(&self) -> TableGuard<'_> {
@@ -138,13 +143,12 @@ impl Client {
 
     /// Sets up a start and sends it to the keeper. Takes the sink out of `launch` only on success.
     fn spawn(&self, launch: &mut Launch, file: PathBuf) -> Result<(), SpawnError> {
-        let step = |step: &str, source: io::Error| SpawnError::Step { step: step.to_owned(), source };
         let Launch { program, generation, role, additions, output, descriptors, kill, sink } = launch;
         let (generation, role) = (*generation, *role);
         let mut locked = self.lock();
         let table = &mut *locked;
         let slot = table.find_or_allocate(&program.path, role);
-        let slot = slot.ok_or_else(|| step("start", io::Error::other("too many processes")))?;
+        let slot = slot.ok_or_else(|| step_failed("start", io::Error::other("too many processes")))?;
         self.ack_if_due(table, slot);
         if role == Role::Main {
             // A service is being started during a shutdown, so cgroups must no longer be removed in the
@@ -164,39 +168,14 @@ impl Client {
         let is_used = opened.is_some() || child.is_some_and(|child| child.killed);
         let again = is_used.then(|| descriptors.clone());
         let open = |group: &Group| opened.map_or_else(|| group.open().map(Arc::new), Ok);
-        let directory = group.as_ref().map(open).transpose().map_err(|e| step("cgroup", e))?;
+        let directory = group.as_ref().map(open).transpose().map_err(|e| step_failed("cgroup", e))?;
         let home = self.cgroups.as_ref().zip(group.as_ref().map(Group::limits_dir));
         let groups_of_v1 = self.limits.set(home, &program.path, &program.resources)?;
         let (mut image, variables) = program::image(program, &file)?;
-        let mut watch = None;
-        let [input, errors] = [libc::STDIN_FILENO, libc::STDERR_FILENO].map(|standard| {
-            let at = descriptors.iter().position(|(number, _)| *number == standard);
-            at.map(|at| descriptors.swap_remove(at).1)
-        });
-        if input.is_some() || errors.is_some() || stage::is_needed(program, &groups_of_v1) {
-            let exe = self.exe.clone();
-            let exe = exe.ok_or_else(|| {
-                step(
-                    "stage",
-                    io::Error::other(
-                        "sandboxing, cgroup v1 limits, consoles and a separate stderr need the woodward-keeper executable when woodward is a shared library: install it, or set WOODWARD_KEEPER to its path",
-                    ),
-                )
-            })?;
-            let free = descriptors.iter().map(|&(number, _)| number + 1).max().unwrap_or(3);
-            let errors_at = errors.as_ref().map(|_| free + 2);
-            let input_at = input.as_ref().map(|_| free + 3);
-            let prepared = stage::prepare(&image, program, groups_of_v1, input_at, errors_at);
-            let (ours, theirs) = prepared.map_err(|e| step("stage", e))?;
-            stage::wrap(&mut image, free, free + 1);
-            descriptors.extend([(free, exe), (free + 1, Arc::new(theirs))]);
-            descriptors.extend(errors.map(|errors| (free + 2, errors)));
-            descriptors.extend(input.map(|input| (free + 3, input)));
-            watch = Some(ours);
-        }
+        let watch = self.add_stage(program, &mut image, descriptors, groups_of_v1)?;
         let targets: Vec<u32> = descriptors.iter().map(|&(number, _)| number as u32).collect();
         let targets = Targets::new(&targets).ok_or_else(|| {
-            step(
+            step_failed(
                 "descriptors",
                 io::Error::other(
                     "the service has too many file descriptors to pass, or one of them has a number below 3",
@@ -217,7 +196,7 @@ impl Client {
             Role::Helper(number) => format!("{}{HELPER}{number}", program.path),
         };
         if name.len() > wire::NAME {
-            return Err(step("start", io::Error::other("path too long")));
+            return Err(step_failed("start", io::Error::other("path too long")));
         }
         let (name, with_output) = (name.as_bytes(), output.is_some());
         let in_file = table.starts_in_flight() >= MAX_IN_FLIGHT || image.len() > wire::IMAGE;
@@ -228,7 +207,7 @@ impl Client {
             self.send_batch(table);
         }
         if in_file {
-            attached.push(Descriptor::Own(sealed_memfd(&image).map_err(|e| step("image", e))?));
+            attached.push(Descriptor::Own(sealed_memfd(&image).map_err(|e| step_failed("image", e))?));
             let image = image.len() as u32;
             table.message.order(&Order::Define { slot, name, image, output: with_output });
         } else {
@@ -260,6 +239,38 @@ impl Client {
         place.staging = watch.map_or(Staging::None, Staging::Waiting);
         table.set_sink(slot, Some(std::mem::replace(sink, Box::new(drop))));
         Ok(())
+    }
+
+    /// Makes a start run through the stage if it needs one, by changing its image and its descriptors. Returns the
+    /// reader of the stage's outcome.
+    fn add_stage(
+        &self,
+        program: &Program,
+        image: &mut Image,
+        descriptors: &mut Vec<(RawFd, Arc<OwnedFd>)>,
+        groups_of_v1: Vec<PathBuf>,
+    ) -> Result<Option<stage::OutcomeReader>, SpawnError> {
+        let [input, errors] = [libc::STDIN_FILENO, libc::STDERR_FILENO].map(|standard| {
+            let at = descriptors.iter().position(|(number, _)| *number == standard);
+            at.map(|at| descriptors.swap_remove(at).1)
+        });
+        if input.is_none() && errors.is_none() && !stage::is_needed(program, &groups_of_v1) {
+            return Ok(None);
+        }
+        let Some(exe) = self.exe.clone() else {
+            let why = "sandboxing, cgroup v1 limits, consoles and a separate stderr need the woodward-keeper executable when woodward is a shared library: install it, or set WOODWARD_KEEPER to its path";
+            return Err(step_failed("stage", io::Error::other(why)));
+        };
+        let free = descriptors.iter().map(|&(number, _)| number + 1).max().unwrap_or(3);
+        let errors_at = errors.as_ref().map(|_| free + 2);
+        let input_at = input.as_ref().map(|_| free + 3);
+        let prepared = stage::prepare(image, program, groups_of_v1, input_at, errors_at);
+        let (ours, theirs) = prepared.map_err(|e| step_failed("stage", e))?;
+        stage::wrap(image, free, free + 1);
+        descriptors.extend([(free, exe), (free + 1, Arc::new(theirs))]);
+        descriptors.extend(errors.map(|errors| (free + 2, errors)));
+        descriptors.extend(input.map(|input| (free + 3, input)));
+        Ok(Some(ours))
     }
 
     /// Retries a start whose process was killed on entering a reused cgroup, because another program had used

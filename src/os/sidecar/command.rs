@@ -175,8 +175,8 @@ mod tests {
     #[tokio::test]
     async fn a_background_process_does_not_delay_the_output_of_a_command() {
         let command = ["sh", "-c", "sleep 30 & echo $!"].map(str::to_owned);
-        let said = output(&command).await.expect("it has succeeded");
-        let left = said.trim().parse().expect("a number");
+        let printed = output(&command).await.expect("it has succeeded");
+        let left = printed.trim().parse().expect("a number");
         assert!(!crate::os::process::process_tree::is_zombie(left), "it has ended meanwhile");
         let _ = nix::sys::signal::kill(Pid::from_raw(left), Signal::SIGKILL);
     }

@@ -1,15 +1,16 @@
 //! Sets up a service's private mount namespace. The namespace and its mounts disappear with the service's
 //! last process.
 
-use std::ffi::{CString, OsString};
+use std::ffi::CString;
 use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use super::{Mounts, StageError, check};
+use crate::util::mounts::{self, Mount};
 
 /// The device nodes that are available with `harden = "strict"`.
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
@@ -162,7 +163,7 @@ fn set_read_only(path: &Path) -> io::Result<()> {
     match set {
         // The call is missing before Linux 5.12, and old container runtimes block it.
         Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => {
-            let table = fs::read("/proc/self/mountinfo")?;
+            let table = mounts::read()?;
             mounted_below(&table, path).try_for_each(|(at, flags)| {
                 let flags = flags | libc::MS_REMOUNT | libc::MS_BIND | libc::MS_RDONLY;
                 match mount(None, &at, None, flags, None) {
@@ -176,39 +177,22 @@ fn set_read_only(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Parses proc_pid_mountinfo(5), and returns the mounts at and below `path` with the flags that a remount
-/// must preserve.
-fn mounted_below(table: &[u8], path: &Path) -> impl Iterator<Item = (PathBuf, libc::c_ulong)> {
-    const FLAGS: [(&[u8], libc::c_ulong); 7] = [
-        (b"ro", libc::MS_RDONLY),
-        (b"nosuid", libc::MS_NOSUID),
-        (b"nodev", libc::MS_NODEV),
-        (b"noexec", libc::MS_NOEXEC),
-        (b"noatime", libc::MS_NOATIME),
-        (b"nodiratime", libc::MS_NODIRATIME),
-        (b"relatime", libc::MS_RELATIME),
+/// Returns the mount points at and below `path`, each with the flags that a remount must preserve.
+fn mounted_below(table: &[Mount], path: &Path) -> impl Iterator<Item = (PathBuf, libc::c_ulong)> {
+    const FLAGS: [(&str, libc::c_ulong); 7] = [
+        ("ro", libc::MS_RDONLY),
+        ("nosuid", libc::MS_NOSUID),
+        ("nodev", libc::MS_NODEV),
+        ("noexec", libc::MS_NOEXEC),
+        ("noatime", libc::MS_NOATIME),
+        ("nodiratime", libc::MS_NODIRATIME),
+        ("relatime", libc::MS_RELATIME),
     ];
-    table.split(|&byte| byte == b'\n').filter_map(move |line| {
-        let mut fields = line.split(|&byte| byte == b' ').skip(4);
-        let at = PathBuf::from(OsString::from_vec(unescaped(fields.next()?)));
-        let options = fields.next()?;
-        let given = options.split(|&byte| byte == b',');
-        let flags = given.filter_map(|option| FLAGS.iter().find(|(name, _)| *name == option));
-        let flags = flags.fold(0, |all, (_, flag)| all | flag);
-        at.starts_with(path).then_some((at, flags))
+    table.iter().filter(move |mount| mount.point.starts_with(path)).map(|mount| {
+        let flags =
+            mount.options.split(',').filter_map(|option| FLAGS.iter().find(|(name, _)| *name == option));
+        (mount.point.clone(), flags.fold(0, |all, (_, flag)| all | flag))
     })
-}
-
-/// Decodes the octal escapes that mountinfo uses for spaces, tabs, newlines and backslashes.
-fn unescaped(mut text: &[u8]) -> Vec<u8> {
-    let mut plain = Vec::new();
-    while let Some((&first, rest)) = text.split_first() {
-        let digits = rest.get(..3).and_then(|digits| std::str::from_utf8(digits).ok());
-        let byte = digits.filter(|_| first == b'\\').and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        plain.push(byte.unwrap_or(first));
-        text = if byte.is_some() { &rest[3..] } else { rest };
-    }
-    plain
 }
 
 fn mount(
@@ -242,7 +226,8 @@ mod tests {
         let table = b"22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/root rw\n\
             23 22 0:21 / /srv/two\\040words rw,nosuid,nodev,noexec,noatime - tmpfs tmpfs rw\n\
             24 22 0:22 / /srv2 ro - tmpfs tmpfs rw\n";
-        let found = |path: &str| mounted_below(table, Path::new(path)).collect::<Vec<_>>();
+        let table = mounts::parse(table);
+        let found = |path: &str| mounted_below(&table, Path::new(path)).collect::<Vec<_>>();
         let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC | libc::MS_NOATIME;
         assert_eq!(found("/srv"), [(PathBuf::from("/srv/two words"), flags)]);
         assert_eq!(found("/").len(), 3);

@@ -16,12 +16,12 @@ use crate::plan::{Output, WorkerPlan};
 use crate::record::fact::FactLine;
 use crate::record::files::file_writer::{self, FileWriter};
 use crate::record::files::log_file::LogFile;
-use crate::record::files::mounts;
 use crate::record::output::logger::Logger;
 use crate::record::output::stream::{Batch, Sink, StreamName};
 use crate::record::recent::InheritedEvent;
 use crate::record::{EventCallback, Places, history};
 use crate::settings;
+use crate::util::mounts;
 use crate::util::sync::Locked;
 
 type FileThread = Arc<SinkThread<file_writer::Job>>;
@@ -156,7 +156,7 @@ impl Sinks {
     /// Returns the thread for the file system that contains `file`, and starts it if necessary. The file
     /// system is not accessed, because it may hang.
     fn thread_for(&self, file: &Path) -> io::Result<FileThread> {
-        let mount = mounts::mount_point(file);
+        let mount = mounts::mount_point(&mounts::read().unwrap_or_default(), file).to_owned();
         let mut devices = self.files.locked();
         if let Some(device) = devices.get(&mount) {
             return Ok(device.clone());

@@ -56,9 +56,9 @@ impl LossTrackingFile {
             0 => self.file.append_partial(bytes, goes_on),
             _ => {
                 let word = word(missed - self.reported, &self.error);
-                let told =
+                let written =
                     self.file.append(&word).map_err(|unwritten| PartialWrite { written: 0, ..unwritten });
-                told.and_then(|()| {
+                written.and_then(|()| {
                     self.reported = missed;
                     self.file.append(bytes)
                 })

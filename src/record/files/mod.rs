@@ -3,7 +3,6 @@
 pub(super) mod file_writer;
 pub(super) mod log_file;
 pub(super) mod loss_tracking;
-pub(super) mod mounts;
 pub(super) mod permissions;
 pub(super) mod rotate;
 pub(super) mod rotated_files;

@@ -8,6 +8,7 @@ use woodward_engine::{Exit, Fact, FailedStart, Reason, Time, What};
 use super::super::rows::RuntimeDetails;
 use super::super::sockets;
 use super::super::worker::StartError;
+use super::workers::LiveGeneration;
 use super::{Dispatcher, outdated};
 use crate::os::clock;
 use crate::record::Stream;
@@ -52,6 +53,19 @@ fn is_unexpected_exit(what: What) -> bool {
     )
 }
 
+/// Returns what the worker has reported about the failure that an event describes.
+fn failure_details(live: &LiveGeneration, what: What) -> Option<StartError> {
+    let remarks = live.details.as_ref();
+    match what {
+        What::StartFailed { why: FailedStart::TooLate } | What::Ended { reason: Reason::NotReady, .. } => {
+            live.worker.readiness_failure().map(StartError::from)
+        }
+        What::StartFailed { .. } | What::Ended { .. } => remarks.and_then(|remarks| remarks.error.clone()),
+        What::Sick => remarks.and_then(|remarks| remarks.health_failure.clone()).map(StartError::from),
+        _ => None,
+    }
+}
+
 /// Returns the secrets to mask for the tree that contains `path`.
 pub(super) fn secrets<'a>(plans: &'a [Arc<RunningPlan>], path: &str) -> &'a [String] {
     plans.iter().find(|plan| is_within(path, &plan.tree.id)).map_or(&[], |plan| &plan.secrets)
@@ -90,22 +104,9 @@ impl Dispatcher {
         let mut error = None;
         let mut budget = None;
         if let Some(live) = live {
-            let remarks = live.details.as_ref();
-            error = match fact.what {
-                What::StartFailed { why: FailedStart::TooLate }
-                | What::Ended { reason: Reason::NotReady, .. } => {
-                    live.worker.readiness_failure().map(StartError::from)
-                }
-                What::StartFailed { .. } | What::Ended { .. } => {
-                    remarks.and_then(|remarks| remarks.error.clone())
-                }
-                What::Sick => {
-                    remarks.and_then(|remarks| remarks.health_failure.clone()).map(StartError::from)
-                }
-                _ => None,
-            };
+            error = failure_details(live, fact.what);
             extras.pid = live.worker.pid();
-            extras.by_hand = remarks.and_then(|remarks| remarks.manual_signal);
+            extras.by_hand = live.details.as_ref().and_then(|remarks| remarks.manual_signal);
         }
         let plans = self.configuration.plans.load();
         let secrets = secrets(&plans, &path);

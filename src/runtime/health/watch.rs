@@ -67,7 +67,8 @@ enum State {
     Checking { n: u32, until: Time },
 }
 
-/// The circumstances in which a step of the watch runs.
+/// The inputs of one step of a [`Watch`]: the time, the state of the service's dependencies, and the pressure
+/// on it.
 #[derive(Clone, Copy)]
 pub(crate) struct StepContext<'a> {
     pub(crate) now: Time,
@@ -224,8 +225,8 @@ impl Watch {
         if let State::Checking { n, .. } = self.state { Some(n) } else { None }
     }
 
-    /// Counts the timeout of the running check from `start`, when its command was executed. Returns whether that
-    /// postpones it.
+    /// Restarts the running check's timeout at `start`, the time at which its command was executed. Returns
+    /// whether this made the deadline later.
     pub(super) fn count_timeout_from(&mut self, start: Time) -> bool {
         let State::Checking { until, .. } = &mut self.state else { return false };
         let is_later = start + self.timeout > *until;

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use crate::plan::Probe;
 use crate::plan::probe_options::HttpOptions;
+use crate::util::values::durations::span;
 
 use corbaloc::corbaloc;
 #[cfg(feature = "full")]
@@ -117,7 +118,7 @@ pub(crate) async fn poll_until_ready<F>(
     loop {
         let outcome = match tokio::time::timeout(within, attempt()).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(NotReady::new(format!("no answer within {}", humantime::format_duration(within)))),
+            Err(_) => Err(NotReady::new(format!("no answer within {}", span(within)))),
         };
         match outcome {
             Ok(()) => return,

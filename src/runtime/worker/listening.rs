@@ -142,8 +142,8 @@ impl WorkerState {
             Ok((sockets, _)) => sockets.into_iter().map(|(_, socket)| socket).collect(),
             Err(error) => return Some(self.end_with(Outcome::Failed(Box::new((&error).into())))),
         };
-        let told = std::mem::replace(&mut self.lock().lazy.start_reported, true);
-        if !told {
+        let was_reported = std::mem::replace(&mut self.lock().lazy.start_reported, true);
+        if !was_reported {
             self.report(WorkerEvent::Started);
         }
         self.report(WorkerEvent::Status("listening, starts on the first connection".to_owned()));
@@ -210,6 +210,6 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), free).await.expect("nobody listens there any more");
+        tokio::time::timeout(Duration::from_secs(60), free).await.expect("the socket is closed");
     }
 }

@@ -41,7 +41,7 @@ pub(super) fn start_readiness_probe(
     }
     let task = spawn(async move {
         let options = &worker.child.plan.probing().ready;
-        let tell = |why: &NotReady| worker.mark_not_ready(&why.why);
+        let report = |why: &NotReady| worker.mark_not_ready(&why.why);
         match &probe {
             Probe::Notify => {}
             Probe::Fd(_) => match newline {
@@ -61,13 +61,13 @@ pub(super) fn start_readiness_probe(
                     };
                     readiness::file(path, before, contains.as_deref()).await
                 };
-                poll_until_ready(ATTEMPT_TIMEOUT, attempt, tell).await;
+                poll_until_ready(ATTEMPT_TIMEOUT, attempt, report).await;
             }
             Probe::Exec(_) => {
-                poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, &probe, options), tell).await
+                poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, &probe, options), report).await
             }
             Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Corbaloc(_) => {
-                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, &probe, options), tell).await;
+                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, &probe, options), report).await;
             }
         }
         worker.mark_ready();
@@ -157,8 +157,8 @@ async fn run(
     output: Option<Arc<OwnedFd>>,
 ) -> Result<(), NotReady> {
     let owner = worker.clone();
-    let (tell, told) = oneshot::channel();
-    let mut tell = Some(tell);
+    let (report, reported) = oneshot::channel();
+    let mut report = Some(report);
     let name = container::inside(command).first().map_or("", String::as_str);
     worker.launch_helper(number, command, additions, output, move |event| {
         let outcome = match event {
@@ -169,13 +169,13 @@ async fn run(
             }
             ProcessEvent::Exited(status) => Ok(command::to_engine_exit(status)),
         };
-        if let Some(tell) = tell.take() {
+        if let Some(report) = report.take() {
             // The receiver is gone if the attempt timed out.
-            let _ = tell.send(outcome);
+            let _ = report.send(outcome);
         }
     });
     let _running = KillOnDrop { worker, number };
-    match told.await {
+    match reported.await {
         Ok(Ok(Exit::Code(0))) => Ok(()),
         Ok(Ok(exit)) => Err(NotReady::new(format!("{name}: {}", format::exit(exit)))),
         Ok(Err(why)) => Err(why),

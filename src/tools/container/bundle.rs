@@ -8,6 +8,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::plan::container::Engine;
+use crate::util::mounts;
 
 /// The default capabilities of a container's first process. The list is podman's.
 const DEFAULT_CAPABILITIES: &[&str] = &[
@@ -79,9 +80,8 @@ pub fn create(
 /// Returns whether the root file system is the kernel's initial `rootfs`, on which `pivot_root` does not
 /// work.
 fn is_ramdisk() -> bool {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let root = mounts.lines().rfind(|line| line.split(' ').nth(4) == Some("/"));
-    root.is_some_and(|line| line.contains(" - rootfs "))
+    let root = mounts::read().unwrap_or_default().into_iter().rfind(|mount| mount.point.as_os_str() == "/");
+    root.is_some_and(|mount| mount.file_system == "rootfs")
 }
 
 /// Applies `podman run` options to an OCI spec. `variable` looks up environment variables.

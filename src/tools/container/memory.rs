@@ -1,12 +1,13 @@
 //! Detects that the kernel has killed a process of the container for exceeding its memory limit. The service's own cgroup does not
 //! show this if the container runtime has set the limit.
 
-use std::time::SystemTime;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::{Container, RUNTIME_TIMEOUT};
 use crate::os::container::ContainerProcess;
 use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::container::OUT_OF_MEMORY;
+use crate::util::values::timestamps;
 
 /// Tells the service manager about the kill.
 pub(super) fn report() {
@@ -28,7 +29,8 @@ pub(super) fn watch(first: i32, process: Option<ContainerProcess>) -> impl Futur
 impl Container {
     /// Returns whether docker has recorded a kill in the container. Its events outlast the container.
     pub(super) async fn has_oom_event(&self, since: SystemTime) -> bool {
-        let [since, until] = [since, SystemTime::now()].map(humantime::format_rfc3339_nanos);
+        let [since, until] = [since, SystemTime::now()]
+            .map(|time| timestamps::format(time.duration_since(UNIX_EPOCH).unwrap_or_default(), 9));
         let command = [
             "docker".to_owned(),
             "events".to_owned(),

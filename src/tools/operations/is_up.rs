@@ -249,7 +249,7 @@ impl UpCheck {
         let (now, style) = (clock::wall(), Style::for_stdout());
         let rows: HashMap<&str, Status<'_>> =
             self.missing().map(|status| (status.row.path.as_str(), status)).collect();
-        let told = |path: &String| {
+        let describe = |path: &String| {
             let why =
                 rows.get(path.as_str()).map(|status| page::describe_state(*status, now, clock::zone(now)));
             style.for_locale(format!("{path}  {}", why.unwrap_or_default()).trim_end())
@@ -263,7 +263,7 @@ impl UpCheck {
             rows.get(path.as_str()).is_some_and(|status| status.row.state == State::Waiting)
         });
         let first = missing.first()?;
-        let lines: Vec<String> = missing.iter().map(|path| told(path)).collect();
+        let lines: Vec<String> = missing.iter().map(|path| describe(path)).collect();
         let message = match lines.as_slice() {
             [one] => format!("not everything is up: {one}"),
             _ => format!("not everything is up:{}", listed(&lines)),

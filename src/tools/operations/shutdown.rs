@@ -64,7 +64,7 @@ pub(crate) fn shut_down_with_progress(
     let question = vec![(endpoint, format!("/v1/shutdown{query}"))];
     let mut begun = false;
     wait.inspect(|wait| wait.waiting_for_paths(&endpoint.socket, Vec::new()));
-    let told = client.stream(&Method::POST, question, |text| {
+    let streamed = client.stream(&Method::POST, question, |text| {
         begun = true;
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         if no_wait {
@@ -82,7 +82,7 @@ pub(crate) fn shut_down_with_progress(
     wait.inspect(|wait| wait.waiting_for(format!("woodward to exit (pid {keeper})")));
     // The stream may break off when the daemon exits. An error before the first message is a refusal, unless
     // woodward has exited because there was nothing to stop.
-    if let (Err(problem), false) = (told, begun)
+    if let (Err(problem), false) = (streamed, begun)
         && !(problem.code == Code::TryAgain.number() && keeper_exits_soon(keeper, started))
     {
         let failure = Failure::from(problem);

@@ -113,7 +113,7 @@ pub fn parse_preview(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<F
     let concerned =
         sheet.groups.iter().filter(|part| part.node.as_ref().is_some_and(|node| dead.contains(node)));
     let mut order: BTreeMap<String, usize> = BTreeMap::new();
-    let told = concerned.map(|part| {
+    let descriptions = concerned.map(|part| {
         let to = after.iter().find(|tree| tree.group == part.group).and_then(|tree| tree.node.clone());
         let place = to.as_ref().map_or(0, |to| {
             let place = order.entry(to.clone()).or_default();
@@ -130,7 +130,7 @@ pub fn parse_preview(text: &str, sheet: &Sheet, dead: &[String]) -> Option<Vec<F
             start_took: part.start_took,
         }
     });
-    Some(told.collect())
+    Some(descriptions.collect())
 }
 
 /// A woodward tree among Pacemaker's resources.

@@ -8,12 +8,12 @@ use std::process::{Command, Stdio};
 
 /// Runs a tool and returns its standard output. The error names the tool and quotes its last line of output.
 pub fn run_tool(program: &str, words: &[&str]) -> Result<String, String> {
-    let told = Command::new(program).args(words).stdin(Stdio::null()).output();
-    let told = told.map_err(|error| format!("{program}: {error}"))?;
-    match told.status.success() {
-        true => Ok(String::from_utf8_lossy(&told.stdout).into_owned()),
+    let finished = Command::new(program).args(words).stdin(Stdio::null()).output();
+    let finished = finished.map_err(|error| format!("{program}: {error}"))?;
+    match finished.status.success() {
+        true => Ok(String::from_utf8_lossy(&finished.stdout).into_owned()),
         false => {
-            let output = [told.stderr, told.stdout].concat();
+            let output = [finished.stderr, finished.stdout].concat();
             let output = String::from_utf8_lossy(&output);
             let why = output
                 .lines()

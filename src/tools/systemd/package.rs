@@ -27,6 +27,7 @@ use crate::plan::container::OWN;
 use crate::plan::{WorkerPlan, programs};
 use crate::units::manifest;
 use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::values::timestamps;
 
 const PACK_SCRIPT: &str = include_str!("../../../units/package/pack");
 const MAINTAINER_SCRIPTS: [(&str, &str); 4] = [
@@ -88,7 +89,7 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     let needs =
         |of_ours: Option<String>| list(of_ours.into_iter().chain(dependencies.iter().cloned()).collect());
     let tree = &rendered.plan.tree.id;
-    let mut said = vec![
+    let mut declared = vec![
         ("name", name.clone()),
         ("version", version),
         ("maintainer", maintainer),
@@ -104,11 +105,11 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
         ("programs", list(external_programs(rendered, &there))),
     ];
     if !has_machine_code(&root) {
-        said.push(("arch", "all".to_owned()));
+        declared.push(("arch", "all".to_owned()));
     }
     let scripts =
         MAINTAINER_SCRIPTS.map(|(file, text)| (file, fill_placeholders(text, &name, rendered, &units)));
-    for (file, text) in said.into_iter().chain(scripts) {
+    for (file, text) in declared.into_iter().chain(scripts) {
         fs::write(about.join(file), text).map_err(cannot)?;
     }
     pack(kind, &root, &about, output)
@@ -258,7 +259,8 @@ fn version_from_mtime(here: &Path, files: &BTreeSet<PathBuf>) -> String {
     let layers = trees.map(|file| here.join(file.with_extension("d")));
     let written =
         files.iter().map(|file| here.join(file)).chain(layers).filter_map(|path| latest_mtime(&path)).max();
-    let time = humantime::format_rfc3339_seconds(written.unwrap_or(SystemTime::UNIX_EPOCH)).to_string();
+    let since_epoch = written.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    let time = timestamps::format(since_epoch.unwrap_or_default(), 0);
     let digits: String = time.chars().filter(char::is_ascii_digit).collect();
     format!("{}.{}", &digits[..8], &digits[8..])
 }
@@ -452,8 +454,9 @@ mod tests {
         create_public_dirs(&root, Path::new("usr/share/t")).unwrap();
         assert_eq!(mode(&closed), 0o755);
         fs::create_dir(&about).unwrap();
-        let said = [("name", "t"), ("version", "1"), ("arch", "all"), ("maintainer", "a <a@b>")];
-        for (file, text) in said.into_iter().chain([("summary", "a tree"), ("description", "Its units.")]) {
+        let declared = [("name", "t"), ("version", "1"), ("arch", "all"), ("maintainer", "a <a@b>")];
+        for (file, text) in declared.into_iter().chain([("summary", "a tree"), ("description", "Its units.")])
+        {
             fs::write(about.join(file), text).unwrap();
         }
         let mut command = Command::new("/bin/sh");

@@ -43,8 +43,8 @@ pub fn supervisor(
         }
     }
     for (what, (made, more)) in alike {
-        let whom = if more == 0 { made.path.clone() } else { format!("{} (and {more} more)", made.path) };
-        report.warning(made.span, what).about(&whom);
+        let subject = if more == 0 { made.path.clone() } else { format!("{} (and {more} more)", made.path) };
+        report.warning(made.span, what).about(&subject);
     }
     let restarted = made.iter().filter(|made| {
         let own_limit =

@@ -56,7 +56,8 @@ pub fn read(
     for (name, (value, from)) in
         environment.iter().filter(|(_, (_, from))| named || *from != EnvSource::Inherited)
     {
-        // Values are passed through the environment where possible, to keep them out of process listings.
+        // Where possible, the runtime reads a value from its own environment, because its arguments are
+        // visible in `ps`.
         if is_engines(name) {
             variables.push(format!("{name}={value}"));
         } else {

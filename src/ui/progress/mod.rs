@@ -94,7 +94,7 @@ impl ProgressPrinter {
     }
 
     fn format_event(&mut self, fact: &FactLine) -> String {
-        let told = match fact.kind() {
+        let description = match fact.kind() {
             FactKind::Starting => return self.begin_line(fact, "starting"),
             FactKind::Asked | FactKind::Stopping => return self.begin_line(fact, "stopping"),
             FactKind::EventsSkipped => return format!("{}({})\n", self.close_line(), fact.text),
@@ -136,9 +136,13 @@ impl ProgressPrinter {
         let goes_on = self.open_line.as_deref() == Some(fact.path.as_str());
         if goes_on {
             self.open_line = None;
-            return self.style.for_locale(&format!(" {told}\n"));
+            return self.style.for_locale(&format!(" {description}\n"));
         }
-        self.style.for_locale(&format!("{}{}  {told}\n", self.close_line(), self.short_name(&fact.path)))
+        self.style.for_locale(&format!(
+            "{}{}  {description}\n",
+            self.close_line(),
+            self.short_name(&fact.path)
+        ))
     }
 
     /// Begins a line for the operation, unless the child is already known to be performing it.

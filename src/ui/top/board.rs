@@ -158,11 +158,11 @@ impl Board {
     }
 
     /// Shows the result of an action. Several lines are shown in place of the table.
-    pub fn show_message(&mut self, told: Vec<String>) {
-        if told.len() > 1 {
+    pub fn show_message(&mut self, message_lines: Vec<String>) {
+        if message_lines.len() > 1 {
             self.mode = Mode::Reading(0);
         }
-        self.message = told;
+        self.message = message_lines;
     }
 
     /// Returns the path whose output the log pane shows, if the pane is open.

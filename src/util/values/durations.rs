@@ -104,8 +104,8 @@ mod tests {
     fn each_format_has_its_own_precision() {
         let check = |ms: u64, texts: [&str; 6]| {
             let time = Duration::from_millis(ms);
-            let told = [show(time), span(time), about(time), tenths(ms), compact(ms), remaining(ms)];
-            assert_eq!(told, texts, "{ms}");
+            let formatted = [show(time), span(time), about(time), tenths(ms), compact(ms), remaining(ms)];
+            assert_eq!(formatted, texts, "{ms}");
         };
         check(0, ["0s", "0s", "0s", "0.0s", "0s", "0s"]);
         check(100, ["100ms", "100ms", "100ms", "0.1s", "0s", "100ms"]);

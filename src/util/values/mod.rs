@@ -6,6 +6,7 @@ pub mod moments;
 mod nearest;
 pub mod quantities;
 mod signals;
+pub(crate) mod timestamps;
 
 pub(crate) use nearest::nearest;
 

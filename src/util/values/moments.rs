@@ -2,6 +2,7 @@
 //! that woodward prints.
 
 use super::quantities::{self, Misread};
+use super::timestamps;
 
 /// Examples of the accepted forms, for use in hints.
 pub const SUCH_AS: &str = "10m (ago), 03:12, 03:12:40, yesterday, 2026-11-21, \"2026-11-21 03:12:40\"";
@@ -38,14 +39,14 @@ pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Mi
             None => (Some(plain.as_str()), ""),
         },
     };
-    let (clock, said) = split_utc_offset(clock).ok_or_else(wrong)?;
+    let (clock, offset) = split_utc_offset(clock).ok_or_else(wrong)?;
     let time = if clock.is_empty() { 0 } else { time_of_day(clock).ok_or_else(wrong)? };
     let local = match date {
         Some(date) => named_day(date, now_local).or_else(|| parse_date(date)).ok_or_else(wrong)? + time,
         None => now_local - (now_local - time).rem_euclid(DAY_MS),
     };
     let at = |zone: i32| u64::try_from(local - i64::from(zone) * 1000).map_err(|_| wrong());
-    match said {
+    match offset {
         Some(zone) => at(zone),
         None => at(zone(at(here)?)),
     }
@@ -63,8 +64,7 @@ fn named_day(name: &str, now: i64) -> Option<i64> {
 
 /// Parses a date such as `2026-11-21` into milliseconds since the Unix epoch.
 fn parse_date(text: &str) -> Option<i64> {
-    let at = humantime::parse_rfc3339(&format!("{text}T00:00:00Z")).ok()?;
-    i64::try_from(at.duration_since(std::time::UNIX_EPOCH).ok()?.as_millis()).ok()
+    i64::try_from(timestamps::parse(&format!("{text}T00:00:00Z"))?).ok()
 }
 
 /// Parses `3:12`, `03:12:40` or `03:12:40.118` into milliseconds since midnight.
@@ -101,6 +101,8 @@ fn split_utc_offset(clock: &str) -> Option<(&str, Option<i32>)> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     /// 2026-11-21T03:13:20Z.
@@ -109,9 +111,7 @@ mod tests {
     #[test]
     fn common_and_printed_timestamp_formats_are_parsed() {
         let at = |text: &str| {
-            let at =
-                std::time::UNIX_EPOCH + std::time::Duration::from_millis(moment(text, NOW, |_| 3600).ok()?);
-            Some(humantime::format_rfc3339_millis(at).to_string())
+            Some(timestamps::format(Duration::from_millis(moment(text, NOW, |_| 3600).ok()?), 3))
         };
         for (text, expected) in [
             ("now", "2026-11-21T03:13:20.000Z"),
@@ -152,9 +152,7 @@ mod tests {
             ("01:30", CHANGE + 7_200_000, "2026-10-24T23:30:00Z"),
             ("2026-10-25 04:00", CHANGE - 7_200_000, "2026-10-25T03:00:00Z"),
         ] {
-            let at = std::time::UNIX_EPOCH
-                + std::time::Duration::from_millis(moment(text, now, zone).expect("a time"));
-            assert_eq!(humantime::format_rfc3339(at).to_string(), expected, "{text}");
+            assert_eq!(moment(text, now, zone).ok(), timestamps::parse(expected), "{text}");
         }
     }
 }

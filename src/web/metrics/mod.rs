@@ -106,8 +106,8 @@ async fn query_optional<T: DeserializeOwned>(endpoint: &Endpoint, uri: &str) -> 
 }
 
 /// Formats the metrics. If no daemon responded, `woodward_up` is 0.
-pub fn text(told: &Told) -> String {
-    text_with_absent(told, &Report::default(), Format::Openmetrics)
+pub fn text(reading: &Told) -> String {
+    text_with_absent(reading, &Report::default(), Format::Openmetrics)
 }
 
 /// Like [`text`], and also reports the conditions of the `absent` trees, which no daemon answers for.
@@ -123,9 +123,9 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
     let missing = silent.as_ref().map_or(0, |silent| silent.error.lines().count());
     page.sample("", &[], missing as f64);
     page.family("woodward_daemon", MetricType::Info, "Information about the daemon that runs a tree.");
-    for told in all {
-        for tree in &told.daemon.trees {
-            page.sample("_info", &[("tree", tree), ("version", &told.daemon.woodward)], 1.0);
+    for reading in all {
+        for tree in &reading.daemon.trees {
+            page.sample("_info", &[("tree", tree), ("version", &reading.daemon.woodward)], 1.0);
         }
     }
     page.family(
@@ -133,18 +133,18 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
         MetricType::Gauge,
         "Start time of the daemon that runs a tree.",
     );
-    for told in all {
-        let started = from_rfc3339(&told.daemon.started).unwrap_or(0) as f64 / 1000.0;
-        told.daemon.trees.iter().for_each(|tree| page.sample("", &[("tree", tree)], started));
+    for reading in all {
+        let started = from_rfc3339(&reading.daemon.started).unwrap_or(0) as f64 / 1000.0;
+        reading.daemon.trees.iter().for_each(|tree| page.sample("", &[("tree", tree)], started));
     }
     page.family(
         "woodward_followers_dropped",
         MetricType::Counter,
         "Events and log lines dropped because a client read too slowly.",
     );
-    for told in all {
-        if let Some(tree) = told.daemon.trees.first() {
-            page.sample("_total", &[("tree", tree)], told.daemon.dropped as f64);
+    for reading in all {
+        if let Some(tree) = reading.daemon.trees.first() {
+            page.sample("_total", &[("tree", tree)], reading.daemon.dropped as f64);
         }
     }
     write_revisions(&mut page, all);
@@ -162,7 +162,8 @@ fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a s
 }
 
 fn write_revisions(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
-    let in_effect = || all.iter().flat_map(|told| &told.revisions).filter(|revision| revision.in_effect);
+    let in_effect =
+        || all.iter().flat_map(|reading| &reading.revisions).filter(|revision| revision.in_effect);
     page.family("woodward_revision", MetricType::Gauge, "Number of the revision that is in effect.");
     in_effect().for_each(|revision| page.sample("", &[("tree", &revision.tree)], revision.number as f64));
     page.family("woodward_revision_state", MetricType::Gauge, "1 for the state and digest of that revision.");
@@ -172,7 +173,7 @@ fn write_revisions(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
 }
 
 fn write_conditions(page: &mut MetricsWriter, all: &[DaemonAnswer], absent: &Report) {
-    let statuses = || all.iter().map(|told| &told.report).chain([absent]).flat_map(Report::iter);
+    let statuses = || all.iter().map(|reading| &reading.report).chain([absent]).flat_map(Report::iter);
     page.family(
         "woodward_condition",
         MetricType::Gauge,
@@ -197,7 +198,7 @@ fn write_conditions(page: &mut MetricsWriter, all: &[DaemonAnswer], absent: &Rep
 }
 
 fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
-    let rows = || all.iter().flat_map(|told| &told.report.rows);
+    let rows = || all.iter().flat_map(|reading| &reading.report.rows);
     let mut gauge = |name, about, value: &dyn Fn(&Row) -> Option<f64>| {
         page.family(name, MetricType::Gauge, about);
         for row in rows() {
@@ -259,7 +260,7 @@ fn state_label(state: State) -> &'static str {
 }
 
 fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
-    let children = || all.iter().flat_map(|told| &told.usage);
+    let children = || all.iter().flat_map(|reading| &reading.usage);
     page.family("woodward_restarts", MetricType::Counter, "Restarts since the daemon started, by reason.");
     for child in children() {
         // Report the common reasons from 0, because `increase()` misses a counter that first appears with the
@@ -319,7 +320,7 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
 /// Writes the cluster metrics. They come from the cluster state, so all nodes report the same values except
 /// for their own lease.
 fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
-    let Some(report) = all.iter().find_map(|told| told.cluster.as_ref()) else { return };
+    let Some(report) = all.iter().find_map(|reading| reading.cluster.as_ref()) else { return };
     let sheet = &report.sheet;
     let cluster = ("cluster", sheet.cluster.as_str());
     page.family("woodward_cluster_term", MetricType::Gauge, "Sequence number of a node's current lease.");

@@ -47,7 +47,7 @@ fn stock() -> Vec<Loaded> {
 #[test]
 fn every_unit_of_this_machine_is_read_without_an_error() {
     let units = stock();
-    assert!(units.len() > 150, "only {} units lie in {STOCK}", units.len());
+    assert!(units.len() > 150, "only {} units are in {STOCK}", units.len());
     let mut output = Vec::new();
     for unit in &units {
         output.extend(unit.diagnostics.iter().chain(&unit.problems()).map(ToString::to_string));

@@ -157,7 +157,7 @@ fn the_mini_acs_runs_as_native_units() {
     }
     acs.wait_until_nothing_is_left();
     let failed = acs.0.sh("systemctl list-units --failed --no-legend 'acs*'");
-    assert_eq!(failed, "", "a stop is no failure");
+    assert_eq!(failed, "", "a stop is not a failure");
 }
 
 /// Returns the generation of each service, by path.

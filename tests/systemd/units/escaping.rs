@@ -220,7 +220,7 @@ fn difference(case: &Case, command: &[String], bytes: &[u8]) -> Option<String> {
     let ours: BTreeSet<&str> = case.plan.environment.iter().map(|(name, _)| name.as_str()).collect();
     let strange: Vec<_> =
         found.keys().filter(|name| !ours.contains(*name) && !ADDED_VARIABLES.contains(name)).collect();
-    (!strange.is_empty()).then(|| format!("nobody has set {strange:?}"))
+    (!strange.is_empty()).then(|| format!("unexpected variables: {strange:?}"))
 }
 
 #[test]

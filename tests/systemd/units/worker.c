@@ -1,18 +1,19 @@
-/* A service that tells what happens to it: tests/units.
+/* A service for the tests of generated units, which logs its own starts and stops.
  *
  *   worker DIR NAME [hang | once | fail | flaky | STATUS [OUTPUT]]
  *
- * DIR/log gets one line for each event, in the order in which they happened, with everybody who lives at that moment:
+ * DIR/log gets one line per event, in order. OTHERS are the services that are alive at that time.
  *
- *   start NAME PID OTHERS...      it runs; it says READY=1 behind that
- *   refuse NAME PID OTHERS...     it was started and fails at once, because DIR/refuse-NAME is there, or with `fail`,
- *                                 or with `flaky` if DIR/tried is not there yet
- *   term NAME PID OTHERS...       it was asked to stop
+ *   start NAME PID OTHERS...      It has started, and sends READY=1 next.
+ *   refuse NAME PID OTHERS...     It fails at once. This happens if DIR/refuse-NAME exists, with `fail`, and
+ *                                 with `flaky` if DIR/tried does not exist yet.
+ *   term NAME PID OTHERS...       It has received SIGTERM.
  *
- * To live is to hold the lock on DIR/alive/NAME, so an end is seen however it came. SIGTERM ends it, but not if it hangs;
- * SIGUSR1 is a calm end, SIGUSR2 exit status 3. With `once` it does its work, which is nothing, and ends. Slashes in names
- * are written as `!`. With a number as STATUS, it exits with that status after SIGTERM. With OUTPUT, it first writes its
- * user id to that path, or to its standard output for `-`. */
+ * A service is alive while it holds the lock on DIR/alive/NAME, so every kind of exit is noticed. It exits
+ * on SIGTERM, except with `hang`. SIGUSR1 causes a normal exit, and SIGUSR2 exit status 3. With `once`, it
+ * exits immediately. Slashes in names are written as `!`. With a number as STATUS, it exits with that
+ * status after SIGTERM. With OUTPUT, it first writes its user ID to that path, or to its standard output
+ * for `-`. */
 #define _GNU_SOURCE
 #include <dirent.h>
 #include <fcntl.h>
@@ -36,7 +37,7 @@ static void must(int result, const char *what) {
     }
 }
 
-/* The line is written while nobody else writes, so what it says of the others holds. */
+/* No other service writes at the same time, so the list of the others is accurate. */
 static void event(const char *kind) {
     char line[4096];
     int order = open("order", O_RDWR | O_CREAT | O_CLOEXEC, 0666), log = open("log", O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC, 0666);

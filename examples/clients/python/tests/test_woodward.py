@@ -285,7 +285,7 @@ def test_a_daemon_is_found_where_woodward_finds_it(site: Tree, monkeypatch: pyte
     settings = tmp_path / "settings.toml"
     settings.write_text(f"runtime_directory = '{runtime}'\n")
     monkeypatch.setenv("WOODWARD_SETTINGS", str(settings))
-    # Root's daemons are asked too; those of this host are no business of a test.
+    # Root's daemons are queried too, and a test must not reach those of this host.
     monkeypatch.setattr("woodward._places._SYSTEM", runtime)
     with Tree("id = 'other'\n[[child]]\nid = 'web'\ncommand = 'sleep 1000'\n") as other:
         (runtime / "other.sock").symlink_to(other.directory / "sock")
@@ -299,8 +299,8 @@ def test_a_daemon_is_found_where_woodward_finds_it(site: Tree, monkeypatch: pyte
 
 
 @contextmanager
-def somebody(path: Path, says: bytes) -> Iterator[None]:
-    """Gives everybody the same answer."""
+def fake_daemon(path: Path, says: bytes) -> Iterator[None]:
+    """Sends the same response to every client."""
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
         listener.listen()
@@ -344,7 +344,7 @@ def test_a_user_without_a_home_has_the_usual_places(monkeypatch: pytest.MonkeyPa
 
 def test_a_daemon_that_dies_while_it_applies_has_not_applied(tmp_path: Path) -> None:
     forecast = b'{"what": "forecast", "tree": "t", "paths": []}\n'
-    with somebody(tmp_path / "sock", b"HTTP/1.0 200 OK\r\n\r\n" + forecast):
+    with fake_daemon(tmp_path / "sock", b"HTTP/1.0 200 OK\r\n\r\n" + forecast):
         client = woodward.Client(tmp_path / "sock")
         assert [forecast.tree for forecast in client.apply(dry_run=True)] == ["t"]
         with pytest.raises(woodward.Error, match="closed too early"):
@@ -357,7 +357,7 @@ def test_one_that_cannot_be_understood_keeps_nobody_from_the_others(
     monkeypatch.delenv("WOODWARD_SOCKET", raising=False)
     monkeypatch.setenv("WOODWARD_RUNTIME_DIRECTORY", str(tmp_path))
     monkeypatch.setattr("woodward._places._SYSTEM", tmp_path)
-    with somebody(tmp_path / "a.sock", b""):
+    with fake_daemon(tmp_path / "a.sock", b""):
         with pytest.raises(woodward.Error, match="cannot read the response"):
             woodward.Client().status()
         (tmp_path / "site.sock").symlink_to(site.directory / "sock")

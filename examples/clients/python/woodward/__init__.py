@@ -1,4 +1,4 @@
-"""woodward from Python: ask and steer a daemon, and be one of its services.
+"""Query and control a woodward daemon from Python, or run as one of its services.
 
 >>> import woodward
 >>> client = woodward.Client()
@@ -6,8 +6,8 @@
 ...     print(row.path, row.state)
 >>> client.restart("mount", reason="new firmware")
 
-`AsyncClient` has the same verbs for asyncio. What a service says of itself is in `woodward.service`, a tree for a test in
-`woodward.testing` and the pytest fixture `woodward_tree`.
+`AsyncClient` has the same methods for asyncio. A service reports its state with `woodward.service`. Tests run a tree
+with `woodward.testing` or the pytest fixture `woodward_tree`.
 """
 
 from .client import AsyncClient, AsyncStream, Client, Stream

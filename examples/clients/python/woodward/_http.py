@@ -1,7 +1,7 @@
-"""One question on a connection of its own, plain or with asyncio.
+"""Sends each request on its own connection, with blocking sockets or with asyncio.
 
-Everything above a connection is written once, as coroutines. With plain sockets none of them ever waits for a loop, so that
-`run` can take them to their end in one step.
+All code above the connection is written once, as coroutines. With blocking sockets they never yield to an event
+loop, so `run` completes them in one step.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ Value = Union[str, int, bool, None]
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """The result of a coroutine that speaks through plain sockets."""
+    """Runs a coroutine that uses only blocking sockets, and returns its result."""
     try:
         work.send(None)
     except StopIteration as done:
@@ -34,20 +34,20 @@ def run(work: Coroutine[Any, Any, T]) -> T:
 
 
 class Connection(Protocol):
-    """Bytes from a daemon."""
+    """A connection to a daemon."""
 
     async def read(self, timeout: float | None) -> bytes:
-        """Some; none: the end."""
+        """Returns the next bytes, or an empty result at the end of the stream."""
 
     async def sleep(self, seconds: float) -> None:
-        """Waits in the same way as `read` does."""
+        """Sleeps, blocking or not in the same way as `read`."""
 
     def close(self) -> None:
-        """No more is wanted."""
+        """Closes the connection."""
 
 
 Connect = Callable[[str, bytes, Optional[float]], Awaitable[Connection]]
-"""Opens a socket and sends a question."""
+"""Connects to a socket and sends a request."""
 
 
 class _Plain:
@@ -69,7 +69,7 @@ class _Plain:
 
 
 async def plain(path: str, question: bytes, timeout: float | None) -> Connection:
-    """Blocks."""
+    """Uses a blocking socket."""
     stream = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         stream.settimeout(timeout)
@@ -96,14 +96,14 @@ class _Looped:
 
 
 async def looped(path: str, question: bytes, timeout: float | None) -> Connection:
-    """Waits in the running loop of asyncio."""
+    """Uses the running asyncio event loop."""
     reader, writer = await asyncio.wait_for(asyncio.open_unix_connection(path), timeout)
     writer.write(question)
     return _Looped(reader, writer)
 
 
 class Answer:
-    """The body of an answer that is a success."""
+    """The body of a successful response."""
 
     def __init__(self, path: str, connection: Connection, timeout: float | None) -> None:
         self._path, self._connection, self.timeout = path, connection, timeout
@@ -125,7 +125,7 @@ class Answer:
         return bool(some)
 
     async def until(self, mark: bytes) -> bytes | None:
-        """What comes before the next mark; `None`: there is none any more."""
+        """Returns the bytes before the next mark, or `None` if there is no further mark."""
         while True:
             at = self._text.find(mark, max(self._seen - len(mark), 0))
             if at >= 0:
@@ -138,12 +138,12 @@ class Answer:
                 return None
 
     async def line(self) -> Any | None:
-        """The next JSON line."""
+        """Returns the next JSON line."""
         line = await self.until(b"\n")
         return None if line is None else json.loads(line)
 
     async def whole(self) -> Any:
-        """The JSON of all of it."""
+        """Reads the whole body and parses it as JSON."""
         try:
             while await self._more():
                 pass
@@ -159,13 +159,13 @@ class Answer:
         await self._connection.sleep(seconds)
 
     def broken(self) -> Error:
-        """It ended too early."""
+        """Returns the error for a response that ended too early."""
         return Error(
             f"cannot read the response of the daemon at {self._path}: the connection closed too early", None, TRY_AGAIN
         )
 
     def close(self) -> None:
-        """No more is wanted."""
+        """Closes the connection."""
         self._connection.close()
 
 
@@ -177,14 +177,14 @@ async def ask(
     query: Mapping[str, Value],
     timeout: float | None,
 ) -> Answer:
-    """Asks; an answer that is no success is raised."""
+    """Sends a request. Raises an error if the response is not a success."""
     given = {
         name: str(value).lower() if isinstance(value, bool) else value
         for name, value in query.items()
         if value is not None
     }
     target = quote(address) + ("?" + urlencode(given) if given else "")
-    # Of version 1.0, so that the end of the connection is the end of the answer.
+    # With HTTP/1.0, the response ends when the connection closes.
     question = f"{method} {target} HTTP/1.0\r\nhost: woodward\r\n\r\n".encode("ascii")
     try:
         connection = await connect(socket_path, question, timeout)
@@ -202,7 +202,7 @@ async def ask(
     try:
         head = await answer.until(b"\r\n\r\n")
     except BaseException:
-        # Whoever asked was cancelled.
+        # The calling task was cancelled.
         answer.close()
         raise
     if head is None:

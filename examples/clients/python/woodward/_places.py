@@ -1,4 +1,4 @@
-"""Where the sockets of daemons are: the same places in the same order as `woodward` itself looks in."""
+"""Finds the sockets of daemons. It searches the same places, in the same order, as the `woodward` program."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ _SYSTEM = Path("/run/woodward")
 
 
 def named() -> str | None:
-    """The socket that the environment settles."""
+    """Returns the socket that the environment specifies."""
     return os.environ.get("WOODWARD_SOCKET") or None
 
 
 def searched() -> list[Path]:
-    """Directories with sockets: those of this user, then root's."""
+    """Returns the socket directories of this user, followed by those of root."""
     setting = _setting("runtime_directory")
     own = [Path(setting)] if setting else [*_usual(), *_shared()]
     return own if _SYSTEM in own else [*own, _SYSTEM]
 
 
 def sockets() -> list[str]:
-    """Sockets that may have a daemon behind them."""
+    """Returns the sockets on which a daemon may be listening."""
     found = []
     for directory in searched():
         try:
             here = sorted(path for path in directory.iterdir() if path.suffix == ".sock")
         except OSError:
             continue
-        # Containers may have such a directory together; a daemon of another one is none of ours.
+        # Containers may share such a directory. The daemons of other containers are ignored.
         found += [str(path) for path in here if directory not in _shared() or not _is_of_another(str(path))]
     return found
 
@@ -54,7 +54,7 @@ def _shared() -> list[Path]:
 
 
 def _setting(key: str) -> str:
-    """One text of the settings: the environment goes before the files, the user's file before the host's."""
+    """Returns one setting. The environment overrides the user's file, which overrides the host's file."""
     said = os.environ.get(f"WOODWARD_{key.upper()}")
     if said is not None:
         return said
@@ -77,7 +77,7 @@ def _files() -> Iterator[Path]:
         config = os.environ.get("XDG_CONFIG_HOME", "")
         if not config.startswith("/"):
             config = os.path.expanduser("~/.config")
-        # A user without a home, as in many containers, has no file of settings.
+        # A user without a home directory, which is common in containers, has no settings file.
         if config.startswith("/"):
             files.append(Path(config) / "woodward/woodward.toml")
     for file in files:

@@ -1,4 +1,4 @@
-"""Clients of daemons: the verbs of `woodward`, plain and for asyncio."""
+"""Blocking and asyncio clients that offer the commands of `woodward`."""
 
 from __future__ import annotations
 
@@ -17,36 +17,36 @@ from .model import Daemon, Fact, Forecast, Line, Outcome, Row, Why, read
 
 T = TypeVar("T")
 
-# A question is answered at once; whoever does not answer within this time hangs.
-_PATIENCE = 10.0
+# A daemon that does not respond within this time is considered hung.
+_RESPONSE_TIMEOUT = 10.0
 
 Time = Union[str, float, timedelta]
-"""`"2h"`, or seconds."""
+"""A duration, as text such as `"2h"` or as a number of seconds."""
 
 FilePath = Union[str, "os.PathLike[str]"]
 
 
 class Client:
-    """Asks the daemons of this host, or the one behind `socket`. Every method blocks until it is done.
+    """A client of the daemons on this host, or of the daemon at `socket`. Every method blocks until it is done.
 
-    Without `socket`, `WOODWARD_SOCKET` names it; without that, every daemon is asked that this user may ask, and a path says
-    which one is meant. A path is a full one (`site/mount`) or any end of it that only one has (`mount`). What cannot be done
-    raises `woodward.Error`.
+    The default for `socket` is `WOODWARD_SOCKET`. If neither is set, the client uses every daemon that this user may
+    access, and the path selects one of them. A path is either complete (`site/mount`) or a suffix that matches only
+    one child (`mount`). Failures raise `woodward.Error`.
     """
 
     def __init__(self, socket: FilePath | None = None) -> None:
         self._core = _Core(_http.plain, socket)
 
     def daemons(self) -> list[Daemon]:
-        """Who answers."""
+        """Returns the daemons that respond."""
         return run(self._core.daemons())
 
     def status(self, path: str | None = None) -> list[Row]:
-        """All supervisors and workers, or one and everything below it, in start order."""
+        """Returns all supervisors and workers, or one of them and everything below it, in start order."""
         return run(self._core.status(path))
 
     def is_up(self, path: str | None = None) -> bool:
-        """Whether everything is up or done."""
+        """Returns whether everything is up or done."""
         return run(self._core.is_up(path))
 
     def why(self, path: str) -> Why:
@@ -56,27 +56,30 @@ class Client:
     def start(
         self, path: str, reason: str | None = None, *, wait: bool = True, args: Mapping[str, str] | None = None
     ) -> Outcome:
-        """Starts a child by hand, uncounted. Of a template, `args` make an instance."""
+        """Starts a child without counting toward the restart limit. For a template, `args` create an instance."""
         return run(self._core.change("start", path, reason, wait, _below("arg", args)))
 
     def stop(self, path: str, reason: str | None = None, *, wait: bool = True) -> Outcome:
-        """Stops a child by hand; it stays down until `start`."""
+        """Stops a child. It stays down until `start` is called."""
         return run(self._core.change("stop", path, reason, wait))
 
     def restart(self, path: str, reason: str | None = None, *, wait: bool = True, only: bool = False) -> Outcome:
-        """Does what a crash would do, in order and uncounted. `only`: without the siblings that would go along."""
+        """Restarts a child and its restart group in order, without counting toward the restart limit.
+
+        With `only`, the siblings keep running.
+        """
         return run(self._core.change("restart", path, reason, wait, {"only": only}))
 
     def hold(self, path: str, reason: str | None = None, *, lasts: Time | None = None) -> Outcome:
-        """Suspends restarts, until `release` or for a time."""
+        """Suspends restarts until `release` is called, or for a limited time."""
         return run(self._core.change("hold", path, reason, True, {"for": _time(lasts)}))
 
     def release(self, path: str, reason: str | None = None) -> Outcome:
-        """Turns restarts on again, and starts what ended meanwhile."""
+        """Resumes restarts, and starts the children that exited during the hold."""
         return run(self._core.change("release", path, reason, True))
 
     def reload(self, path: str, reason: str | None = None) -> Outcome:
-        """Has a service reload by itself, as its `reload` in the tree says."""
+        """Makes a service reload its configuration, as specified by its `reload` key."""
         return run(self._core.change("reload", path, reason, True))
 
     def signal(self, path: str, signal: str, reason: str | None = None) -> Outcome:
@@ -92,8 +95,10 @@ class Client:
         wait: bool = True,
         variables: Mapping[str, str] | None = None,
     ) -> list[Forecast]:
-        """Makes a running tree what its file says now, and no more; without a file, every tree. `dry_run` only says what
-        would be done."""
+        """Applies an edited tree file, restarting only what changed. Without a file, it applies every tree.
+
+        With `dry_run`, it only reports what would change.
+        """
         return run(self._core.apply(file, reason, dry_run, wait, variables))
 
     def events(
@@ -104,11 +109,11 @@ class Client:
         since: datetime | None = None,
         n: int | None = None,
     ) -> Stream[Fact]:
-        """Facts, oldest first; with `follow` also those that come. `n`: only the last so many of those there are."""
+        """Returns events, oldest first. `n` limits them to the latest `n`, and `follow` also waits for new ones."""
         return Stream(run(self._core.events(path, follow, since, n)))
 
     def logs(self, path: str | None = None, *, follow: bool = False, n: int = 10) -> Stream[Line]:
-        """The last `n` lines of output; with `follow` also those that come."""
+        """Returns the last `n` lines of output. `follow` also waits for new ones."""
         return Stream(run(self._core.logs(path, follow, n)))
 
 
@@ -119,15 +124,15 @@ class AsyncClient:
         self._core = _Core(_http.looped, socket)
 
     async def daemons(self) -> list[Daemon]:
-        """Who answers."""
+        """Returns the daemons that respond."""
         return await self._core.daemons()
 
     async def status(self, path: str | None = None) -> list[Row]:
-        """All supervisors and workers, or one and everything below it, in start order."""
+        """Returns all supervisors and workers, or one of them and everything below it, in start order."""
         return await self._core.status(path)
 
     async def is_up(self, path: str | None = None) -> bool:
-        """Whether everything is up or done."""
+        """Returns whether everything is up or done."""
         return await self._core.is_up(path)
 
     async def why(self, path: str) -> Why:
@@ -137,27 +142,30 @@ class AsyncClient:
     async def start(
         self, path: str, reason: str | None = None, *, wait: bool = True, args: Mapping[str, str] | None = None
     ) -> Outcome:
-        """Starts a child by hand, uncounted. Of a template, `args` make an instance."""
+        """Starts a child without counting toward the restart limit. For a template, `args` create an instance."""
         return await self._core.change("start", path, reason, wait, _below("arg", args))
 
     async def stop(self, path: str, reason: str | None = None, *, wait: bool = True) -> Outcome:
-        """Stops a child by hand; it stays down until `start`."""
+        """Stops a child. It stays down until `start` is called."""
         return await self._core.change("stop", path, reason, wait)
 
     async def restart(self, path: str, reason: str | None = None, *, wait: bool = True, only: bool = False) -> Outcome:
-        """Does what a crash would do, in order and uncounted. `only`: without the siblings that would go along."""
+        """Restarts a child and its restart group in order, without counting toward the restart limit.
+
+        With `only`, the siblings keep running.
+        """
         return await self._core.change("restart", path, reason, wait, {"only": only})
 
     async def hold(self, path: str, reason: str | None = None, *, lasts: Time | None = None) -> Outcome:
-        """Suspends restarts, until `release` or for a time."""
+        """Suspends restarts until `release` is called, or for a limited time."""
         return await self._core.change("hold", path, reason, True, {"for": _time(lasts)})
 
     async def release(self, path: str, reason: str | None = None) -> Outcome:
-        """Turns restarts on again, and starts what ended meanwhile."""
+        """Resumes restarts, and starts the children that exited during the hold."""
         return await self._core.change("release", path, reason, True)
 
     async def reload(self, path: str, reason: str | None = None) -> Outcome:
-        """Has a service reload by itself, as its `reload` in the tree says."""
+        """Makes a service reload its configuration, as specified by its `reload` key."""
         return await self._core.change("reload", path, reason, True)
 
     async def signal(self, path: str, signal: str, reason: str | None = None) -> Outcome:
@@ -173,8 +181,10 @@ class AsyncClient:
         wait: bool = True,
         variables: Mapping[str, str] | None = None,
     ) -> list[Forecast]:
-        """Makes a running tree what its file says now, and no more; without a file, every tree. `dry_run` only says what
-        would be done."""
+        """Applies an edited tree file, restarting only what changed. Without a file, it applies every tree.
+
+        With `dry_run`, it only reports what would change.
+        """
         return await self._core.apply(file, reason, dry_run, wait, variables)
 
     async def events(
@@ -185,11 +195,11 @@ class AsyncClient:
         since: datetime | None = None,
         n: int | None = None,
     ) -> AsyncStream[Fact]:
-        """Facts, oldest first; with `follow` also those that come. `n`: only the last so many of those there are."""
+        """Returns events, oldest first. `n` limits them to the latest `n`, and `follow` also waits for new ones."""
         return AsyncStream(await self._core.events(path, follow, since, n))
 
     async def logs(self, path: str | None = None, *, follow: bool = False, n: int = 10) -> AsyncStream[Line]:
-        """The last `n` lines of output; with `follow` also those that come."""
+        """Returns the last `n` lines of output. `follow` also waits for new ones."""
         return AsyncStream(await self._core.logs(path, follow, n))
 
 
@@ -205,7 +215,7 @@ class Stream(Generic[T]):
 
     @property
     def dropped(self) -> int:
-        """So many were left out because they were not read fast enough."""
+        """The number of items that were dropped because they were not read fast enough."""
         return self._source.dropped
 
     def __iter__(self) -> Stream[T]:
@@ -238,7 +248,7 @@ class AsyncStream(Generic[T]):
 
     @property
     def dropped(self) -> int:
-        """So many were left out because they were not read fast enough."""
+        """The number of items that were dropped because they were not read fast enough."""
         return self._source.dropped
 
     def __aiter__(self) -> AsyncStream[T]:
@@ -307,18 +317,18 @@ class _Source(Generic[T]):
 
 
 class _Core:
-    """What both clients do."""
+    """The implementation that both clients share."""
 
     def __init__(self, connect: Connect, socket: FilePath | None) -> None:
         self._connect = connect
         self._socket = None if socket is None else os.fspath(socket)
 
     async def _get(self, socket: str, address: str, **query: Value) -> Any:
-        answer = await _http.ask(self._connect, socket, "GET", address, query, _PATIENCE)
+        answer = await _http.ask(self._connect, socket, "GET", address, query, _RESPONSE_TIMEOUT)
         return await answer.whole()
 
     async def _living(self) -> list[tuple[str, Daemon]]:
-        """Daemons that answer, at least one."""
+        """Returns the daemons that respond. There is at least one."""
         named = self._socket or _places.named()
         if named is not None:
             return [(named, read(Daemon, await self._get(named, "/v1")))]
@@ -330,7 +340,7 @@ class _Core:
             except NoDaemon:
                 continue
             except Error as error:
-                # One that hangs is no reason to ask no other.
+                # A hung daemon must not prevent queries to the others.
                 if error.code == NOT_PERMITTED:
                     others.append(socket)
                 else:
@@ -350,7 +360,7 @@ class _Core:
         return [named] if named is not None else [socket for socket, _ in await self._living()]
 
     async def _where(self, path: str) -> tuple[str, str]:
-        """The one daemon that has this path, and the full path if there was a choice."""
+        """Returns the daemon that has this path, and the full path if there were several daemons."""
         sockets = await self._sockets()
         if len(sockets) == 1:
             return sockets[0], path
@@ -370,7 +380,7 @@ class _Core:
         )
 
     async def _all(self, path: str | None) -> list[tuple[str, str | None]]:
-        """Whom to ask about a path, or about everything."""
+        """Returns the daemons to query about a path, or about everything."""
         if path is not None:
             return [await self._where(path)]
         return [(socket, None) for socket in await self._sockets()]
@@ -403,8 +413,8 @@ class _Core:
     ) -> Outcome:
         socket, full = await self._where(path)
         query: dict[str, Value] = {"path": full, "text": reason, "no_wait": not wait, **(more or {})}
-        answer = await _http.ask(self._connect, socket, "POST", f"/v1/{verb}", query, _PATIENCE)
-        # From here on it takes the time that services take.
+        answer = await _http.ask(self._connect, socket, "POST", f"/v1/{verb}", query, _RESPONSE_TIMEOUT)
+        # The rest of the response takes as long as the services do.
         answer.timeout = None
         plan: dict[str, Any] = {}
         facts: list[Any] = []
@@ -436,12 +446,12 @@ class _Core:
         if file is not None:
             query["file"] = os.path.abspath(file)
             if len(sockets) > 1:
-                # Which of them has the tree of this file, only they can say.
+                # Only the daemons know which of them runs the tree in this file.
                 sockets = [await self._holder(sockets, query)]
         forecasts: list[Forecast] = []
         for socket in sockets:
             answer = await _http.ask(self._connect, socket, "POST", "/v1/apply", query, None)
-            # Each tree has an outcome; a daemon that dies before that has told none.
+            # Each tree has an outcome, unless the daemon died before reporting it.
             awaited = 0
             try:
                 while True:
@@ -493,7 +503,7 @@ class _Core:
         (socket, full) = asked[0]
         given: dict[str, Value] = {**query, "path": full, "follow": True}
         watch = ShutdownWatch(socket, (await self._get(socket, "/v1"))["pid"])
-        answer = await _http.ask(self._connect, socket, "GET", address, given, _PATIENCE)
+        answer = await _http.ask(self._connect, socket, "GET", address, given, _RESPONSE_TIMEOUT)
         answer.timeout = None
         return _Source(kind, [], answer, watch)
 

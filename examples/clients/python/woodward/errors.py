@@ -1,4 +1,4 @@
-"""What can go wrong."""
+"""The errors that the clients raise."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NOT_PERMITTED = 77
 
 
 class Error(Exception):
-    """Something could not be done. Its text is the daemon's own, with the hint below it."""
+    """An operation failed. The text is the daemon's message, followed by its hint."""
 
     def __init__(
         self,
@@ -24,13 +24,15 @@ class Error(Exception):
     ) -> None:
         super().__init__(error, hint, code, tuple(paths), tuple(lines))
         self.error = error
-        """`cannot …: …`."""
+        """The message, in the form `cannot …: …`."""
         self.hint = hint
-        """What a person can do about it."""
+        """How to fix the problem."""
         self.code = code
-        """The exit code of `woodward` for it: 64 wrong use, 69 no daemon, 75 try again, 77 not permitted, 78 a broken tree."""
+        """The matching exit code of `woodward`: 64 usage, 69 no daemon, 75 try again, 77 not permitted, 78 invalid
+        tree.
+        """
         self.paths: tuple[str, ...] = tuple(paths)
-        """If a path fits several, all of them."""
+        """All matching paths, if the path is ambiguous."""
         self.lines: tuple[str, ...] = tuple(lines)
         """If a start failed, the last lines of output."""
 
@@ -39,9 +41,9 @@ class Error(Exception):
 
 
 class NoDaemon(Error):
-    """Nobody answers."""
+    """No daemon responds."""
 
 
 def of_problem(said: Mapping[str, Any], lines: Sequence[str] = ()) -> Error:
-    """The error that an answer tells of."""
+    """Returns the error that a response describes."""
     return Error(str(said["error"]), said.get("hint"), int(said.get("code", 1)), said.get("paths") or (), lines)

@@ -1,4 +1,4 @@
-"""What a daemon answers, as `docs/openapi.json` describes it. Moments are aware datetimes in UTC."""
+"""The responses of a daemon, as described in `docs/openapi.json`. Timestamps are aware datetimes in UTC."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
@@ -15,20 +15,20 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 
 @dataclass(frozen=True)
 class Daemon:
-    """Who answers."""
+    """A running daemon."""
 
     woodward: str
-    """Version."""
+    """The daemon's version."""
     pid: int
     host: str
     started: datetime
     trees: list[str]
-    """Ids of its trees."""
+    """The IDs of its trees."""
 
 
 @dataclass(frozen=True)
 class Held:
-    """A hold by a person."""
+    """A hold that an operator has set."""
 
     by: str
     text: Optional[str] = None
@@ -37,19 +37,19 @@ class Held:
 
 @dataclass(frozen=True)
 class Limit:
-    """An account of restarts."""
+    """A restart limit, and how much of it is used."""
 
     used: int
     intensity: int
     period: int
-    """Seconds."""
+    """The period in seconds."""
     exhausted: Optional[str] = None
-    """What giving up means."""
+    """What happens when the limit is exceeded."""
 
 
 @dataclass(frozen=True)
 class Failure:
-    """A missed answer."""
+    """A failed health check."""
 
     at: datetime
     text: str
@@ -89,12 +89,12 @@ class Row:
     generation: int = 0
     restarts: int = 0
     reason: Optional[str] = None
-    """The last change in one clause."""
+    """A short description of the last change."""
     held: Optional[Held] = None
     next: Optional[datetime] = None
-    """When a back-off, a parking or a deadline of readiness ends."""
+    """When the backoff delay, the parking time or the readiness timeout expires."""
     exit: Optional[str] = None
-    """How it ended last: `exit 1`, `SIGKILL`."""
+    """The last exit status, such as `exit 1` or `SIGKILL`."""
     strategy: Optional[str] = None
     order: Optional[str] = None
     after: list[str] = field(default_factory=list)
@@ -102,7 +102,7 @@ class Row:
     waits_for: Optional[str] = None
     dropped_lines: int = 0
     status_text: Optional[str] = None
-    """What the service says of itself."""
+    """The status text that the service has reported."""
     health: Optional[Health] = None
     manual: bool = False
     condition: Optional[str] = None
@@ -114,13 +114,13 @@ class Row:
 
     @property
     def is_good(self) -> bool:
-        """It is up, done, or a person is to start it."""
+        """Whether the child is up, is done, or waits for a manual start."""
         return self.state in ("up", "done") or self.manual
 
 
 @dataclass(frozen=True)
 class Fact:
-    """Something that happened."""
+    """An event."""
 
     seq: int
     at: datetime
@@ -131,7 +131,7 @@ class Fact:
     incident: int = 0
     generation: int = 0
     fields: dict[str, Any] = field(default_factory=dict)
-    """Everything else of it, by name."""
+    """The remaining fields of the event, by name."""
 
 
 @dataclass(frozen=True)
@@ -149,10 +149,10 @@ class Line:
 
 @dataclass(frozen=True)
 class Step:
-    """One fact of a chain of cause and effect."""
+    """One event in a chain of cause and effect."""
 
     after: int
-    """Milliseconds from the cause."""
+    """The time since the cause, in milliseconds."""
     who: str
     text: str
     fact: Fact
@@ -160,17 +160,17 @@ class Step:
 
 @dataclass(frozen=True)
 class Why:
-    """Why a child is as it is."""
+    """The explanation of a child's state."""
 
     path: str
     answer: str
-    """One sentence."""
+    """The explanation in one sentence."""
     facts: list[Step]
     now: Optional[str] = None
     next: Optional[str] = None
-    """What comes next."""
+    """What will happen next."""
     lines: list[Line] = field(default_factory=list)
-    """The last lines of the one that ended."""
+    """The last output lines of the process that exited."""
 
 
 @dataclass(frozen=True)
@@ -185,7 +185,7 @@ class Changed:
 
 @dataclass(frozen=True)
 class PathForecast:
-    """What an apply makes of one path."""
+    """What an apply would do to one path."""
 
     path: str
     what: str
@@ -198,7 +198,7 @@ class PathForecast:
 
 @dataclass(frozen=True)
 class Forecast:
-    """What an apply makes of one tree."""
+    """What an apply would do to one tree."""
 
     tree: str
     paths: list[PathForecast]
@@ -206,22 +206,22 @@ class Forecast:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What came of a verb."""
+    """The result of a command."""
 
     path: str
-    """Whom it was about; of a new instance its own path."""
+    """The path that the command acted on. For a new instance, it is the instance's path."""
     row: Optional[Row]
-    """Its state now; `None`: it is gone."""
+    """The child's current state, or `None` if it was removed."""
     goes_along: list[str] = field(default_factory=list)
     """Siblings that were restarted with it."""
     stays_up: list[str] = field(default_factory=list)
-    """Siblings that are after it and stayed up all the same."""
+    """Later siblings that kept running."""
     facts: list[Fact] = field(default_factory=list)
-    """What happened."""
+    """The events that the command caused."""
 
 
 def read(kind: type[T], said: Mapping[str, Any]) -> T:
-    """An object of `kind` from its JSON. What it does not know is left out: newer daemons say more."""
+    """Builds an object of `kind` from JSON. Unknown fields are ignored, because newer daemons add fields."""
     hints = _hints(kind)
     return kind(**{name: _value(hints[name], said[name]) for name in hints if name in said})
 
@@ -230,7 +230,7 @@ _known: dict[Any, dict[str, Any]] = {}
 
 
 def _hints(kind: Any) -> dict[str, Any]:
-    """The fields with their types."""
+    """Returns the fields with their types."""
     if kind not in _known:
         hints = get_type_hints(kind)
         _known[kind] = {item.name: hints[item.name] for item in fields(kind)}

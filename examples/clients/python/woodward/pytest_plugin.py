@@ -13,6 +13,6 @@ from .testing import Tree
 
 @pytest.fixture
 def woodward_tree() -> Iterator[Callable[..., Tree]]:
-    """Runs a tree for this test: `site = woodward_tree(text)`. It takes what `woodward.testing.Tree` takes."""
+    """Runs a tree for this test: `site = woodward_tree(text)`. The arguments are those of `woodward.testing.Tree`."""
     with ExitStack() as trees:
         yield lambda *args, **more: trees.enter_context(Tree(*args, **more))

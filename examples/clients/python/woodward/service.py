@@ -1,4 +1,4 @@
-"""What a service says of itself to whoever runs it: woodward, or systemd.
+"""Reports the state of a service to its service manager, which is woodward or systemd.
 
 >>> from woodward import service
 >>> service.ready()                 # with `ready = { notify = true }` in the tree
@@ -6,9 +6,10 @@
 >>> while True:
 ...     work()
 ...     service.alive()             # with `health = { watchdog = "10s" }`
->>> service.watchdog()              # in asyncio instead: as long as the loop turns
+>>> service.watchdog()              # the same for asyncio, for as long as the event loop responds
 
-Where nobody listens, nothing happens: a service also runs by hand. Each returns whether it was said.
+Without a service manager the functions do nothing, so a service can also be run manually. They return whether the
+message was sent.
 """
 
 from __future__ import annotations
@@ -18,41 +19,41 @@ import os
 import socket
 import time
 
-# A busy manager is waited for; a sign of life or a status is not worth that.
-_PATIENCE = 5.0
+# How long to wait for a busy manager. Keep-alives and status texts do not wait.
+_SEND_TIMEOUT = 5.0
 
 
 def ready(status: str | None = None) -> bool:
-    """The service does its work from now on, and also: a reload is over."""
-    return _say("READY=1" + _status(status), _PATIENCE)
+    """Reports that the service is ready, or that a reload has finished."""
+    return _notify("READY=1" + _status(status), _SEND_TIMEOUT)
 
 
 def status(text: str) -> bool:
-    """What it is doing, in a few words."""
-    return _say(_status(text).strip(), 0)
+    """Sets a short text that describes what the service is doing."""
+    return _notify(_status(text).strip(), 0)
 
 
 def reloading(status: str | None = None) -> bool:
-    """It reads its configuration again; `ready` says when that is over."""
+    """Reports that the service is reloading its configuration. Call `ready` when it has finished."""
     moment = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
-    return _say(f"RELOADING=1\nMONOTONIC_USEC={moment}" + _status(status), _PATIENCE)
+    return _notify(f"RELOADING=1\nMONOTONIC_USEC={moment}" + _status(status), _SEND_TIMEOUT)
 
 
 def stopping(status: str | None = None) -> bool:
-    """It is about to end."""
-    return _say("STOPPING=1" + _status(status), _PATIENCE)
+    """Reports that the service is about to exit."""
+    return _notify("STOPPING=1" + _status(status), _SEND_TIMEOUT)
 
 
 _last_sign = float("-inf")
 
 
 def alive() -> bool:
-    """A sign of life, from where the work is done. It may be given as often as one likes: few are sent."""
+    """Sends a keep-alive. Call it where the work is done, as often as you like, because it is rate-limited."""
     global _last_sign
     now = time.monotonic()
     if now - _last_sign < (_allowed() or 0) / 100:
         return True
-    said = _say("WATCHDOG=1", 0)
+    said = _notify("WATCHDOG=1", 0)
     if said:
         _last_sign = now
     return said
@@ -62,11 +63,11 @@ _watchdog: asyncio.Task[None] | None = None
 
 
 def watchdog() -> None:
-    """Gives signs of life for as long as the running loop of asyncio turns. Without a watchdog in the tree it does nothing."""
+    """Sends keep-alives for as long as the running asyncio loop responds. It does nothing without a watchdog."""
     global _watchdog
     allowed = _allowed()
     if allowed is not None:
-        # The loop itself keeps no task.
+        # The event loop keeps only a weak reference to the task.
         _watchdog = asyncio.get_running_loop().create_task(_signs(allowed / 4))
 
 
@@ -77,7 +78,7 @@ async def _signs(every: float) -> None:
 
 
 def _allowed() -> float | None:
-    """Seconds that may pass between two signs of life."""
+    """Returns the maximum number of seconds between two keep-alives."""
     try:
         return int(os.environ["WATCHDOG_USEC"]) / 1e6 or None
     except (KeyError, ValueError):
@@ -85,18 +86,18 @@ def _allowed() -> float | None:
 
 
 def _status(text: str | None) -> str:
-    # A new line would be another message.
+    # A line break would start another message.
     return "" if text is None else "\nSTATUS=" + " ".join(text.splitlines())
 
 
-def _say(message: str, patience: float) -> bool:
+def _notify(message: str, timeout: float) -> bool:
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address:
         return False
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as speaker:
-        speaker.settimeout(patience)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
+        sender.settimeout(timeout)
         try:
-            speaker.sendto(message.encode(errors="replace"), "\0" + address[1:] if address[0] == "@" else address)
+            sender.sendto(message.encode(errors="replace"), "\0" + address[1:] if address[0] == "@" else address)
         except OSError:
             return False
     return True

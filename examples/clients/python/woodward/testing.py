@@ -1,4 +1,4 @@
-"""A tree that runs for a test.
+"""Runs a tree for a test.
 
 >>> from woodward.testing import Tree
 >>> with Tree('''
@@ -38,7 +38,7 @@ def _is_text(tree: str) -> bool:
 
 
 class Tree(Client):
-    """A daemon in a directory of its own, with everything that a client can do. It is up when it is there.
+    """A daemon in a temporary directory, with all the methods of a client. The constructor waits until it is up.
 
     `tree` is the text of a tree file, or the path of one as a string or a path object. `variables` sets variables of the tree.
     The settings of this host do not apply.
@@ -54,9 +54,9 @@ class Tree(Client):
         within: float = 60,
     ) -> None:
         self.directory = Path(tempfile.mkdtemp(prefix="woodward-"))
-        """What is kept of the run, until it has ended."""
+        """The temporary directory, which exists until the tree is closed."""
         self.within = within
-        """Seconds that anything may take."""
+        """The timeout of each wait, in seconds."""
         if isinstance(tree, str) and _is_text(tree):
             self.file = self.directory / "tree.toml"
             self.file.write_text(tree, encoding="utf-8")
@@ -67,14 +67,14 @@ class Tree(Client):
         self._program = program or find_program()
         self._state = ["--state", str(self.directory / "state")]
         self._variables = [word for name, value in (variables or {}).items() for word in ("--var", f"{name}={value}")]
-        # Services that ask a daemon ask this one.
+        # Services that use a client connect to this daemon.
         own = {"WOODWARD_SETTINGS": "/dev/null", "WOODWARD_SOCKET": str(socket)}
         self._environment = {**os.environ, **own, **(environment or {})}
         # Services and hooks can run `woodward` even if it is in a virtual environment that is not activated.
         if directory := os.path.dirname(self._program):
             searched = self._environment.get("PATH", os.defpath)
             self._environment["PATH"] = searched + os.pathsep + os.path.abspath(directory)
-        # What it is ready for is the test's business, not that of who runs the test.
+        # The daemon must not report its readiness to the service manager that runs the test.
         self._environment.pop("NOTIFY_SOCKET", None)
         with open(self.directory / "output", "wb") as output:
             command = [self._program, "run", str(self.file), "--socket", str(socket), *self._state, *self._variables]
@@ -93,11 +93,11 @@ class Tree(Client):
             raise
 
     def output(self) -> str:
-        """What the daemon and its services printed."""
+        """Returns the output of the daemon and its services."""
         return (self.directory / "output").read_text(encoding="utf-8", errors="replace")
 
     def wait_until_up(self, path: str | None = None) -> None:
-        """Returns when everything is up or done."""
+        """Waits until everything is up or done."""
         end = time.monotonic() + self.within
         while True:
             try:
@@ -110,7 +110,7 @@ class Tree(Client):
             time.sleep(0.02)
 
     def wait(self, path: str, state: State = "up", *, restarts: int = 0) -> Row:
-        """Returns when the child is in this state and was restarted at least so often."""
+        """Waits until the child is in this state and has been restarted at least this many times."""
         end = time.monotonic() + self.within
         while True:
             try:
@@ -124,7 +124,7 @@ class Tree(Client):
             time.sleep(0.02)
 
     def _bear(self, error: Error) -> None:
-        """A daemon that is not there yet, or that was killed, will be."""
+        """Raises the error, unless the daemon is still starting or is being replaced."""
         if error.code not in (NO_DAEMON, TRY_AGAIN):
             raise error
         code = self._daemon.poll()
@@ -154,7 +154,7 @@ class Tree(Client):
         except subprocess.TimeoutExpired:
             self._daemon.kill()
             self._daemon.wait()
-            # Services outlive a woodward that is killed.
+            # Services keep running if woodward is killed.
             command = [self._program, "sweep", str(self.file), *self._state, *self._variables]
             subprocess.run(command, stdin=subprocess.DEVNULL, env=self._environment, check=False)
         shutil.rmtree(self.directory, ignore_errors=True)

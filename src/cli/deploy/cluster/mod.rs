@@ -205,7 +205,7 @@ impl Connection {
 fn explain_refusal(problem: Problem) -> Failure {
     let is_new = ["unknown cluster command", "no such verb of a cluster", "unknown `"]
         .iter()
-        .any(|said| problem.error.contains(said));
+        .any(|phrase| problem.error.contains(phrase));
     let failure = Failure::from(problem);
     if !is_new {
         return failure;
@@ -226,13 +226,13 @@ mod tests {
 
     #[test]
     fn an_old_daemon_that_rejects_a_command_gets_an_upgrade_hint() {
-        let said = [
+        let cases = [
             ("cannot remove: no such verb of a cluster", true),
             ("cannot remove: unknown cluster command", true),
             ("cannot answer: unknown `lasts=` in the query", true),
             ("cannot remove gas01: gas01 is alive: stop woodward there first", false),
         ];
-        for (error, is_old) in said {
+        for (error, is_old) in cases {
             let failure = explain_refusal(Problem::with_code(Code::Usage, error));
             assert_eq!(failure.message.contains("older than this program"), is_old, "{error}");
             assert_eq!(

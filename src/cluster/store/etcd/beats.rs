@@ -25,7 +25,7 @@ use super::{Shared, credentials};
 pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {
     credentials::check_if_due(shared);
     let now = Instant::now();
-    let (patience, until) = (now + shared.beat() / 4, now + shared.beat() * 2);
+    let (timeout, until) = (now + shared.beat() / 4, now + shared.beat() * 2);
     let (Some(_), Some(base)) = (shared.common.cluster(), shared.common.base()) else {
         // A node reads the cluster state before its first heartbeat, and that read determines both values.
         return Answer::Unknown;
@@ -53,7 +53,7 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
     let mut rest: Vec<_> =
         good.iter().enumerate().filter(|(at, _)| Some(*at) != first).map(|(_, m)| *m).collect();
     while out > 0 {
-        let bound = if rest.is_empty() { until } else { patience };
+        let bound = if rest.is_empty() { until } else { timeout };
         match timeout_at(bound, heard.recv()).await {
             Ok(Some(Ok(answer))) => return shared.interpret_txn_response(&answer, base),
             Ok(Some(Err(_))) => out -= 1,

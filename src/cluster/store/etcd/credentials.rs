@@ -146,12 +146,12 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
     let Some(candidate) = tls.candidate().await else { return };
     let mut asked = JoinSet::new();
     for member in shared.members.iter().filter(|member| member.is_secure()).cloned() {
-        let (new, old, patience) = (candidate.value.clone(), tls.current(), shared.request_timeout());
+        let (new, old, timeout) = (candidate.value.clone(), tls.current(), shared.request_timeout());
         asked.spawn(async move {
-            let Err(why) = member.accepts_certificates(&new, patience).await else { return Ok(()) };
+            let Err(why) = member.accepts_certificates(&new, timeout).await else { return Ok(()) };
             // A member that also fails with the old certificates is down, which does not count as a
             // rejection.
-            let refuses = member.accepts_certificates(&old, patience).await.is_ok();
+            let refuses = member.accepts_certificates(&old, timeout).await.is_ok();
             Err((refuses, format!("{}: {why}", member.name)))
         });
     }

@@ -11,8 +11,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::Etcd;
+use super::fault::Fault;
 use super::gateway::{self, ChangeKind, HasHeader, RangeResponse, TxnResponse, Unchecked, WatchLine, base64};
-use super::member::{Fault, Pool};
+use super::member::Pool;
 use crate::cluster::store::StoreError;
 
 /// The most writes in one transaction. etcd's default limit is 128.

@@ -24,6 +24,7 @@
 mod beats;
 mod credentials;
 mod decisions;
+mod fault;
 mod gateway;
 mod jobs;
 pub(crate) mod keys;

@@ -20,8 +20,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use woodward_engine::cluster::{Key, Value};
 
 use super::Shared;
+use super::fault::Fault;
 use super::gateway::{self, Batch, ChangeKind, RevisionOffset, WatchLine};
-use super::member::{Fault, Member};
+use super::member::Member;
 use crate::cluster::store::Watched;
 
 /// The first delay before another member is tried. It doubles up to [`MAX_RETRY_DELAY`] as long as no change
@@ -55,7 +56,7 @@ pub(super) async fn run(
 ) {
     // A watch always follows a read, which has determined the offset.
     let base = shared.common.base().unwrap_or_default();
-    let Some(mut told) = base.to_etcd(after) else {
+    let Some(mut last_forwarded) = base.to_etcd(after) else {
         // The receiver may have been dropped.
         let _ = news.send(Watched::Lost);
         return;
@@ -68,9 +69,9 @@ pub(super) async fn run(
         let mut members = shared.members_by_preference();
         members.sort_by_key(|(at, _)| failed == Some(*at));
         let Some((at, member)) = members.into_iter().next() else { return };
-        let before = told;
+        let before = last_forwarded;
         let end = if shared.ensure_identified().await.is_ok() {
-            follow(&shared, &member, base, part.as_ref(), &mut told, &news).await
+            follow(&shared, &member, base, part.as_ref(), &mut last_forwarded, &news).await
         } else {
             StreamEnd::Fault(Fault::unreachable(false, "its cluster ID is unknown"))
         };
@@ -89,7 +90,7 @@ pub(super) async fn run(
                 }
             }
         }
-        pause = if told > before { MIN_RETRY_DELAY } else { (pause * 2).min(MAX_RETRY_DELAY) };
+        pause = if last_forwarded > before { MIN_RETRY_DELAY } else { (pause * 2).min(MAX_RETRY_DELAY) };
         tokio::select! {
             () = sleep(pause) => {}
             () = news.closed() => return,
@@ -97,24 +98,24 @@ pub(super) async fn run(
     }
 }
 
-/// Forwards the watch stream of one member until it ends. `told` is the last etcd revision that was
+/// Forwards the watch stream of one member until it ends. `last_forwarded` is the last etcd revision that was
 /// delivered.
 async fn follow(
     shared: &Arc<Shared>,
     member: &Arc<Member>,
     base: RevisionOffset,
     part: Option<&(String, String)>,
-    told: &mut u64,
+    last_forwarded: &mut u64,
     news: &UnboundedSender<Watched>,
 ) -> StreamEnd {
     let lag = (shared.beat() * 2).max(Duration::from_millis(400));
-    let patience = shared.request_timeout();
+    let timeout = shared.request_timeout();
     let body = match part {
-        Some((first, end)) => gateway::watch_range(first, end, *told + 1),
-        None => gateway::watch(&shared.prefix, *told + 1),
+        Some((first, end)) => gateway::watch_range(first, end, *last_forwarded + 1),
+        None => gateway::watch(&shared.prefix, *last_forwarded + 1),
     };
     // Dropping `_connection` would end the stream.
-    let (_connection, mut lines) = match member.stream("/v3/watch", body, patience).await {
+    let (_connection, mut lines) = match member.stream("/v3/watch", body, timeout).await {
         Ok(stream) => stream,
         Err(fault) => return StreamEnd::Fault(fault),
     };
@@ -134,15 +135,15 @@ async fn follow(
             () = news.closed() => return StreamEnd::ReceiverClosed,
             () = sleep_until(look), if part.is_none() => {
                 look = Instant::now() + lag;
-                if owed > *told {
+                if owed > *last_forwarded {
                     return StreamEnd::Fault(Fault::unreachable(false, "its watch does not report what changed"));
                 }
                 owed = shared.common.last_written.load(Ordering::Relaxed);
-                if heard.max(asked).elapsed() >= patience {
+                if heard.max(asked).elapsed() >= timeout {
                     asked = Instant::now();
                     match shared.range(gateway::revision(&shared.prefix)).await {
-                        Ok(now) if now.header.revision < *told => return StreamEnd::Lost,
-                        Ok(now) if now.header.revision > *told => {
+                        Ok(now) if now.header.revision < *last_forwarded => return StreamEnd::Lost,
+                        Ok(now) if now.header.revision > *last_forwarded => {
                             return StreamEnd::Fault(Fault::unreachable(false, "its watch is silent although the revision has advanced"));
                         }
                         // There is no change, or no member responds, so switching members would not help.
@@ -171,7 +172,7 @@ async fn follow(
                 }
                 Ok(WatchLine { result: Some(batch), .. }) => {
                     if let Some(end) =
-                        deliver_batch(shared, member, batch, &mut split, (base, &mut *told), news)
+                        deliver_batch(shared, member, batch, &mut split, (base, &mut *last_forwarded), news)
                     {
                         return end;
                     }
@@ -200,7 +201,7 @@ fn deliver_batch(
     member: &Member,
     batch: Batch,
     split: &mut Vec<gateway::Change>,
-    (base, told): (RevisionOffset, &mut u64),
+    (base, last_forwarded): (RevisionOffset, &mut u64),
     news: &UnboundedSender<Watched>,
 ) -> Option<StreamEnd> {
     if let Err(why) = shared.common.check_header(&batch.header) {
@@ -222,7 +223,7 @@ fn deliver_batch(
     let mut all = Vec::new();
     for change in split.drain(..) {
         let revision = change.kv.mod_revision;
-        if revision <= *told {
+        if revision <= *last_forwarded {
             continue;
         }
         if change.kv.key == shared.prefix.base().as_bytes() && revision != base.at {
@@ -239,7 +240,7 @@ fn deliver_batch(
         if news.send(Watched::Changed { revision: base.to_cluster(revision), changes }).is_err() {
             return Some(StreamEnd::ReceiverClosed);
         }
-        *told = revision;
+        *last_forwarded = revision;
     }
     None
 }

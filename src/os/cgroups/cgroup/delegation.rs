@@ -6,6 +6,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use super::{AFTER_KILL, GENERATION_MARK, Group, LEAF, directory_of, group_of};
+use crate::util::mounts;
 
 /// The cgroup in which systemd runs the control commands of a unit with delegation.
 const SYSTEMD_CONTROL: &str = ".control";
@@ -65,10 +66,8 @@ pub fn kill_with(pid: i32) {
 
 /// Removes the cgroups that a container runtime has left at and below this path in the v1 hierarchies.
 pub fn clear_v1(name: &str) {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let old =
-        mounts.lines().filter(|line| line.contains(" - cgroup ")).filter_map(|line| line.split(' ').nth(4));
-    for dir in old.map(|mount| Path::new(mount).join(name.trim_start_matches('/'))) {
+    let v1 = mounts::read().unwrap_or_default().into_iter().filter(|mount| mount.file_system == "cgroup");
+    for dir in v1.map(|mount| mount.point.join(name.trim_start_matches('/'))) {
         for below in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let _ = fs::remove_dir(below.path());
         }

@@ -39,6 +39,7 @@ use super::cgroup_cache::CachedCgroup;
 use crate::os::process::process_tree;
 use crate::os::stage::is_warden;
 use crate::plan::resources::without_leaf;
+use crate::util::mounts;
 use crate::util::sync::Locked;
 
 /// The leaf cgroup for a cgroup's own processes once it has enabled controllers for its children.
@@ -608,29 +609,18 @@ pub(in crate::os) fn own_directory() -> Option<PathBuf> {
 
 /// Returns the directory of a cgroup in the v2 hierarchy.
 pub(in crate::os) fn directory_of(group: &str) -> Option<PathBuf> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
-    mounts.lines().find_map(|line| {
-        let (before, after) = line.split_once(" - ")?;
-        let mut fields = before.split(' ').skip(3);
-        let (root, at) = (fields.next()?, fields.next()?);
-        // The mount exposes only the part of the hierarchy below `root`.
-        let below = Path::new(group).strip_prefix(root).ok()?;
-        after.starts_with("cgroup2 ").then(|| Path::new(at).join(below))
-    })
+    let mounts = mounts::read().ok()?;
+    mounts.iter().filter(|mount| mount.file_system == "cgroup2").find_map(|mount| mount.locate(group))
 }
 
 /// Returns the depth of a directory in the v2 hierarchy. The root, as this process sees it, has depth 0.
 #[cfg(feature = "full")]
 pub(in crate::os) fn level(directory: &Path) -> Option<u32> {
-    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let depth = |path: &Path| path.iter().filter(|part| *part != "/").count();
-    let levels = mounts.lines().filter_map(|line| {
-        let (before, after) = line.split_once(" - ")?;
-        let mut fields = before.split(' ').skip(3);
-        let (root, at) = (Path::new(fields.next()?), Path::new(fields.next()?));
-        let below = directory.strip_prefix(at).ok()?;
-        let inside = after.starts_with("cgroup2 ") && !root.starts_with("/..");
-        inside.then(|| (depth(at), depth(root) + depth(below)))
+    let levels = mounts::read().ok()?.into_iter().filter_map(|mount| {
+        let below = directory.strip_prefix(&mount.point).ok()?;
+        let inside = mount.file_system == "cgroup2" && !mount.root.starts_with("/..");
+        inside.then(|| (depth(&mount.point), depth(&mount.root) + depth(below)))
     });
     // The innermost mount is the visible one.
     levels.max().map(|(_, level)| level as u32)
@@ -731,7 +721,7 @@ mod tests {
         tokio::pin!(emptied);
         assert!(
             tokio::time::timeout(POLL_INTERVAL * 2, &mut emptied).await.is_err(),
-            "nobody knows who is left"
+            "the remaining processes are unknown"
         );
         fs::remove_file(&events).expect("the link can be removed");
         assert!(group.is_empty());

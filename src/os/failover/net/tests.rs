@@ -50,7 +50,8 @@ impl Peer {
             unshare(CloneFlags::CLONE_NEWNET).expect("root can have a network of its own");
             let network = format!("/proc/self/task/{}/ns/net", nix::unistd::gettid());
             let network = network.replace("self", &std::process::id().to_string());
-            tell.send((network, UdpSocket::bind("0.0.0.0:0").expect("a port"))).expect("somebody waits");
+            tell.send((network, UdpSocket::bind("0.0.0.0:0").expect("a port")))
+                .expect("the receiver is waiting");
             let _ = ended.recv();
         });
         let (network, sink) = told.recv().expect("there is another host");
@@ -131,21 +132,21 @@ struct Instance {
 impl Instance {
     fn new() -> Instance {
         let state = tempfile::tempdir().expect("a directory");
-        let own = cgroup::own_directory().expect("control groups");
+        let own = cgroup::own_directory().expect("cgroups");
         let root = own.join(cgroup::instance_id(state.path()).expect("it is there"));
         let group = root.join("g");
-        fs::create_dir_all(&group).expect("a control group");
+        fs::create_dir_all(&group).expect("a cgroup");
         Instance { state, root, group }
     }
 
     fn net(&self) -> Net {
-        Net::new(self.state.path(), &self.root).expect("control groups are found")
+        Net::new(self.state.path(), &self.root).expect("cgroups are found")
     }
 
     /// Runs a command in a child cgroup of the failover group, like a service.
     fn spawn(&self, command: &[&str]) -> Child {
         let dir = self.group.join("service");
-        fs::create_dir_all(&dir).expect("a control group");
+        fs::create_dir_all(&dir).expect("a cgroup");
         let procs = dir.join("cgroup.procs");
         let mut child = Command::new(command[0]);
         child.args(&command[1..]).stdin(Stdio::null()).stdout(Stdio::null());
@@ -203,7 +204,7 @@ fn an_address_is_added_renewed_and_removed_or_expires() {
             address::add(&one, crate::wait::timeout()).expect("it is put up");
             address::remove(&one).expect("it is taken down");
             assert!(!there());
-            address::remove(&one).expect("once more does no harm");
+            address::remove(&one).expect("repeating it is harmless");
         }
         let routes = ip("route");
         assert_eq!(routes.matches("10.9.0.0/24").count(), 1, "{routes}");
@@ -331,10 +332,10 @@ fn a_group_thawed_after_its_deadline_cannot_send_packets() {
         let writer = UdpWriter::new(&place, &outside);
         assert!(writer.count_delivered(50) > 0, "there is no gate yet");
         net.raise().expect("the gate is put up");
-        assert!(writer.count_delivered(50) > 0, "nobody is behind it yet");
+        assert!(writer.count_delivered(50) > 0, "no group is behind the gate yet");
         presence.admit().expect("it is put behind it");
         writer.settle();
-        assert_eq!(writer.count_delivered(50), 0, "nobody has opened it");
+        assert_eq!(writer.count_delivered(50), 0, "the gate has not been opened");
         for round in 0..12 {
             // On a busy machine the gate may close again before anything is sent.
             until("an open gate", || {
@@ -354,7 +355,7 @@ fn a_group_thawed_after_its_deadline_cannot_send_packets() {
         writer.settle();
         assert_eq!(writer.count_delivered(50), 0, "long before the end of its time");
         presence.dismiss().expect("it is let out");
-        assert!(writer.count_delivered(50) > 0, "it is nobody's any more");
+        assert!(writer.count_delivered(50) > 0, "it no longer belongs to a group");
     });
 }
 
@@ -380,7 +381,7 @@ fn the_gate_filters_only_the_group_and_its_addresses() {
             got
         };
         assert!(passes("10.9.0.1:0"), "who is not of the group is not stopped");
-        assert!(!passes("10.9.0.50:0"), "but nobody uses its address");
+        assert!(!passes("10.9.0.50:0"), "but its address cannot be used");
         until("an answer", || outside.arp_is_answered("10.9.0.1"));
         assert!(!outside.arp_is_answered("10.9.0.50"));
         let to_neighbour = |from: &str| {
@@ -415,7 +416,7 @@ fn the_gate_is_restored_after_the_ruleset_is_flushed() {
         until("the end of its time", || writer.count_delivered(20) == 0);
         assert!(net.clear(&[]).is_empty(), "it is taken away");
         assert_eq!(run("nft", "list ruleset"), "");
-        assert!(net.clear(&[]).is_empty(), "once more does no harm");
+        assert!(net.clear(&[]).is_empty(), "repeating it is harmless");
     });
 }
 

@@ -190,7 +190,7 @@ fn an_exit_during_a_hold_is_planned_downtime() {
 fn a_hold_makes_the_remaining_downtime_planned() {
     let all = figures(&two_services(&[(20, 2, "t/a", "ended", CRASH), (30, 3, "t", "held", ANA)]), 100, true);
     check(&all, "t/a", [10, 10, 80, 0], 1);
-    assert_eq!(row(&all, "t/a").mttr_ms, None, "nobody repaired it");
+    assert_eq!(row(&all, "t/a").mttr_ms, None, "it never recovered");
 }
 
 #[test]

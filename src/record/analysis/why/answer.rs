@@ -171,7 +171,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
         return Some(format!("because {elsewhere}"));
     }
     let itself = cause.path == chain.path;
-    let whom = if itself { "it" } else { cause.path.as_str() };
+    let subject = if itself { "it" } else { cause.path.as_str() };
     let by = || cause.by_whom();
     if let Some(failed) =
         chain.unresolved_start_failure().filter(|failed| failed.path == chain.path && itself)
@@ -190,18 +190,18 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
         FactKind::StartFailed => format!("could not be started: {}", cause.outcome()),
         FactKind::StoppedByHand | FactKind::Held | FactKind::Released | FactKind::StartedByHand => {
             let did = cause.kind.strip_suffix("_by_hand").unwrap_or(&cause.kind);
-            return Some(if itself { by() } else { format!("because {whom} was {did} {}", by()) });
+            return Some(if itself { by() } else { format!("because {subject} was {did} {}", by()) });
         }
         FactKind::Restart => {
-            return Some(if itself { by() } else { format!("because {whom} was restarted {}", by()) });
+            return Some(if itself { by() } else { format!("because {subject} was restarted {}", by()) });
         }
-        FactKind::Starting | FactKind::Started if !itself => return Some(format!("with {whom}")),
+        FactKind::Starting | FactKind::Started if !itself => return Some(format!("with {subject}")),
         FactKind::Stopping => "was stopped".to_owned(),
         _ => return None,
     };
     let limit = chain.own_events().any(|fact| fact.is(FactKind::LimitExceeded));
     let limit = if limit { ", which exceeded its restart limit" } else { "" };
-    Some(format!("because {whom} {fate}{limit}"))
+    Some(format!("because {subject} {fate}{limit}"))
 }
 
 /// Describes an exit, such as `was killed` or `exited with code 1`.

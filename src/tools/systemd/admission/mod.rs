@@ -574,9 +574,9 @@ fn sleep_until_signal(time: Duration, signals: Option<&SignalFd>) -> bool {
     loop {
         let left = end.since(clock::now());
         let most = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-        let mut told: Vec<PollFd> =
+        let mut polled: Vec<PollFd> =
             signals.iter().map(|signals| PollFd::new(signals.as_fd(), PollFlags::POLLIN)).collect();
-        if left.is_zero() || poll(&mut told, most).is_ok_and(|n| n > 0) {
+        if left.is_zero() || poll(&mut polled, most).is_ok_and(|n| n > 0) {
             return !left.is_zero();
         }
     }

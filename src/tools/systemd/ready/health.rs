@@ -16,6 +16,7 @@
 //!   not respond.
 
 use std::future::Future;
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -41,17 +42,17 @@ const FAILING_PREFIX: &str = "not well: ";
 type CheckFuture<'a> = Pin<Box<dyn Future<Output = Result<(), NotReady>> + 'a>>;
 
 /// Runs health checks until the main process exits.
-pub(super) async fn run_health_checks(asking: &Prober, health: &Health) {
+pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
     if let Check::Watchdog(every) = health.check {
-        return arm_watchdog(asking, health.start_after, every).await;
+        return arm_watchdog(prober, health.start_after, every).await;
     }
-    let found = health.start_after + health.every * health.misses + health.timeout + LEEWAY;
-    asking.notify(&format!("WATCHDOG_USEC={}", found.as_micros()));
-    let mut watch = Watch::new(health, std::process::id(), clock::now()).retrying(asking.options.retry_every);
-    let last_look = LastObservation::default();
+    let detection_time = health.start_after + health.every * health.misses + health.timeout + LEEWAY;
+    prober.notify(&format!("WATCHDOG_USEC={}", detection_time.as_micros()));
+    let mut watch = Watch::new(health, std::process::id(), clock::now()).retrying(prober.options.retry_every);
+    let last_observation = LastObservation::default();
     let mut open: Option<(u32, CheckFuture<'_>)> = None;
     let (mut why, mut suspended) = (String::new(), false);
-    let relied = Dependencies::from_environment();
+    let dependencies = Dependencies::from_environment();
     loop {
         let due = Duration::from_millis(watch.next_due().0.saturating_sub(clock::now().0));
         let answered = async {
@@ -64,7 +65,7 @@ pub(super) async fn run_health_checks(asking: &Prober, health: &Health) {
         // is known.
         let next = tokio::select! {
             biased;
-            () = asking.main_exited() => return,
+            () = prober.main_exited() => return,
             (n, answer) = answered => {
                 open = None;
                 HealthInput::CheckResult(n, answer)
@@ -73,7 +74,7 @@ pub(super) async fn run_health_checks(asking: &Prober, health: &Health) {
         };
         if let HealthInput::CheckResult(n, Err(NotReady { is_inconclusive: true, .. })) = next {
             watch.check_not_run(n, clock::now());
-            asking.notify("WATCHDOG=1");
+            prober.notify("WATCHDOG=1");
             continue;
         }
         let bad = matches!(&next, HealthInput::CheckResult(_, Err(_)))
@@ -83,74 +84,83 @@ pub(super) async fn run_health_checks(asking: &Prober, health: &Health) {
         let others = match bad {
             true => tokio::select! {
                 biased;
-                () = asking.main_exited() => return,
-                others = relied.query(asking) => others,
+                () = prober.main_exited() => return,
+                others = dependencies.query(prober) => others,
             },
             false => DependencyState::default(),
         };
-        let todo = match next {
+        let actions = match next {
             HealthInput::CheckResult(n, answer) => {
                 watch.handle_result(n, answer.map_err(|why| why.why), &current_context(false, others))
             }
             HealthInput::Due(late) => watch.handle_due(&current_context(late, others)),
         };
-        for todo in todo {
-            match todo {
+        for action in actions {
+            match action {
                 WatchAction::StartCheck(n) => {
-                    open = Some((n, start_check(&health.check, &asking.options.health, &last_look)))
+                    open = Some((n, start_check(&health.check, &prober.options.health, &last_observation)))
                 }
                 WatchAction::CancelCheck => open = None,
                 WatchAction::Passed => {
                     if !why.is_empty() {
                         why.clear();
-                        asking.notify("STATUS=");
+                        prober.notify("STATUS=");
                     }
-                    asking.notify("WATCHDOG=1");
+                    prober.notify("WATCHDOG=1");
                 }
                 WatchAction::Missed(reason) => {
-                    why = hide(&asking.secrets, &describe_failure(health, &reason));
-                    asking.notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}"));
+                    why = hide(&prober.secrets, &describe_failure(health, &reason));
+                    prober.notify(&format!("WATCHDOG=1\nSTATUS={FAILING_PREFIX}{why}"));
                 }
                 WatchAction::Starved(figures) => {
                     print_stderr(format_args!("{FAILING_PREFIX}{why}; starved, one grace period: {figures}"))
                 }
                 WatchAction::Unhealthy => {
-                    let is_being_stopped = tokio::select! {
-                        biased;
-                        // After an exit, systemd's answer could describe the next run of the unit.
-                        () = asking.main_exited() => return,
-                        stopping = is_being_stopped(asking) => stopping,
-                    };
-                    if !is_being_stopped {
-                        print_stderr(format_args!("<3>unhealthy: {why}, {} times in a row", health.misses));
-                        asking.notify("WATCHDOG=trigger");
+                    if trigger_watchdog(prober, &why, health.misses).await.is_break() {
+                        return;
                     }
                 }
                 WatchAction::Suspended => {
                     suspended = true;
                     why.clear();
-                    asking.notify("STATUS=health checks are paused while a dependency is not up");
+                    prober.notify("STATUS=health checks are paused while a dependency is not up");
                 }
                 WatchAction::Resumed => {
                     suspended = false;
-                    asking.notify("STATUS=");
+                    prober.notify("STATUS=");
                 }
             }
         }
         if suspended {
             // No checks run while suspended, so keep the watchdog from expiring.
-            asking.notify("WATCHDOG=1");
+            prober.notify("WATCHDOG=1");
         }
     }
 }
 
+/// Makes systemd kill an unhealthy service, unless its unit is stopping. Returns `Break` if the main process
+/// exits first.
+async fn trigger_watchdog(prober: &Prober, why: &str, misses: u32) -> ControlFlow<()> {
+    let is_being_stopped = tokio::select! {
+        biased;
+        // After an exit, systemd's answer could describe the next run of the unit.
+        () = prober.main_exited() => return ControlFlow::Break(()),
+        stopping = is_being_stopped(prober) => stopping,
+    };
+    if !is_being_stopped {
+        print_stderr(format_args!("<3>unhealthy: {why}, {misses} times in a row"));
+        prober.notify("WATCHDOG=trigger");
+    }
+    ControlFlow::Continue(())
+}
+
 /// Arms systemd's watchdog after `start_after`, for a service that sends its own watchdog pings.
-async fn arm_watchdog(asking: &Prober, start_after: Duration, every: Duration) {
+async fn arm_watchdog(prober: &Prober, start_after: Duration, every: Duration) {
     tokio::select! {
-        () = asking.main_exited() => {}
+        () = prober.main_exited() => {}
         () = tokio::time::sleep(start_after) => {
-            asking.notify(&format!("WATCHDOG_USEC={}", every.as_micros()));
-            asking.wait_for_delivery();
+            prober.notify(&format!("WATCHDOG_USEC={}", every.as_micros()));
+            prober.wait_for_delivery();
         }
     }
 }
@@ -193,12 +203,12 @@ impl Dependencies {
     }
 
     /// Queries the units. If systemd cannot be queried, they are assumed to be healthy.
-    async fn query(&self, asking: &Prober) -> DependencyState {
+    async fn query(&self, prober: &Prober) -> DependencyState {
         if self.0.is_empty() {
             return DependencyState::default();
         }
         let output =
-            systemctl_show(asking, &["ActiveState", "StatusText"], &self.0).await.unwrap_or_default();
+            systemctl_show(prober, &["ActiveState", "StatusText"], &self.0).await.unwrap_or_default();
         let states = output.lines().filter_map(|line| line.strip_prefix("ActiveState="));
         let mut texts = output.lines().filter_map(|line| line.strip_prefix("StatusText="));
         DependencyState {
@@ -213,12 +223,12 @@ impl Dependencies {
 fn start_check<'a>(
     check: &'a Check,
     options: &'a HttpOptions,
-    last_look: &'a LastObservation,
+    last_observation: &'a LastObservation,
 ) -> CheckFuture<'a> {
     Box::pin(async move {
         match check {
             Check::Probe(probe) => probe_once(probe, options).await,
-            Check::Fresh { path, max_age } => still_fresh(path, *max_age, last_look).await,
+            Check::Fresh { path, max_age } => still_fresh(path, *max_age, last_observation).await,
             Check::Watchdog(_) => Ok(()),
         }
     })
@@ -226,9 +236,9 @@ fn start_check<'a>(
 
 /// Returns whether systemd is stopping this unit, or `false` if it does not answer. Only called when the
 /// service is unhealthy.
-async fn is_being_stopped(asking: &Prober) -> bool {
+async fn is_being_stopped(prober: &Prober) -> bool {
     let Some(unit) = sidecar::own_unit() else { return false };
-    systemctl_show(asking, &["ActiveState"], &[unit])
+    systemctl_show(prober, &["ActiveState"], &[unit])
         .await
         .is_some_and(|output| output.contains("ActiveState=deactivating"))
 }
@@ -237,7 +247,7 @@ async fn is_being_stopped(asking: &Prober) -> bool {
 ///
 /// There is no timeout beyond that of `systemctl`. With a shorter one, a busy machine could make a service
 /// look hung when it is shutting down or a dependency is down.
-async fn systemctl_show(asking: &Prober, properties: &[&str], units: &[String]) -> Option<String> {
+async fn systemctl_show(prober: &Prober, properties: &[&str], units: &[String]) -> Option<String> {
     let scope = if std::env::var_os("MANAGERPID").is_some() { "--user" } else { "--system" };
     let properties = format!("--property={}", properties.join(","));
     let mut command = ["systemctl", scope, "show", &properties, "--"].map(str::to_owned).to_vec();
@@ -247,7 +257,7 @@ async fn systemctl_show(asking: &Prober, properties: &[&str], units: &[String]) 
     loop {
         match tokio::time::timeout(PING_INTERVAL, &mut answer).await {
             Ok(answer) => return answer.ok(),
-            Err(_) => asking.notify("WATCHDOG=1"),
+            Err(_) => prober.notify("WATCHDOG=1"),
         }
     }
 }
@@ -261,11 +271,11 @@ mod tests {
         let beat = tempfile::NamedTempFile::new().unwrap();
         let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
         let check = Check::Fresh { path: beat.path().to_owned(), max_age: minute };
-        let last_look = LastObservation::default();
-        assert_eq!(start_check(&check, &HttpOptions::default(), &last_look).await, Ok(()));
+        let last_observation = LastObservation::default();
+        assert_eq!(start_check(&check, &HttpOptions::default(), &last_observation).await, Ok(()));
         let written = beat.as_file().metadata().unwrap().modified().unwrap();
         beat.as_file().set_modified(written - hour).unwrap();
-        last_look.set_forward(hour);
-        assert_eq!(start_check(&check, &HttpOptions::default(), &last_look).await, Ok(()));
+        last_observation.set_forward(hour);
+        assert_eq!(start_check(&check, &HttpOptions::default(), &last_observation).await, Ok(()));
     }
 }

@@ -294,7 +294,7 @@ fn run_after_start(
         ));
     }
     let main = probe::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
-    let asking = Prober {
+    let prober = Prober {
         probe,
         options,
         file_before_start: None,
@@ -305,9 +305,9 @@ fn run_after_start(
         secrets,
     };
     let Some(health) = health else {
-        return runtime()?.block_on(asking.until_ready(None)).map_err(|why| Failure::new(Code::Failed, why));
+        return runtime()?.block_on(prober.until_ready(None)).map_err(|why| Failure::new(Code::Failed, why));
     };
-    if asking.main.is_none() {
+    if prober.main.is_none() {
         return Err(Failure::usage(
             "cannot monitor the service: the MAINPID environment variable is not set",
         )
@@ -315,25 +315,25 @@ fn run_after_start(
     }
     // The sidecar reports the result through a pipe. One byte means ready, and end-of-file without it means
     // not ready.
-    let (told, tell) = sidecar::pipe().map_err(|error| cannot("create a pipe", &error))?;
-    let mut keep = asking.descriptors();
-    keep.extend([told.as_raw_fd(), tell.as_raw_fd()]);
+    let (signalled, signaller) = sidecar::pipe().map_err(|error| cannot("create a pipe", &error))?;
+    let mut keep = prober.descriptors();
+    keep.extend([signalled.as_raw_fd(), signaller.as_raw_fd()]);
     match sidecar::sidecar(&keep).map_err(|error| cannot("fork", &error))? {
         Side::Main => {
-            drop(tell);
-            let ready = std::fs::File::from(told).read(&mut [0]).is_ok_and(|n| n == 1);
+            drop(signaller);
+            let ready = std::fs::File::from(signalled).read(&mut [0]).is_ok_and(|n| n == 1);
             std::process::exit(if ready { Code::Done } else { Code::Failed }.number().into());
         }
         Side::Aside => {
-            drop(told);
+            drop(signalled);
             runtime()?.block_on(async {
-                if let Err(why) = asking.until_ready(None).await {
+                if let Err(why) = prober.until_ready(None).await {
                     print_stderr(why);
                     return;
                 }
                 // The write fails if the waiting process has been killed in the meantime.
-                if std::fs::File::from(tell).write(&[1]).is_ok() {
-                    health::run_health_checks(&asking, &health).await;
+                if std::fs::File::from(signaller).write(&[1]).is_ok() {
+                    health::run_health_checks(&prober, &health).await;
                 }
             });
             std::process::exit(0);
@@ -357,12 +357,12 @@ fn run_command(
     };
     let main = Process::own().map_err(|error| cannot("inspect its own process", &error))?;
     let manager = Manager::find();
-    let asking =
+    let prober =
         Prober { probe, options, file_before_start, within, settle, main: Some(main), manager, secrets };
     let taps =
-        ProbePipes::for_probe(asking.probe.as_ref()).map_err(|error| cannot("create a pipe", &error))?;
-    let meeting = taps.forwards_output(&asking).then(sidecar::meet).flatten();
-    let mut keep = asking.descriptors();
+        ProbePipes::for_probe(prober.probe.as_ref()).map_err(|error| cannot("create a pipe", &error))?;
+    let meeting = taps.forwards_output(&prober).then(sidecar::meet).flatten();
+    let mut keep = prober.descriptors();
     keep.extend(taps.descriptors());
     keep.extend(meeting.as_ref().map(AsRawFd::as_raw_fd));
     match sidecar::sidecar(&keep).map_err(|error| cannot("fork", &error))? {
@@ -385,17 +385,17 @@ fn run_command(
             std::process::exit(sidecar::CANNOT_EXECUTE.into());
         }
         Side::Aside => {
-            run_sidecar(asking, taps, meeting, health);
+            run_sidecar(prober, taps, meeting, health);
             std::process::exit(0);
         }
     }
 }
 
 /// Runs the sidecar of a command: forwards its output, reports readiness and runs the health checks.
-fn run_sidecar(asking: Prober, taps: ProbePipes, meeting: Option<UnixListener>, health: Option<Health>) {
+fn run_sidecar(prober: Prober, taps: ProbePipes, meeting: Option<UnixListener>, health: Option<Health>) {
     let Ok(runtime) = runtime() else { return };
-    let (told, over) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (states, newline) = taps.start_reading(&asking, &told, &over);
+    let (signalled, over) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let (states, newline) = taps.start_reading(&prober, &signalled, &over);
     runtime.block_on(async {
         if let Some(meeting) = meeting.and_then(|meeting| tokio::net::UnixListener::from_std(meeting).ok()) {
             spawn(serve_drain_requests(meeting, states.clone()));
@@ -403,18 +403,18 @@ fn run_sidecar(asking: Prober, taps: ProbePipes, meeting: Option<UnixListener>, 
         if let Some(pipe) = newline
             && let Ok(pipe) = tokio::net::unix::pipe::Receiver::from_owned_fd(pipe)
         {
-            let told = told.clone();
+            let signalled = signalled.clone();
             spawn(async move {
                 crate::runtime::readiness::newline(pipe).await;
-                told.notify_one();
+                signalled.notify_one();
             });
         }
         // systemd itself reports a failed start or a timeout.
-        if asking.until_ready(Some(&told)).await.is_ok() {
-            asking.notify("READY=1\nSTATUS=");
-            asking.wait_for_delivery();
+        if prober.until_ready(Some(&signalled)).await.is_ok() {
+            prober.notify("READY=1\nSTATUS=");
+            prober.wait_for_delivery();
             if let Some(health) = &health {
-                health::run_health_checks(&asking, health).await;
+                health::run_health_checks(&prober, health).await;
             }
         }
         // Keep forwarding output until all writers have closed their pipes.
@@ -474,8 +474,8 @@ impl ProbePipes {
     }
 
     /// Returns whether the command's output passes through the sidecar.
-    fn forwards_output(&self, asking: &Prober) -> bool {
-        matches!(asking.probe, Some(Probe::Log(_)))
+    fn forwards_output(&self, prober: &Prober) -> bool {
+        matches!(prober.probe, Some(Probe::Log(_)))
     }
 
     fn descriptors(&self) -> impl Iterator<Item = RawFd> {
@@ -489,23 +489,23 @@ impl ProbePipes {
     /// left.
     fn start_reading(
         self,
-        asking: &Prober,
+        prober: &Prober,
         found: &Arc<Notify>,
         closed: &Arc<Notify>,
     ) -> (Arc<[Arc<State>]>, Option<OwnedFd>) {
         drop(self.writers);
-        let Some(Probe::Log(text)) = &asking.probe else {
+        let Some(Probe::Log(text)) = &prober.probe else {
             return (Arc::new([]), self.readers.into_iter().next().map(|(reader, _)| reader));
         };
         let started = self.readers.into_iter().filter_map(|(reader, to)| {
-            let main = asking.main.as_ref().map_or(0, Process::pid);
+            let main = prober.main.as_ref().map_or(0, Process::pid);
             let passing = Passing::new(reader, to, main).ok()?;
-            let (state, told, over) = (passing.state(), found.clone(), closed.clone());
+            let (state, signalled, over) = (passing.state(), found.clone(), closed.clone());
             let mut lines = probe::TextScanner::containing(text);
             let thread = std::thread::Builder::new().name("passing".to_owned()).spawn(move || {
                 passing.run(|piece| {
                     if lines.scan(piece) {
-                        told.notify_one();
+                        signalled.notify_one();
                     }
                 });
                 over.notify_one();

@@ -89,8 +89,8 @@ impl Prober {
     }
 
     /// Waits until the probe has succeeded and `settle` has passed, or returns why the service is not ready.
-    /// `told` is notified when the service signals readiness through its output or its descriptor.
-    pub(super) async fn until_ready(&self, told: Option<&Notify>) -> Result<(), String> {
+    /// `signalled` is notified when the service signals readiness through its output or its descriptor.
+    pub(super) async fn until_ready(&self, signalled: Option<&Notify>) -> Result<(), String> {
         let age = self.main.as_ref().and_then(Process::age).unwrap_or_default();
         let left = self.within.map(|within| within.saturating_sub(age).max(MIN_PROBE_TIME.min(within)));
         let mut last = None;
@@ -101,7 +101,7 @@ impl Prober {
             }
         };
         let holds = async {
-            self.probe_until_success(told, |why| {
+            self.probe_until_success(signalled, |why| {
                 let why = hide(&self.secrets, &why.why);
                 self.notify(&format!("STATUS=not ready yet: {why}"));
                 last = Some(why);
@@ -124,10 +124,10 @@ impl Prober {
         Ok(())
     }
 
-    async fn probe_until_success(&self, told: Option<&Notify>, tell: impl FnMut(&NotReady)) {
-        match (&self.probe, told) {
+    async fn probe_until_success(&self, signalled: Option<&Notify>, on_failure: impl FnMut(&NotReady)) {
+        match (&self.probe, signalled) {
             (None | Some(Probe::Notify), _) => {}
-            (Some(Probe::Log(_) | Probe::Fd(_)), Some(told)) => told.notified().await,
+            (Some(Probe::Log(_) | Probe::Fd(_)), Some(signalled)) => signalled.notified().await,
             (Some(Probe::Log(_) | Probe::Fd(_)), None) => std::future::pending().await,
             (Some(Probe::File { path, contains }), _) => {
                 let born = self.main.as_ref().and_then(Process::age).map(|age| {
@@ -144,13 +144,13 @@ impl Prober {
                         }
                     }
                 };
-                poll_until_ready(ATTEMPT_TIMEOUT, attempt, tell).await;
+                poll_until_ready(ATTEMPT_TIMEOUT, attempt, on_failure).await;
             }
             (Some(probe @ Probe::Exec(_)), _) => {
-                poll_until_ready(COMMAND_TIMEOUT, || probe_once(probe, &self.options.ready), tell).await
+                poll_until_ready(COMMAND_TIMEOUT, || probe_once(probe, &self.options.ready), on_failure).await
             }
             (Some(probe), _) => {
-                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(probe, &self.options.ready), tell).await
+                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(probe, &self.options.ready), on_failure).await
             }
         }
     }

@@ -162,8 +162,8 @@ pub fn page(
             _ if fact.at.saturating_sub(first) < 100_000 => format!("+{}", fact.at.saturating_sub(first)),
             _ => format::clock(fact.at, zone(fact.at)),
         };
-        let whom = if fact.path.is_empty() { "" } else { name.as_str() };
-        let front = format!("{time:>12}  {whom:<w$}  ", w = width(name));
+        let subject = if fact.path.is_empty() { "" } else { name.as_str() };
+        let front = format!("{time:>12}  {subject:<w$}  ", w = width(name));
         say(&front, &fact.text);
     }
     say("now   ", &describe_current_state(sheet, part));

@@ -44,7 +44,7 @@ fn lost_responses_end_the_lease_only_if_the_loss_lasts() {
     assert_eq!((world.runs_on("db"), world.assignments("db")), (Some("h1"), 1));
     world.forced_answer = Some(Answer::Unknown);
     world.run(2600);
-    assert_eq!(world.runs_on("db"), None, "beats were done and nobody knew");
+    assert_eq!(world.runs_on("db"), None, "the heartbeats were written but never confirmed");
 }
 
 #[test]

@@ -103,12 +103,12 @@ fn a_group_that_gave_up_everywhere_is_reported_broken_once() {
     assert_eq!(world.runs_on("db"), None);
     assert!(matches!(world.owner("db"), (None, Some(Why::Broken(_)))), "{:?}", world.owner("db"));
     assert_eq!(world.count_facts(|fact| matches!(fact, Fact::Broken { .. })), 1);
-    assert_eq!(world.assignments("db"), 3, "first here, then there, then nobody");
+    assert_eq!(world.assignments("db"), 3, "assigned to one node, to the other, then to none");
     // One node can run the group again.
     world.trees.insert((name("h2"), name("db")), Tree::Up(100));
     world
         .request("h1", Request::Forgive { group: name("db"), node: Some(name("h2")) })
-        .expect("it is mended");
+        .expect("the fault is fixed");
     world.run(1000);
     assert_eq!(world.runs_on("db"), Some("h2"));
 }

@@ -64,7 +64,7 @@ fn a_partitioned_node_keeps_its_long_lease_when_the_pause_is_lifted() {
     assert_eq!((world.runs_on("db"), world.assignments("db")), (Some("h1"), 1));
     // Once the node is confirmed to be off, the takeover no longer waits.
     world.kill("h1");
-    world.request("h2", Request::Confirm { node: name("h1"), order: by_ana() }).expect("nobody hears of it");
+    world.request("h2", Request::Confirm { node: name("h1"), order: by_ana() }).expect("the node is silent");
     world.run(500);
     assert_eq!(world.runs_on("db"), Some("h2"));
 }

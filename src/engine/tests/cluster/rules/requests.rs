@@ -40,7 +40,7 @@ fn the_view_reflects_a_request_once_it_is_answered() {
     world.node("h2").watching = false;
     world.request("h2", Request::Move { group: name("db"), to: None, order: by_ana() }).expect("it can");
     let known = world.view("h2").register;
-    let (_, owner) = known.owner(&name("db")).expect("somebody has it");
+    let (_, owner) = known.owner(&name("db")).expect("it has an owner");
     assert!(known.wish(&name("db")).is_some() || owner.node == Some(name("h2")), "{owner:?}");
 }
 
@@ -124,7 +124,7 @@ fn a_retired_node_can_be_removed_from_the_cluster_state() {
     assert_eq!(
         world.count_facts(|fact| matches!(fact, Fact::NodeBack { .. })),
         0,
-        "what is deleted is no sign of life"
+        "a deleted key is not a heartbeat"
     );
     let left = world.register.entries.keys().filter(|key| format!("{key:?}").contains("(\"h1\")"));
     assert_eq!(left.count(), 0);

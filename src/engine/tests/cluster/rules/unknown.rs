@@ -72,7 +72,7 @@ fn deleting_the_owner_of_a_running_group_ends_the_lease() {
     world.send_event("h1", Event::Lost);
     world.run(3000);
     assert!(world.effects.iter().any(|(then, _, e)| *then >= at && matches!(e, Effect::End { .. })));
-    assert_eq!(world.runs_on("db"), Some("h1"), "and then it is given anew");
+    assert_eq!(world.runs_on("db"), Some("h1"), "and then it is assigned again");
 }
 
 #[test]

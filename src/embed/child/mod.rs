@@ -1,0 +1,336 @@
+//! The builders for the children of a tree, with the options that all kinds share. The defaults are OTP's.
+
+mod planner;
+mod service;
+mod supervisor;
+mod task;
+
+use std::fmt::{self, Debug};
+use std::time::Duration;
+
+use woodward_engine::spec::{self, Backoff, Restart, Shutdown};
+
+use super::check::{Checks, Condition};
+use crate::plan::{Check, Health, WorkerPlan};
+use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn};
+pub(super) use planner::{to_branch, to_plan};
+pub(super) use task::{box_body, to_outcome};
+
+/// The definition of a child of a supervisor. Use it through the aliases [`Service`], [`Task`] and
+/// [`Supervisor`].
+///
+/// Each child has an ID, which must be unique among its siblings and may contain ASCII letters, digits and
+/// `_.:@-`. The IDs from the root down form the child's path, such as `site/cameras/left`.
+#[derive(Clone, Debug)]
+pub struct Child<K> {
+    id: String,
+    description: Option<String>,
+    restart: Restart,
+    significant: bool,
+    shutdown: Shutdown,
+    after: Vec<String>,
+    backoff: Option<Backoff>,
+    kind: K,
+}
+
+/// A child that is an operating system process.
+pub type Service = Child<Process>;
+/// A child that is an async function of your program.
+///
+/// The function is called at each start and receives a [`Context`](super::Context). Returning `Ok` is a normal exit, and an
+/// error or a panic is a crash.
+pub type Task = Child<Routine>;
+/// A child that starts, restarts and stops children of its own. The root of a tree is also a supervisor.
+pub type Supervisor = Child<Group>;
+
+/// The type parameter of [`Child`] for a [`Service`].
+#[derive(Clone, Debug)]
+pub struct Process(Work);
+
+/// The type parameter of [`Child`] for a [`Task`].
+#[derive(Clone)]
+pub struct Routine {
+    body: Body,
+    work: Box<Work>,
+}
+
+/// The configuration that services and tasks have in common.
+#[derive(Clone, Default)]
+#[doc(hidden)]
+pub struct Work {
+    plan: WorkerPlan,
+    worker: spec::Worker,
+    /// The check closures, each with its name in the plan.
+    checks: Vec<(String, CheckFn)>,
+}
+
+/// Implemented by the kinds of child that can have readiness and health checks: those of [`Service`] and
+/// [`Task`].
+pub trait Worker {
+    #[doc(hidden)]
+    fn work(&mut self) -> &mut Work;
+}
+
+impl Worker for Process {
+    fn work(&mut self) -> &mut Work {
+        &mut self.0
+    }
+}
+
+impl Worker for Routine {
+    fn work(&mut self) -> &mut Work {
+        &mut self.work
+    }
+}
+
+/// The type parameter of [`Child`] for a [`Supervisor`].
+#[derive(Clone, Debug)]
+pub struct Group {
+    flags: spec::Supervisor,
+    children: Vec<AnyChild>,
+}
+
+/// A child of any kind. Services, tasks and supervisors all convert into it.
+///
+/// # Examples
+/// ```
+/// use woodward::embed::{AnyChild, Service, Supervisor};
+///
+/// let children: Vec<AnyChild> = vec![Service::new("mount", ["sleep", "1000"]).into(), Supervisor::new("cameras").into()];
+/// let site = children.into_iter().fold(Supervisor::new("site"), Supervisor::child);
+/// ```
+#[derive(Clone, Debug)]
+pub enum AnyChild {
+    /// An operating system process.
+    Service(Box<Service>),
+    /// An async function of your program.
+    Task(Task),
+    /// A nested supervisor.
+    Supervisor(Supervisor),
+}
+
+impl<K> Child<K> {
+    fn with_kind(id: impl Into<String>, kind: K, shutdown: Shutdown) -> Child<K> {
+        Child {
+            id: id.into(),
+            description: None,
+            restart: Restart::Permanent,
+            significant: false,
+            shutdown,
+            after: Vec::new(),
+            backoff: None,
+            kind,
+        }
+    }
+
+    /// Sets a free-text description of the child.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::new("mount", ["sleep", "1000"]).description("Drives both axes");
+    /// ```
+    pub fn description(mut self, text: impl Into<String>) -> Self {
+        self.description = Some(text.into());
+        self
+    }
+
+    /// Sets the restart type, which decides after which exits the child is restarted. The default is
+    /// [`Restart::Permanent`].
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Restart, Service};
+    ///
+    /// // The calibration is repeated only if it fails.
+    /// let calibration = Service::new("calibration", ["true"]).restart(Restart::Transient);
+    /// ```
+    pub fn restart(mut self, restart: Restart) -> Self {
+        self.restart = restart;
+        self
+    }
+
+    /// Marks the child as significant, so that its normal exit can shut its supervisor down (see
+    /// [`Child::auto_shutdown`]).
+    ///
+    /// The child must not be permanent, and its supervisor must have automatic shutdown enabled.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{AutoShutdown, Builder, Restart, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let exposure = Service::new("exposure", ["true"]).restart(Restart::Transient).significant();
+    /// let night = Supervisor::new("night").auto_shutdown(AutoShutdown::AnySignificant).child(exposure);
+    /// Builder::new(night).start().await?.wait().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn significant(mut self) -> Self {
+        self.significant = true;
+        self
+    }
+
+    /// Sets how long the child may take to stop before it is killed. The default is 5 s, or
+    /// [`Shutdown::Infinity`] for a supervisor.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Service, Shutdown};
+    ///
+    /// // The mount needs time to park.
+    /// let mount = Service::new("mount", ["sleep", "1000"]).shutdown(Shutdown::Time(Duration::from_secs(90)));
+    /// ```
+    pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
+        self.shutdown = shutdown;
+        self
+    }
+
+    /// Names the siblings, by ID, that must be ready before this child starts.
+    ///
+    /// If any child uses this, its supervisor starts its children in dependency order instead of list order.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Service, Supervisor};
+    ///
+    /// let service = |id| Service::new(id, ["sleep", "1000"]);
+    /// // The mount and the camera start at the same time.
+    /// let site = Supervisor::new("site")
+    ///     .child(service("guider").after(["mount", "camera"]))
+    ///     .child(service("mount"))
+    ///     .child(service("camera"));
+    /// ```
+    pub fn after<I: Into<String>>(mut self, siblings: impl IntoIterator<Item = I>) -> Self {
+        self.after.extend(siblings.into_iter().map(Into::into));
+        self
+    }
+
+    /// Sets the delays between restarts. By default, a child is restarted at once, as in OTP.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Backoff, Service};
+    ///
+    /// let backoff = Backoff { first: Duration::from_millis(500), ..Backoff::default() };
+    /// let mount = Service::new("mount", ["sleep", "1000"]).backoff(backoff);
+    /// ```
+    pub fn backoff(mut self, backoff: Backoff) -> Self {
+        self.backoff = Some(backoff);
+        self
+    }
+
+    fn spec(&self, kind: spec::Kind) -> spec::Child {
+        spec::Child {
+            id: self.id.as_str().into(),
+            restart: self.restart,
+            significant: self.significant,
+            shutdown: self.shutdown,
+            after: self.after.iter().map(|id| id.as_str().into()).collect(),
+            backoff: self.backoff.clone(),
+            kind,
+        }
+    }
+}
+
+impl<K: Worker> Child<K> {
+    /// Sets the readiness condition, and how long the child may take to meet it. Siblings that start after
+    /// this child wait until it is ready.
+    ///
+    /// By default, a child is ready as soon as it has started.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Builder, Probe, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let mount = Service::new("mount", ["sh", "-c", "echo homed; exec sleep 1000"])
+    ///     .ready(Probe::Log("homed".to_owned()), Duration::from_secs(60));
+    /// let running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
+    /// assert!(running.ready().await);
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn ready(mut self, condition: impl Into<Condition>, within: Duration) -> Self {
+        let Condition(condition) = condition.into();
+        let work = self.kind.work();
+        work.plan.ready = Some(condition.definition);
+        work.worker.ready.within = Some(within);
+        work.checks.extend(condition.closure.map(|check| (format!("{CHECK_PREFIX}ready"), check)));
+        self
+    }
+
+    /// Sets a health check that is repeated once the child is ready. An unhealthy child is stopped and then
+    /// treated as if it had crashed.
+    ///
+    /// A [`Probe`](super::Probe) is run every 10 s with a timeout of 3 s, and 3 consecutive failures make the child
+    /// unhealthy. Pass a [`Health`] for other times. [`Builder::start`](super::Builder::start) refuses a probe
+    /// that cannot be repeated, such as [`Probe::Log`](super::Probe::Log).
+    ///
+    /// A child has either a health check or a [watchdog](Child::watchdog). The later call replaces the
+    /// earlier one.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Probe, Service};
+    ///
+    /// let mount = Service::new("mount", ["mountd", "--port", "4000"]).health(Probe::Tcp("127.0.0.1:4000".to_owned()));
+    /// ```
+    pub fn health(mut self, checks: impl Into<Checks>) -> Self {
+        let Checks(checks) = checks.into();
+        let work = self.kind.work();
+        work.plan.health = Some(checks.definition);
+        work.checks.extend(checks.closure.map(|check| (format!("{CHECK_PREFIX}health"), check)));
+        self
+    }
+
+    /// Makes the child unhealthy if it sends no keep-alive for `time`. A task calls [`Context::alive`](super::Context::alive),
+    /// and a service sends `WATCHDOG=1` with sd_notify.
+    ///
+    /// This replaces any [health check](Child::health).
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::new("mount", ["mountd", "--sd-notify"]).watchdog(Duration::from_secs(5));
+    /// ```
+    pub fn watchdog(self, time: Duration) -> Self {
+        let (every, timeout, start_after) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
+        self.health(Health { check: Check::Watchdog(time), every, timeout, misses: 1, start_after })
+    }
+}
+
+impl From<Service> for AnyChild {
+    fn from(child: Service) -> AnyChild {
+        AnyChild::Service(Box::new(child))
+    }
+}
+
+impl From<Task> for AnyChild {
+    fn from(child: Task) -> AnyChild {
+        AnyChild::Task(child)
+    }
+}
+
+impl From<Supervisor> for AnyChild {
+    fn from(child: Supervisor) -> AnyChild {
+        AnyChild::Supervisor(child)
+    }
+}
+
+impl Debug for Routine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Future").field("ready", &self.work.plan.ready).finish_non_exhaustive()
+    }
+}
+
+impl Debug for Work {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.plan.fmt(f)
+    }
+}

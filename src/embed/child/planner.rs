@@ -1,0 +1,161 @@
+//! Validates the children that a program has built, and converts them into a plan.
+
+use woodward_engine::Key;
+use woodward_engine::spec::{self, AutoShutdown, Order, Restart, Shutdown, Strategy};
+
+use super::{AnyChild, Supervisor, Work};
+use crate::embed::BuildError;
+use crate::plan::{Check, Health, Plan, SupervisorPlan, WorkerPlan, outline};
+use crate::runtime::branch::Branch;
+use crate::runtime::task::Tasks;
+
+/// Validates a tree and converts it into a plan. Its task functions and checks are added to `tasks`.
+pub(in crate::embed) fn to_plan(tree: &Supervisor, tasks: &mut Tasks) -> Result<Plan, BuildError> {
+    let mut builder = Planner::default();
+    validate_id(&tree.id, &tree.id)?;
+    let root = builder.supervisor(tree, &tree.id)?;
+    let shutdown = match tree.shutdown {
+        Shutdown::Time(time) => Some(time),
+        Shutdown::BrutalKill | Shutdown::Infinity => None,
+    };
+    let tree = spec::Tree { id: tree.id.as_str().into(), root, shutdown, seed: 0 };
+    let Planner { workers, supervisors, mut branch } = builder;
+    branch.register_tasks(tasks);
+    Ok(Plan {
+        tree,
+        workers,
+        supervisors,
+        left_out: Vec::new(),
+        failover: None,
+        pacemaker: None,
+        before_apply: Vec::new(),
+        secrets: Vec::new(),
+        at: None,
+        version: 0,
+    })
+}
+
+/// Validates a child and converts it into a subtree that can be added below the supervisor at the path
+/// `above`.
+pub(in crate::embed) fn to_branch(child: &AnyChild, above: &str) -> Result<Branch, BuildError> {
+    let mut builder = Planner::default();
+    let child = builder.child(child, above)?;
+    let Planner { workers, branch, .. } = builder;
+    Ok(Branch { workers, child: Some(child), ..branch })
+}
+
+/// Collects the plans of services, tasks and supervisors while a tree is walked.
+#[derive(Default)]
+struct Planner {
+    workers: Vec<WorkerPlan>,
+    supervisors: Vec<SupervisorPlan>,
+    /// Collects the task functions and checks.
+    branch: Branch,
+}
+
+impl Planner {
+    fn supervisor(&mut self, of: &Supervisor, path: &str) -> Result<spec::Supervisor, BuildError> {
+        let wrong = |why: String| Err(BuildError { path: path.to_owned(), why });
+        self.supervisors.push(SupervisorPlan { path: path.to_owned(), description: of.description.clone() });
+        let mut children: Vec<spec::Child> = Vec::new();
+        for child in &of.kind.children {
+            let made = self.child(child, path)?;
+            if children.iter().any(|known| known.id == made.id) {
+                return wrong(format!("two children are called {:?}", made.id));
+            }
+            let can_end =
+                made.restart != Restart::Permanent && of.kind.flags.auto_shutdown != AutoShutdown::Never;
+            if made.significant && !can_end {
+                return wrong(format!(
+                    "{:?} is significant, but it is permanent or its supervisor has no auto_shutdown",
+                    made.id
+                ));
+            }
+            children.push(made);
+        }
+        if of.kind.flags.strategy == Strategy::SimpleOneForOne {
+            let template = children.pop().filter(|child| children.is_empty() && is_worker(child));
+            return match template {
+                Some(child) => {
+                    let children = spec::Children::Template(Box::new(child));
+                    Ok(spec::Supervisor { children, ..of.kind.flags.clone() })
+                }
+                None => {
+                    wrong("simple_one_for_one needs exactly one service or task as its template".to_owned())
+                }
+            };
+        }
+        let unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
+        if let Some(id) = children.iter().flat_map(|child| &child.after).map(|id| &**id).find(unknown) {
+            return wrong(format!("a child must start after {id:?}, which does not exist"));
+        }
+        if outline::is_cyclic(&children) {
+            return wrong("its children have a dependency cycle".to_owned());
+        }
+        let ordered = children.iter().any(|child| !child.after.is_empty());
+        let order = if ordered { Order::Dependencies } else { of.kind.flags.order };
+        Ok(spec::Supervisor { order, children: spec::Children::List(children), ..of.kind.flags.clone() })
+    }
+
+    fn child(&mut self, child: &AnyChild, above: &str) -> Result<spec::Child, BuildError> {
+        let id = match child {
+            AnyChild::Service(child) => &child.id,
+            AnyChild::Task(child) => &child.id,
+            AnyChild::Supervisor(child) => &child.id,
+        };
+        let path = format!("{above}/{id}");
+        validate_id(id, &path)?;
+        Ok(match child {
+            AnyChild::Supervisor(child) => child.spec(spec::Kind::Supervisor(self.supervisor(child, &path)?)),
+            AnyChild::Service(child) => {
+                if child.kind.0.plan.command.is_empty() {
+                    return Err(BuildError { path, why: "its command is empty".to_owned() });
+                }
+                child.spec(self.worker(path, &child.description, &child.kind.0)?)
+            }
+            AnyChild::Task(child) => {
+                self.branch.bodies.push((path.clone(), child.kind.body.clone()));
+                child.spec(self.worker(path, &child.description, &child.kind.work)?)
+            }
+        })
+    }
+
+    fn worker(
+        &mut self,
+        path: String,
+        description: &Option<String>,
+        work: &Work,
+    ) -> Result<spec::Kind, BuildError> {
+        let Work { plan, mut worker, checks } = work.clone();
+        if let Some(Health { check: Check::Probe(probe), .. }) = &plan.health
+            && !probe.repeats()
+        {
+            let why =
+                "its health check must be a probe that can be repeated: Tcp, Unix, Http, Exec or Corbaloc";
+            return Err(BuildError { path, why: why.to_owned() });
+        }
+        worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();
+        worker.key =
+            Key(u32::try_from(self.workers.len()).expect("the tree has too many services and tasks"));
+        let named = checks.into_iter().map(|(name, check)| (format!("{path}{name}"), check));
+        self.branch.checks.extend(named);
+        self.workers.push(WorkerPlan { path, description: description.clone(), ..plan });
+        Ok(spec::Kind::Worker(worker))
+    }
+}
+
+fn is_worker(child: &spec::Child) -> bool {
+    matches!(child.kind, spec::Kind::Worker(_))
+}
+
+/// Checks that an ID has the same syntax as in tree files.
+fn validate_id(id: &str, path: &str) -> Result<(), BuildError> {
+    let allowed = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
+    match !id.is_empty() && id.chars().all(allowed) {
+        true => Ok(()),
+        false => {
+            let why = format!("{id:?} is not a valid id; allowed: letters, digits and _.:@-");
+            Err(BuildError { path: path.to_owned(), why })
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The options of a [`Service`].
+
+use std::ffi::OsStr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use woodward_engine::spec::{self, Shutdown};
+
+use super::{Child, Process, Service, Work};
+use crate::plan::{Resources, Sandbox, WorkerPlan};
+use crate::util::values::encoding;
+
+impl Child<Process> {
+    /// Creates a service from a program and its arguments. The program runs without a shell and inherits this
+    /// program's environment. A name without a slash is looked up in `PATH`.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let mount = Service::new("mount", ["sleep", "1000"]);
+    /// let running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
+    /// assert!(running.status().row("site/mount").is_some_and(|row| row.pid.is_some()));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn new<I: Into<String>>(id: impl Into<String>, command: impl IntoIterator<Item = I>) -> Service {
+        let mut environment: Vec<_> = crate::os::own_environment().collect();
+        environment.sort();
+        let plan = WorkerPlan {
+            command: command.into_iter().map(Into::into).collect(),
+            environment: Arc::new(environment),
+            ..WorkerPlan::default()
+        };
+        let worker = spec::Worker {
+            ends: spec::Ends { stop_signal: plan.stop.signal, ..spec::Ends::default() },
+            ..spec::Worker::default()
+        };
+        let shutdown = Shutdown::Time(Duration::from_secs(5));
+        Child::with_kind(id, Process(Work { plan, worker, checks: Vec::new() }), shutdown)
+    }
+
+    /// Creates a service from a program alone, like [`std::process::Command::new`]. The program can be a
+    /// [`Path`](std::path::Path), and need not be UTF-8. Add its arguments with [`arg`](Child::arg) and
+    /// [`args`](Child::args).
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let prefix = std::path::Path::new("/opt/site");
+    /// let mount = Service::program("mount", prefix.join("bin/mountd"));
+    /// ```
+    pub fn program(id: impl Into<String>, program: impl AsRef<OsStr>) -> Service {
+        Service::new(id, [plan_text(program)])
+    }
+
+    /// Appends an argument to the command. It can be a [`Path`](std::path::Path), and need not be UTF-8.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let device = std::path::PathBuf::from("/dev/ttyUSB0");
+    /// let mount = Service::program("mount", "mountd").arg("--device").arg(device);
+    /// ```
+    pub fn arg(self, argument: impl AsRef<OsStr>) -> Service {
+        self.args([argument])
+    }
+
+    /// Appends several arguments to the command.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::program("mount", "mountd").args(["--port", "4000"]);
+    /// ```
+    pub fn args(self, arguments: impl IntoIterator<Item: AsRef<OsStr>>) -> Service {
+        self.plan(|plan| plan.command.extend(arguments.into_iter().map(plan_text)))
+    }
+
+    /// Like [`environment`](Child::environment), for a value that is a [`Path`](std::path::Path) or not UTF-8.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let camera = Service::new("camera", ["camerad"]).env("FRAMES", std::env::temp_dir());
+    /// ```
+    pub fn env(self, name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Service {
+        self.environment(plan_text(name), plan_text(value))
+    }
+
+    /// Sets the working directory of the service. Its start fails if the directory does not exist.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let camera = Service::new("camera", ["camerad"]).working_directory("/var/lib/frames");
+    /// ```
+    pub fn working_directory(self, directory: impl Into<PathBuf>) -> Service {
+        self.plan(|plan| plan.working_directory = Some(directory.into()))
+    }
+
+    /// Sets an environment variable of the service, in addition to those that it inherits.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// let mount = Service::new("mount", ["mountd"]).environment("TZ", "UTC");
+    /// ```
+    pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Service {
+        let (name, value) = (name.into(), value.into());
+        let environment = Arc::make_mut(&mut self.kind.0.plan.environment);
+        environment.retain(|(known, _)| *known != name);
+        environment.push((name, value));
+        environment.sort();
+        self
+    }
+
+    /// Restricts the service, for example with no new privileges, a private `/tmp` or a read-only system.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Sandbox, Service};
+    ///
+    /// let sandbox = Sandbox { no_new_privileges: true, ..Sandbox::default() };
+    /// let mount = Service::new("mount", ["mountd"]).sandbox(sandbox);
+    /// ```
+    pub fn sandbox(self, sandbox: Sandbox) -> Service {
+        self.plan(|plan| plan.sandbox = sandbox)
+    }
+
+    /// Limits the service's memory (in bytes), CPU and number of processes. This needs cgroups that the
+    /// current user can write to.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Resources, Service};
+    ///
+    /// let limits = Resources { memory_max: Some(512 << 20), ..Resources::default() };
+    /// let camera = Service::new("camera", ["camerad"]).resources(limits);
+    /// ```
+    pub fn resources(self, resources: Resources) -> Service {
+        self.plan(|plan| plan.resources = resources)
+    }
+
+    /// Changes the service's [`WorkerPlan`] directly, for options that have no method of their own.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    ///
+    /// // Stop the service with SIGINT instead of SIGTERM.
+    /// let camera = Service::new("camera", ["camerad"]).plan(|plan| plan.stop.signal = libc::SIGINT);
+    /// ```
+    pub fn plan(mut self, change: impl FnOnce(&mut WorkerPlan)) -> Service {
+        let Work { plan, worker, .. } = &mut self.kind.0;
+        change(plan);
+        worker.ends.stop_signal = plan.stop.signal;
+        self
+    }
+}
+
+/// Encodes a string for a plan, from which the service gets the same bytes.
+fn plan_text(text: impl AsRef<OsStr>) -> String {
+    encoding::from_bytes(text.as_ref().as_encoded_bytes())
+}

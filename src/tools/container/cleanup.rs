@@ -1,0 +1,101 @@
+//! Removes what is left of a container, unless it is running and has another owner.
+
+use std::fs;
+
+use super::{Container, OWNER_LABEL, bundle, is_monitor, owner_id, with_retries};
+use crate::os::sidecar;
+use crate::plan::container::Engine;
+use crate::util::report::Failure;
+
+impl Container {
+    /// Returns whether the existing container with this name may be removed, because it is dead or its owner
+    /// is one of `names`. Returns `None` if there is no such container.
+    pub(super) async fn is_removable(&self, names: &[String]) -> Result<Option<bool>, String> {
+        let state = match self.engine {
+            Engine::Podman => "{{.State.ConmonPid}}",
+            Engine::Docker => "{{.State.Running}}",
+            Engine::Crun | Engine::Runc => {
+                // Any error counts as an unknown container, because the message for that differs between
+                // releases.
+                let Ok(state) = sidecar::asked(&self.runtime_command(&["state"])).await else {
+                    return Ok(None);
+                };
+                let is_ours = names.iter().any(|name| state.contains(&format!("\"{name}\"")));
+                return Ok(Some(!state.contains("\"running\"") || is_ours));
+            }
+        };
+        let format = format!("--format={state} {{{{index .Config.Labels \"{OWNER_LABEL}\"}}}}");
+        let Some(output) = query_if_exists(&self.runtime_command(&["container", "inspect", &format])).await?
+        else {
+            return Ok(None);
+        };
+        let (state, label) = output.trim().split_once(' ').unwrap_or((output.trim(), ""));
+        let lives = match self.engine {
+            Engine::Podman => is_monitor(state),
+            _ => state == "true",
+        };
+        Ok(Some(!lives || names.iter().any(|name| name == label)))
+    }
+
+    /// Removes what is left of the container, including the runtime's record of it. This implements `--end`.
+    pub(super) async fn clean_up(&self) -> Result<(), Failure> {
+        let group = sidecar::lent();
+        // If no cgroup could be delegated, the container was labeled with the owner ID that needs no cgroup.
+        let mut names = vec![owner_id(group.as_deref()), owner_id(None)];
+        names.retain(|name| !name.is_empty());
+        let found = match self.is_removable(&names).await {
+            // A runtime that is not installed cannot have started anything.
+            Err(_) if !self.is_runtime_installed() => Ok(None),
+            Err(_) => with_retries(|| self.is_removable(&names)).await,
+            found => found,
+        };
+        if found == Ok(Some(true)) {
+            self.remove().await?;
+        }
+        if self.engine.is_runtime() {
+            let _ = fs::remove_dir_all(bundle::directory(&self.name));
+        }
+        if let Some(group) = group {
+            sidecar::clear_v1(&group);
+        }
+        found.map(drop).map_err(|why| self.failure("remove", &why))
+    }
+
+    /// Removes the container and keeps its volumes.
+    pub(super) async fn remove(&self) -> Result<(), Failure> {
+        let command = match self.engine {
+            Engine::Podman => self.runtime_command(&["rm", "--force", "--ignore", "--time=0"]),
+            Engine::Docker => self.runtime_command(&["rm", "--force"]),
+            Engine::Crun | Engine::Runc => self.runtime_command(&["delete", "--force"]),
+        };
+        // podman does not delete the container from its OCI runtime if the monitor was killed.
+        let runtimes = match self.engine {
+            Engine::Podman => {
+                let query = self.runtime_command(&[
+                    "container",
+                    "inspect",
+                    "--format={{.OCIRuntime}} delete --force {{.Id}}",
+                ]);
+                sidecar::asked(&query).await.ok()
+            }
+            _ => None,
+        };
+        with_retries(|| query_if_exists(&command)).await.map_err(|why| self.failure("remove", &why))?;
+        if let Some(command) = runtimes {
+            let command: Vec<String> = command.split_whitespace().map(str::to_owned).collect();
+            // The OCI runtime may not know the container, so errors are ignored.
+            let _ = sidecar::asked(&command).await;
+        }
+        Ok(())
+    }
+}
+
+/// Runs a runtime command for a container and returns its output, or `None` if the container does not exist.
+async fn query_if_exists(command: &[String]) -> Result<Option<String>, String> {
+    match sidecar::asked(command).await {
+        Err(why) if why.to_lowercase().contains("no such container") || why.contains("does not exist") => {
+            Ok(None)
+        }
+        output => output.map(Some),
+    }
+}

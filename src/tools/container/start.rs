@@ -1,0 +1,239 @@
+//! Starts a container, and finds the process whose exit means that the container has exited.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::os::unix::process::ExitStatusExt;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
+use nix::unistd::Pid;
+use tokio::sync::mpsc;
+
+use super::{
+    Container, EXIT_NOT_STARTED, POLL_INTERVAL, RUNTIME_TIMEOUT, START_ID, START_LABEL, bundle,
+    decode_exit_code, is_monitor, label, networks, owner_id,
+};
+use crate::os::sidecar::{self, Running};
+use crate::plan::container::{Engine, own_words};
+use crate::tools::systemd::attend::UnitExit;
+use crate::util::report::{Failure, print_stderr};
+
+/// The polling interval while waiting for the container to be reparented, which takes only as long as a
+/// process exit.
+const REPARENT_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The result of the runtime's start command.
+#[derive(Clone, Copy)]
+enum StartOutcome {
+    /// The runtime exited successfully. Except with docker, the container is now running.
+    RuntimeExited,
+    /// The container is running, and the runtime's client stays attached to it.
+    Attached,
+    /// The runtime failed with this exit code, and has printed the reason.
+    Failed(u8),
+    /// This signal requested a stop during the start. Any processes of the container die with this process.
+    Stopped(Signal),
+}
+
+impl Container {
+    /// Returns `words` with named volumes, or how this process exits if the container is not to be started. Pulling an image can
+    /// take long, so a request to stop interrupts it. Other signals are kept in `early`.
+    pub(super) async fn prepare(
+        &self,
+        words: &[String],
+        signals: &mut mpsc::UnboundedReceiver<Signal>,
+        early: &mut VecDeque<Signal>,
+    ) -> ControlFlow<UnitExit, Vec<String>> {
+        // A runtime that is not installed is reported by the attempt to start it.
+        if self.engine.is_runtime() || !self.is_runtime_installed() {
+            return ControlFlow::Continue(words.to_vec());
+        }
+        let (own, arguments) = words.split_at(own_words(words));
+        let named = self.with_named_volumes(arguments);
+        tokio::pin!(named);
+        loop {
+            tokio::select! {
+                named = &mut named => return match named {
+                    Ok(arguments) => ControlFlow::Continue([own, &arguments].concat()),
+                    Err(why) => {
+                        print_stderr(self.failure("start", &why));
+                        ControlFlow::Break(UnitExit::Code(EXIT_NOT_STARTED))
+                    }
+                },
+                Some(signal) = signals.recv() => match signal {
+                    Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT => {
+                        return ControlFlow::Break(UnitExit::Signal(signal as i32));
+                    }
+                    _ => early.push_back(signal),
+                },
+            }
+        }
+    }
+
+    /// Runs `command` to start the container. Returns the process to wait for, or how this process exits if the
+    /// container is not running. If an old container is in the way, it is removed and the start is repeated once.
+    pub(super) async fn start(
+        &self,
+        command: &[String],
+        group: Option<&str>,
+        signals: &mut mpsc::UnboundedReceiver<Signal>,
+        early: &mut VecDeque<Signal>,
+    ) -> Result<ControlFlow<UnitExit, i32>, Failure> {
+        let mut may_retry = true;
+        loop {
+            let mut engine = Running::like_this_one(command).map_err(|why| self.failure("start", &why))?;
+            let outcome = self.wait_for_start(&mut engine, signals, early).await?;
+            networks::release_name_server();
+            return Ok(match outcome {
+                // An attached client exits only when the container has, so the container has already finished.
+                StartOutcome::RuntimeExited if self.stays_attached() => ControlFlow::Break(UnitExit::Success),
+                StartOutcome::RuntimeExited => ControlFlow::Continue(self.inherited_process().await),
+                StartOutcome::Attached => {
+                    let pid = engine.pid();
+                    // The caller reaps the client by its PID, like the processes of the other runtimes.
+                    std::mem::forget(engine);
+                    ControlFlow::Continue(pid)
+                }
+                StartOutcome::Stopped(signal) => ControlFlow::Break(UnitExit::Signal(signal as i32)),
+                StartOutcome::Failed(code) => {
+                    let by_engine = code == EXIT_NOT_STARTED || self.engine.is_runtime();
+                    if by_engine
+                        && early.is_empty()
+                        && std::mem::take(&mut may_retry)
+                        && self.remove_old_container(group).await?
+                    {
+                        continue;
+                    }
+                    ControlFlow::Break(decode_exit_code(i32::from(code)))
+                }
+            });
+        }
+    }
+
+    /// Removes an old container that has this name, such as one that the runtime still lists after a power loss.
+    /// Returns whether there was one. Fails if it is running and has another owner.
+    async fn remove_old_container(&self, group: Option<&str>) -> Result<bool, Failure> {
+        let Ok(Some(is_removable)) = self.is_removable(&[owner_id(group)]).await else { return Ok(false) };
+        if !is_removable {
+            let why = "a running container with that name has another owner (another service or program)";
+            let hint = "stop that container, or set another `name` in `container`";
+            return Err(self.failure("start", why).hint(hint));
+        }
+        print_stderr(format_args!(
+            "removing the container {} left by an earlier start or by another program",
+            self.name
+        ));
+        if !self.engine.is_runtime() {
+            self.report_anonymous_volumes().await;
+        }
+        self.remove().await?;
+        Ok(true)
+    }
+
+    /// Waits until the runtime has started the container or has failed to. Signals that arrive when the
+    /// container may already be running are queued in `early`, to be forwarded to it later.
+    async fn wait_for_start(
+        &self,
+        engine: &mut Running,
+        signals: &mut mpsc::UnboundedReceiver<Signal>,
+        early: &mut VecDeque<Signal>,
+    ) -> Result<StartOutcome, Failure> {
+        let pid = Pid::from_raw(engine.pid());
+        let running = async {
+            let query = self.running_query(&format!("eq {} \"{}\"", label(START_LABEL), *START_ID));
+            while !self.stays_attached()
+                || !sidecar::asked(&query).await.is_ok_and(|output| output.trim() == "true")
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::pin!(running);
+        loop {
+            tokio::select! {
+                ended = engine.ended() => {
+                    let status = ended.map_err(|why| self.failure("start", &why))?;
+                    return Ok(match status.code() {
+                        Some(0) => StartOutcome::RuntimeExited,
+                        Some(code) => StartOutcome::Failed(u8::try_from(code).unwrap_or(1)),
+                        None => StartOutcome::Failed(u8::try_from(128 + status.signal().unwrap_or(0)).unwrap_or(1)),
+                    });
+                }
+                () = &mut running => return Ok(StartOutcome::Attached),
+                Some(signal) = signals.recv() => match signal {
+                    _ if has_exited(pid) || self.monitor_pid().is_some() => early.push_back(signal),
+                    // Do not forward the signal. crun would exit as if another container had the same name,
+                    // and runc would swallow it.
+                    Signal::SIGTERM | Signal::SIGINT | Signal::SIGQUIT if self.engine.is_runtime() => {
+                        return Ok(StartOutcome::Stopped(signal));
+                    }
+                    _ => drop(kill(pid, signal)),
+                },
+            }
+        }
+    }
+
+    /// Returns the process that the runtime left behind and whose exit means that the container has exited,
+    /// or 0 if there is none.
+    async fn inherited_process(&self) -> i32 {
+        if !self.engine.is_runtime() {
+            return self.monitor_pid().unwrap_or(0);
+        }
+        let Some(first) = bundle::first_process(&self.name) else { return 0 };
+        // crun exits before one of its helper processes, which is the container's parent until it exits too.
+        let own = std::process::id().cast_signed();
+        let handed_over = async {
+            while !sidecar::children(own).contains(&first) {
+                tokio::time::sleep(REPARENT_POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(RUNTIME_TIMEOUT, handed_over).await;
+        for other in sidecar::children(own).into_iter().filter(|&child| child != first) {
+            let _ = waitpid(Pid::from_raw(other), Some(WaitPidFlag::WNOHANG));
+        }
+        first
+    }
+
+    /// Guesses the container's first process when the runtime does not report it.
+    pub(super) fn guess_first_process(&self, process: i32) -> i32 {
+        match self.engine {
+            Engine::Podman => {
+                let monitor = self.monitor_pid().unwrap_or(process);
+                sidecar::children(monitor).first().copied().unwrap_or(0)
+            }
+            _ => process,
+        }
+    }
+
+    /// Returns the PID of podman's monitor. The monitor appears shortly before the container runs and before
+    /// podman exits.
+    fn monitor_pid(&self) -> Option<i32> {
+        let mut children = sidecar::children(std::process::id().cast_signed()).into_iter();
+        children.find(|pid| self.engine == Engine::Podman && is_monitor(&pid.to_string()))
+    }
+}
+
+/// Returns whether a child process has exited, without reaping it.
+fn has_exited(child: Pid) -> bool {
+    let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+    !matches!(waitid(Id::Pid(child), flags), Ok(WaitStatus::StillAlive))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_stop_during_an_oci_start_is_not_treated_as_a_failure() {
+        for engine in [Engine::Crun, Engine::Runc] {
+            let container = Container { engine, name: "t.web".to_owned(), has_tty: false };
+            // This process ignores SIGTERM.
+            let command = ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"].map(str::to_owned);
+            let mut running = Running::like_this_one(&command).unwrap();
+            let (sender, mut signals) = mpsc::unbounded_channel();
+            sender.send(Signal::SIGTERM).unwrap();
+            let started = container.wait_for_start(&mut running, &mut signals, &mut VecDeque::new()).await;
+            assert!(matches!(started, Ok(StartOutcome::Stopped(Signal::SIGTERM))), "{engine:?}");
+        }
+    }
+}

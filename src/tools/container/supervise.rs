@@ -1,0 +1,106 @@
+//! The life of a wrapper process, from the start of its container until the container exits.
+
+use std::collections::VecDeque;
+use std::ops::ControlFlow;
+use std::time::{Duration, SystemTime};
+
+use nix::sys::signal::Signal;
+use nix::sys::wait::{WaitStatus, waitpid};
+use nix::unistd::Pid;
+
+use super::command::{notifies_readiness, with_sockets};
+use super::signals::{next_signal, receive_signals};
+use super::volumes::RunArguments;
+use super::{Container, RUNTIME_TIMEOUT, decode_exit_code, memory, terminal};
+use crate::os::container::{announce, name_wrapper};
+use crate::os::sidecar::{self, Manager, Process};
+use crate::plan::container::{Engine, own_words};
+use crate::tools::systemd::attend::UnitExit;
+use crate::util::report::{Code, Failure};
+
+impl Container {
+    /// Starts the container, forwards signals to it, and returns how it exited.
+    ///
+    /// `deadline` is a signal and a duration. This process kills itself that long after receiving the signal,
+    /// and `contain --end` cleans up.
+    pub(super) async fn supervise(
+        &self,
+        words: &[String],
+        deadline: Option<(Signal, Duration)>,
+    ) -> Result<UnitExit, Failure> {
+        name_wrapper();
+        let started = SystemTime::now();
+        let exit = self.start_and_wait(words, deadline).await?;
+        let has_failed = matches!(exit, UnitExit::Code(_) | UnitExit::Signal(libc::SIGKILL));
+        if self.engine == Engine::Docker && has_failed && self.has_oom_event(started).await {
+            memory::report();
+        }
+        Ok(exit)
+    }
+
+    async fn start_and_wait(
+        &self,
+        words: &[String],
+        deadline: Option<(Signal, Duration)>,
+    ) -> Result<UnitExit, Failure> {
+        let failed = |what: &str, error: std::io::Error| {
+            Failure::new(Code::TryAgain, format!("cannot {what}: {error}"))
+        };
+        let mut signals = receive_signals(deadline).map_err(|e| failed("wait for signals", e.into()))?;
+        nix::sys::prctl::set_child_subreaper(true)
+            .map_err(|e| failed("wait for the container runtime's processes", e.into()))?;
+        let group = sidecar::lend();
+        let mut early = VecDeque::new();
+        let words = match self.prepare(words, &mut signals, &mut early).await {
+            ControlFlow::Continue(words) => words,
+            ControlFlow::Break(end) => return Ok(end),
+        };
+        let command =
+            self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?;
+        let command = with_sockets(command);
+        if self.has_tty && RunArguments::parse(&words[own_words(&words)..]).is_on("--interactive", "-i") {
+            terminal::relay_input().map_err(|e| failed("create a terminal", e))?;
+        }
+        let process = match self.start(&command, group.as_deref(), &mut signals, &mut early).await? {
+            ControlFlow::Continue(process) => process,
+            ControlFlow::Break(end) => return Ok(end),
+        };
+        // docker's container is found by `signal_target`.
+        let first = Some(self.guess_first_process(process)).filter(|_| self.engine != Engine::Docker);
+        let killed = memory::watch(first.unwrap_or(0), first.and_then(|first| announce(Some(first))));
+        tokio::pin!(killed);
+        let mut is_watching = true;
+        if let Some(manager) = Manager::find().filter(|_| !notifies_readiness(&words)) {
+            manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
+        }
+        let ended = Process::open(process).map_err(|e| failed("monitor the container", e))?;
+        let target = self.signal_target(process);
+        tokio::pin!(target);
+        let mut known = None;
+        loop {
+            tokio::select! {
+                biased;
+                was_killed = &mut killed, if is_watching => {
+                    is_watching = false;
+                    if was_killed {
+                        memory::report();
+                    }
+                }
+                () = ended.ended() => break,
+                answer = &mut target, if known.is_none() => known = Some(answer),
+                Some(signal) = next_signal(&mut early, &mut signals) => {
+                    if known.is_none() {
+                        known = tokio::time::timeout(RUNTIME_TIMEOUT, &mut target).await.ok();
+                    }
+                    let (first, stop) = *known.get_or_insert_with(|| (self.guess_first_process(process), Signal::SIGTERM));
+                    self.forward_signal(signal, first, stop).await;
+                }
+            }
+        }
+        Ok(match waitpid(Pid::from_raw(process), None) {
+            Ok(WaitStatus::Exited(_, code)) => decode_exit_code(code),
+            Ok(WaitStatus::Signaled(_, signal, _)) => UnitExit::Signal(signal as i32),
+            _ => UnitExit::Code(1),
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! Reads the kernel's mount table, which proc_pid_mountinfo(5) describes. The file systems themselves are not
+//! accessed, because one of them may hang.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// One line of the mount table.
+#[derive(Debug, PartialEq)]
+pub(crate) struct Mount {
+    /// The directory of the file system that appears at the mount point.
+    pub(crate) root: PathBuf,
+    /// The mount point.
+    pub(crate) point: PathBuf,
+    /// The options of this mount, such as `rw,nosuid`.
+    pub(crate) options: String,
+    /// The type of the file system, such as `cgroup2`.
+    pub(crate) file_system: String,
+    /// The options of the file system. For cgroup v1, they name the controllers.
+    pub(crate) super_options: String,
+}
+
+impl Mount {
+    /// Returns where `path`, a path inside the file system, appears. Returns `None` if it is not below the
+    /// mount's root.
+    pub(crate) fn locate(&self, path: &str) -> Option<PathBuf> {
+        Some(self.point.join(Path::new(path).strip_prefix(&self.root).ok()?))
+    }
+}
+
+/// Returns the mounts of this process's mount namespace, in the kernel's order.
+pub(crate) fn read() -> io::Result<Vec<Mount>> {
+    Ok(parse(&fs::read("/proc/self/mountinfo")?))
+}
+
+/// Parses a mount table. It is read as bytes, because paths need not be UTF-8.
+pub(crate) fn parse(table: &[u8]) -> Vec<Mount> {
+    table.split(|&byte| byte == b'\n').filter_map(parse_line).collect()
+}
+
+fn parse_line(line: &[u8]) -> Option<Mount> {
+    let text = |field: &[u8]| String::from_utf8_lossy(field).into_owned();
+    let mut fields = line.split(|&byte| byte == b' ').skip(3);
+    let (root, point, options) = (fields.next()?, fields.next()?, fields.next()?);
+    // A hyphen ends the optional fields, whose number varies.
+    fields.find(|field| *field == b"-")?;
+    Some(Mount {
+        root: unescape(root),
+        point: unescape(point),
+        options: text(options),
+        file_system: text(fields.next()?),
+        super_options: text(fields.last().unwrap_or_default()),
+    })
+}
+
+/// Decodes a path, in which spaces, tabs, newlines and backslashes are octal escapes such as `\040`.
+fn unescape(mut field: &[u8]) -> PathBuf {
+    let mut bytes = Vec::with_capacity(field.len());
+    while let Some((&first, rest)) = field.split_first() {
+        let digits = rest.get(..3).filter(|_| first == b'\\');
+        let byte = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
+        bytes.push(byte.unwrap_or(first));
+        field = if byte.is_some() { &rest[3..] } else { rest };
+    }
+    PathBuf::from(OsString::from_vec(bytes))
+}
+
+/// Returns the innermost mount point that contains an absolute path, or `/` if there is none.
+pub(crate) fn mount_point<'a>(mounts: &'a [Mount], path: &Path) -> &'a Path {
+    let above = mounts.iter().map(|mount| mount.point.as_path()).filter(|point| path.starts_with(point));
+    above.max_by_key(|point| point.components().count()).unwrap_or(Path::new("/"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escapes_optional_fields_and_other_encodings_are_read() {
+        let mounts = parse(
+            b"23 22 0:21 / /media/f\xfcr ro - vfat  ro\n\
+              24 22 0:22 /a\\134b /c\\040d rw,nosuid shared:1 master:2 - cgroup cgroup rw,memory\n",
+        );
+        assert_eq!(mounts[0].point.as_os_str().as_encoded_bytes(), b"/media/f\xfcr");
+        assert_eq!((&*mounts[0].file_system, &*mounts[0].super_options), ("vfat", "ro"));
+        let expected = Mount {
+            root: "/a\\b".into(),
+            point: "/c d".into(),
+            options: "rw,nosuid".into(),
+            file_system: "cgroup".into(),
+            super_options: "rw,memory".into(),
+        };
+        assert_eq!(mounts[1..], [expected]);
+        assert_eq!(mounts[1].locate("/a\\b/web"), Some("/c d/web".into()));
+        assert_eq!(mounts[1].locate("/other"), None);
+    }
+
+    #[test]
+    fn the_innermost_mount_point_is_chosen() {
+        let mounts = parse(
+            b"22 1 8:1 / / rw - ext4 /dev/a rw\n30 22 0:5 / /log rw - nfs a:/x rw\n\
+              31 30 0:6 / /log/a\\040b rw - nfs a:/y rw\n",
+        );
+        let of = |path: &str| mount_point(&mounts, Path::new(path));
+        assert_eq!(of("/var/x.log"), Path::new("/"));
+        assert_eq!(of("/logs/x.log"), Path::new("/"));
+        assert_eq!(of("/log/x.log"), Path::new("/log"));
+        assert_eq!(of("/log/a b/x.log"), Path::new("/log/a b"));
+        assert_eq!(mount_point(&[], Path::new("/x")), Path::new("/"));
+    }
+}

@@ -1,0 +1,77 @@
+//! Formats and parses RFC 3339 timestamps in UTC, as they appear in JSON and in stored files.
+
+use std::time::Duration;
+
+use jiff::civil::DateTime;
+
+/// The Unix epoch. It is not a `jiff::Timestamp`, because that type cannot hold the last day of the year 9999.
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+/// Returns the date and time in UTC. A time after the year 9999 becomes the last instant of that year, because
+/// RFC 3339 cannot express it.
+pub(crate) fn utc(since_epoch: Duration) -> DateTime {
+    EPOCH.saturating_add(since_epoch)
+}
+
+/// Formats a time with this many decimals, such as `2026-11-21T03:12:40.118Z`.
+pub(crate) fn format(since_epoch: Duration, decimals: usize) -> String {
+    format!("{:.decimals$}Z", utc(since_epoch))
+}
+
+/// Parses a timestamp in UTC into milliseconds since the Unix epoch. Returns `None` if it is invalid or earlier.
+pub(crate) fn parse(text: &str) -> Option<u64> {
+    const SHAPE: &[u8] = b"0000-00-00T00:00:00";
+    let text = text.strip_suffix('Z').or_else(|| text.strip_suffix("+00:00"))?;
+    let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
+    // jiff also accepts other forms of ISO 8601, which must not be mistaken for a timestamp in a line of output.
+    let shape = whole.bytes().map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
+    if !shape.eq(SHAPE.iter().copied()) || !decimals.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    let seconds = u64::try_from(whole.parse::<DateTime>().ok()?.duration_since(EPOCH).as_secs()).ok()?;
+    let millis =
+        decimals.bytes().chain(*b"000").take(3).fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0'));
+    Some(seconds * 1000 + millis)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timestamps_are_truncated_to_their_decimals() {
+        let time = Duration::new(1_795_230_800, 999_999_999);
+        assert_eq!(format(time, 0), "2026-11-21T03:13:20Z");
+        assert_eq!(format(time, 3), "2026-11-21T03:13:20.999Z");
+        assert_eq!(format(Duration::ZERO, 9), "1970-01-01T00:00:00.000000000Z");
+        assert_eq!(format(Duration::MAX, 3), "9999-12-31T23:59:59.999Z");
+    }
+
+    #[test]
+    fn only_complete_timestamps_in_utc_are_parsed() {
+        for (text, expected) in [
+            ("1970-01-01T00:00:00Z", 0),
+            ("1970-01-01T00:00:01.5+00:00", 1500),
+            ("1970-01-01T00:00:00.1239999999Z", 123),
+            ("1970-01-01T00:00:60Z", 59_000),
+            ("9999-12-31T23:59:59.999Z", 253_402_300_799_999),
+        ] {
+            assert_eq!(parse(text), Some(expected), "{text}");
+        }
+        for text in [
+            "",
+            "2026-11-21Z",
+            "2026-11-21T03:13Z",
+            "20261121T031320Z",
+            "2026-11-21 03:13:20Z",
+            "2026-11-21T03:13:20",
+            "2026-11-21T03:13:20+01:00",
+            "2026-11-21T03:13:20.xZ",
+            "2026-02-29T00:00:00Z",
+            "2026-11-21T24:00:00Z",
+            "1969-12-31T23:59:59.999Z",
+        ] {
+            assert_eq!(parse(text), None, "{text}");
+        }
+    }
+}
