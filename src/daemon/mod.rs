@@ -54,7 +54,7 @@ use crate::runtime::own_unit::OwnUnit;
 use crate::runtime::task::Tasks;
 use crate::runtime::{self, Ends, KernelConfig};
 use crate::settings::{Chaos, Flag, Setting, Settings};
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::report::{Code, Failure, background, print_stderr};
 use member::{Joined, Member};
 use signals::handle_signals;
 use startup::{
@@ -94,6 +94,8 @@ pub fn run(args: Args) -> ExitCode {
     let others: SigSet =
         [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGXFSZ].into_iter().collect();
     let _ = others.thread_block();
+    os::runtime::name_after_program();
+    let _flush = background::enable();
     let runtime = match os::runtime::long_lived() {
         Ok(runtime) => runtime,
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
@@ -129,6 +131,7 @@ async fn daemon(mut args: Args) -> ExitCode {
     let record = OnceCell::new();
     match supervise(args, &os, &running, &record).await {
         Ok(code) => {
+            background::flush();
             os.exit(code);
             // Exit without running destructors. The operator is waiting, and Linux reclaims the memory of
             // thousands of services faster than they can be dropped.
@@ -358,8 +361,12 @@ async fn wait_for_exit(
 /// Returns the exit code, or hands over to the successor and exits.
 async fn finish(end: DaemonExit, handle: &runtime::Handle, os: &Os) -> u8 {
     match end {
-        DaemonExit::Code(code) => code,
+        DaemonExit::Code(code) => {
+            handle.record().report_unwritten_output().await;
+            code
+        }
         DaemonExit::Replaced(successor) => {
+            background::flush();
             handle.record().save_line_times();
             if successor.is_first_release {
                 os.move_to_legacy_layout();

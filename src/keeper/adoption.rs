@@ -199,9 +199,10 @@ impl Keeper {
                 false => ended += 1,
             }
         }
-        // Nothing waits for the adopted helper processes any more, so kill them now. Their children can only
-        // be found while they are alive.
-        let living = self.table.iter().filter(|(_, entry)| entry.is_alive() && !entry.is_main());
+        // Nothing waits for the adopted helpers other than hooks any more, so kill them now. Their children can
+        // only be found while they are alive.
+        let living =
+            self.table.iter().filter(|(_, entry)| entry.is_alive() && !entry.is_main() && !entry.is_hook());
         sweep::kill_sessions(living.map(|(_, entry)| &entry.identity));
         (alive, ended)
     }

@@ -19,7 +19,7 @@ pub(crate) fn daemon_image(config: &Config) -> Vec<u8> {
         [name.into_vec(), b"=".to_vec(), value.into_vec()].concat()
     };
     Image {
-        program: arguments.first().cloned().unwrap_or_default(),
+        program: daemon_program(arguments.first().map_or(&[], Vec::as_slice)).to_vec(),
         arguments,
         environment: std::env::vars_os()
             .filter(|(name, _)| name != HANDOVER_VARIABLE)
@@ -29,6 +29,15 @@ pub(crate) fn daemon_image(config: &Config) -> Vec<u8> {
         ..Image::default()
     }
     .encode()
+}
+
+/// Returns the file to execute for the daemon. If `named` is the keeper's own program, that is the image which the keeper
+/// runs, because the path may be deleted or come to name a file that has had no trial run.
+fn daemon_program(named: &[u8]) -> &[u8] {
+    const DELETED: &[u8] = b" (deleted)";
+    let own = std::env::current_exe().unwrap_or_default().into_os_string().into_vec();
+    let is_own = own.strip_suffix(DELETED).unwrap_or(&own) == named.strip_suffix(DELETED).unwrap_or(named);
+    if is_own { b"/proc/self/exe" } else { named }
 }
 
 /// Prepares this process to be a keeper, and returns the original settings that children should get:

@@ -84,6 +84,13 @@ impl ProcessEntry {
         !self.name().contains(&HELPER)
     }
 
+    /// Returns whether this is a helper that the next daemon may adopt.
+    pub fn is_hook(&self) -> bool {
+        let number = self.name().split(|byte| *byte == HELPER).nth(1);
+        number.and_then(|number| std::str::from_utf8(number).ok()?.parse::<u32>().ok())
+            >= Some(wire::FIRST_HOOK)
+    }
+
     /// Returns whether the entry has a process that has not been reaped yet.
     pub fn is_alive(&self) -> bool {
         self.pidfd.is_some()

@@ -48,6 +48,7 @@ pub use failover::lease;
 pub use failover::net;
 #[doc(hidden)]
 pub use hosted::{declare_c_host, keeper_main};
+pub(crate) use keeper::hooks::Hook;
 pub(crate) use keeper::hosted;
 pub(crate) use keeper::socket::is_send_queue_empty;
 #[cfg(feature = "full")]
@@ -132,6 +133,32 @@ impl Os {
     /// already exited. Returns its PID if it is believed to be running.
     pub fn adopt(&self, path: &str, generation: u64, kill: KillMode, sink: Sink) -> Option<i32> {
         self.client.adopt(path, generation, kill, sink)
+    }
+
+    /// Returns the latest hook of each service that an earlier daemon started. The caller must adopt or discard each one.
+    pub(crate) fn found_hooks(&self) -> impl Iterator<Item = &Found> {
+        self.client.found_hooks.values()
+    }
+
+    /// Returns the exit status of a found hook or, if it is still running, delivers its exit to `sink` later.
+    pub(crate) fn adopt_hook(&self, hook: &Found, kill: KillMode, sink: Sink) -> Option<ExitStatus> {
+        self.client.adopt_hook(hook, kill, sink)
+    }
+
+    /// Kills the found hook of this service, if there is one, and forgets it.
+    pub(crate) fn discard_hook(&self, path: &str) {
+        self.client.discard_hook(path);
+    }
+
+    /// Lets the keeper forget the latest hook of this generation, because the state log shows that it is over.
+    pub(crate) fn release_hook(&self, path: &str, generation: u64) {
+        self.client.release_hook(path, generation);
+    }
+
+    /// Declares that an earlier daemon has sent the stop signal to this adopted generation. All processes that got the
+    /// signal keep their stop timeout.
+    pub(crate) fn resume_stop(&self, path: &str, generation: u64) {
+        self.client.resume_stop(path, generation);
     }
 
     /// Declares that a generation is finished and no more events are expected. During a shutdown, its cgroup

@@ -84,6 +84,8 @@ const MAX_PREALLOCATION: (usize, usize) = (64, 16 << 10);
 const SUBJECT: &str = "subject";
 /// The longest time that a request waits for the logger or the sinks.
 const TIMEOUT: Duration = Duration::from_secs(2);
+/// How long an exiting daemon waits for its report of lost output to be written.
+const LAST_EVENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The directories, sockets and settings that a [`Record`] uses.
 #[derive(Clone, Debug)]
@@ -486,6 +488,26 @@ impl Record {
         self.settled().await;
         self.0.sinks.drain_journal();
         self.wait_for_sinks().await;
+    }
+
+    /// Records the output that is lost because woodward exits before the console has accepted it. Call this after
+    /// [`Record::close`].
+    pub(crate) async fn report_unwritten_output(&self) {
+        let queued = self.0.sinks.unwritten_lines();
+        if queued == 0 {
+            return;
+        }
+        let dropped: u64 =
+            self.0.streams.locked().within(&[]).map(|source| source.dropped.load(Ordering::Relaxed)).sum();
+        let earlier =
+            if dropped > 0 { format!(", in addition to {dropped} dropped earlier") } else { String::new() };
+        let waited = format::span(self.0.places.settings.flush_within.0);
+        let text = format!(
+            "up to {queued} lines of output are lost{earlier}: the console did not accept them within {waited} (the setting flush_within)"
+        );
+        self.fact(FactLine::note(clock::wall(), 0, "", 0, FactKind::OutputLost.name(), text));
+        self.keep();
+        let _ = tokio::time::timeout(LAST_EVENT_TIMEOUT, self.0.sinks.events_flushed()).await;
     }
 
     /// Returns the directory whose files outlast a reboot, if there is one.

@@ -137,6 +137,13 @@ struct Checks {
     /// The number of checks missed since the last successful one. Older daemons do not report it.
     #[serde(default)]
     failing: u32,
+    /// The number of checks that woodward could not run since the last one that it could.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    not_run: u32,
+}
+
+fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 impl From<Checks> for HealthRecord {
@@ -156,7 +163,7 @@ impl From<HealthRecord> for Checks {
 
 impl From<Health> for HealthRecord {
     fn from(health: Health) -> HealthRecord {
-        Checks { health, failing: 0 }.into()
+        Checks { health, failing: 0, not_run: 0 }.into()
     }
 }
 
@@ -224,9 +231,21 @@ impl HealthRecord {
         self.lock().failing
     }
 
+    /// Returns the number of checks that woodward could not run since the last one that it could.
+    pub(crate) fn not_run(&self) -> u32 {
+        self.lock().not_run
+    }
+
+    /// Counts a check that woodward could not run.
+    pub(crate) fn count_not_run(&self) {
+        let mut checks = self.lock();
+        checks.not_run = checks.not_run.saturating_add(1);
+    }
+
     /// Counts the result of one check.
     pub(crate) fn count_check(&self, succeeded: bool) {
         let mut checks = self.lock();
+        checks.not_run = 0;
         checks.health.asked = checks.health.asked.saturating_add(1);
         checks.health.good = checks.health.good.saturating_add(succeeded.into());
         checks.failing = if succeeded { 0 } else { checks.failing.saturating_add(1) };

@@ -197,7 +197,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
     checks::rules::report_unknown_siblings(&mut reader);
     sockets::twice(&mut reader);
     let failed = reader.report().errors() > 0;
-    let Reader { mut vars, mut workers, supervisors, left_out, written, .. } = reader;
+    let Reader { mut vars, mut workers, supervisors, left_out, written, environments, .. } = reader;
     // A plan stays in memory as long as its tree runs.
     workers.shrink_to_fit();
     let version = vars.report.sources.version();
@@ -230,6 +230,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
     // `apply` compares these values, and must notice a new password in a URL.
     written.iter_mut().for_each(|key| key.value = hide_known(&secrets, &key.value));
     if let Some(plan) = &mut plan {
+        secrets.extend(environments.secrets());
         plan.secrets = secrets;
     }
     Reading { plan, diagnostics, said: written, variables: known }

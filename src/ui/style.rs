@@ -131,6 +131,7 @@ pub fn redraw(text: &str) {
     // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
     let over = || format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
     report::print(&if Style::for_stdout().colour { over() } else { format!("{text}\n") });
+    report::exit_if_output_closed();
 }
 
 /// Wraps `text` into lines of at most `width` characters, breaking at spaces where possible. Control

@@ -1,5 +1,7 @@
 //! Exit codes of commands, and failures with hints for the user.
 
+pub(crate) mod background;
+
 use std::fmt;
 use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
@@ -7,6 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Whether the command was given `--json`.
 static JSON: AtomicBool = AtomicBool::new(false);
+
+/// Whether the reader of standard output has gone away.
+static OUTPUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
 /// Selects JSON or text for the failures that this process reports.
 pub(crate) fn use_json(json: bool) {
@@ -120,15 +125,30 @@ pub fn end(outcome: Result<Code, Failure>) -> ExitCode {
     }
 }
 
-/// Writes to standard output. If the reader has gone away, as with `| head`, the program exits successfully.
+/// Writes to standard output. If the reader has gone away, as with `| head`, the text is discarded, so that the command
+/// finishes its work and exits with its real result.
 pub fn print(text: &str) {
     let mut out = std::io::stdout().lock();
-    if let Err(error) = out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
-        let code = if error.kind() == ErrorKind::BrokenPipe { Code::Done } else { Code::Failed };
-        if code == Code::Failed {
+    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Ok(()) => {}
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => OUTPUT_CLOSED.store(true, Ordering::Relaxed),
+        Err(error) => {
             print_stderr(format_args!("cannot write to standard output: {error}"));
+            std::process::exit(Code::Failed.number().into());
         }
-        std::process::exit(code.number().into());
+    }
+}
+
+/// Returns whether [`print()`] has found that the reader of standard output has gone away.
+pub(crate) fn is_output_closed() -> bool {
+    OUTPUT_CLOSED.load(Ordering::Relaxed)
+}
+
+/// Exits successfully if the reader of standard output has gone away. This is only for a command that has nothing left to
+/// do but print, such as `logs -f`.
+pub(crate) fn exit_if_output_closed() {
+    if is_output_closed() {
+        std::process::exit(Code::Done.number().into());
     }
 }
 
@@ -141,5 +161,8 @@ pub(crate) fn print_stderr(text: impl fmt::Display) {
 
 /// Like [`print_stderr`], but without the trailing newline.
 pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
-    let _ = write!(std::io::stderr(), "{text}");
+    let text = text.to_string();
+    if !background::queue(&text) {
+        let _ = std::io::stderr().write_all(text.as_bytes());
+    }
 }

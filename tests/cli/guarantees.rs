@@ -195,3 +195,37 @@ fn a_detached_run_returns_when_a_service_is_parked_with_a_retry() {
     check(&bed, &["run", "-d", "tree.toml", "--state", "state", "--timeout", "1m"], 1, &["t/a"]);
     check(&bed, &["shutdown"], 0, &[]);
 }
+
+/// Runs a command whose standard output has no reader, and returns its exit code.
+fn code_with_closed_pipe(bed: &Bed, args: &[&str]) -> Option<i32> {
+    let (reader, writer) = std::io::pipe().expect("a pipe can be made");
+    drop(reader);
+    bed.command().args(args).stdout(writer).output().expect("it starts").status.code()
+}
+
+#[test]
+fn a_closed_pipe_does_not_change_the_result_of_a_command() {
+    let bed = Bed::up(
+        r#"id = "t"
+        [vars]
+        code = "0"
+        [[child]]
+        id = "web"
+        command = ["sh", "-c", "[ ${code} = 0 ] || exit 1; echo ready; exec sleep 1000"]
+        ready.log = "ready"
+        [[child]]
+        id = "talker"
+        command = ["sh", "-c", "while sleep 0.1; do echo line; done"]"#,
+    );
+    assert_eq!(code_with_closed_pipe(&bed, &["stop", "web", "talker"]), Some(0));
+    assert_eq!([bed.state("t/web"), bed.state("t/talker")], ["stopped"; 2]);
+    assert_eq!(code_with_closed_pipe(&bed, &["start", "web", "talker"]), Some(0));
+    for follower in [["logs", "-f"], ["status", "--watch"]] {
+        assert_eq!(code_with_closed_pipe(&bed, &follower), Some(0), "{follower:?}");
+    }
+    assert_eq!(code_with_closed_pipe(&bed, &["apply", "--var", "code=1"]), Some(1));
+    assert_eq!(code_with_closed_pipe(&bed, &["is-up", "--json"]), Some(1));
+    bed.write("broken.toml", "id = ");
+    assert_eq!(code_with_closed_pipe(&bed, &["check", "--json", "broken.toml"]), Some(78));
+    bed.stop();
+}

@@ -37,6 +37,19 @@ fn the_command_runs_with_exactly_the_given_arguments() {
 }
 
 #[test]
+fn a_quoted_command_line_gets_a_shell_only_if_it_needs_one() {
+    let bed = Bed::new();
+    for (id, line, written) in
+        [("a", "sleep 9", r#""sleep 9""#), ("b", "yes | cat", r#"["sh", "-c", "yes | cat"]"#)]
+    {
+        check(&bed, &["init", "--id", id, "--", line], 0, &[]);
+        assert!(bed.read(&format!("{id}.toml")).contains(&format!("\ncommand = {written}\n")), "{line}");
+    }
+    check(&bed, &["init", "--id", "c", "--", ""], 64, &["does not name a program"]);
+    assert!(!bed.path().join("c.toml").exists());
+}
+
+#[test]
 fn init_never_overwrites_a_file() {
     let bed = Bed::new();
     bed.write("shop.toml", "mine");

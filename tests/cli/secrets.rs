@@ -132,3 +132,23 @@ fn a_unit_with_a_password_in_a_url_is_readable_only_by_its_owner() {
     modes.sort_unstable();
     assert_eq!(modes, [(false, 0o644), (true, 0o600)]);
 }
+
+#[test]
+fn values_of_an_environment_file_are_masked_in_the_last_lines_of_a_crash() {
+    let mut bed = Bed::new();
+    // The lines end with a carriage return alone, as some editors save them.
+    bed.write("env", "DB_PASSWORD=plum\rUPSTREAM=orchard-4417\rPORT=8080\r");
+    let tree = r#"id = "t"
+        [[child]]
+        id = "app"
+        environment_file = "${dir}/env"
+        restart = "temporary"
+        essential = true
+        command = ["sh", "-c", 'echo "tried $DB_PASSWORD at $UPSTREAM on $PORT"; exit 1']"#;
+    let file = bed.write("tree.toml", tree);
+    bed.run(&[file]);
+    assert_eq!(bed.wait_for_exit().code(), Some(1));
+    assert!(bed.output().contains("line 1: a carriage return"), "{}", bed.output());
+    let history = std::fs::read_to_string(bed.find("history.jsonl")).expect("a history");
+    assert!(history.contains("tried (not shown) at (not shown) on 8080"), "{history}");
+}

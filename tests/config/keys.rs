@@ -49,7 +49,8 @@ fn every_key_of_a_service_has_a_meaning_and_changes_the_plan() {
 #[test]
 fn every_key_means_with_unit_what_its_row_says() {
     check_each_key(|bed, Change { key, before, after }| {
-        if key.to_string() == "unit" {
+        // `ready.notify` is the default for a unit.
+        if ["unit", "ready.notify"].contains(&key.to_string().as_str()) {
             return Ok(());
         }
         let with_unit = |lines: &str| planned(bed, &format!("{lines}unit = 'x.service'\n"));
@@ -94,7 +95,7 @@ fn every_key_means_with_container_what_its_row_says() {
 #[test]
 fn every_text_in_a_template_gets_the_arguments_of_its_instance() {
     /// The keys that all instances share, and in which `${arg.NAME}` stays as it is written.
-    const SHARED: [&str; 2] = ["description", "listen.name"];
+    const SHARED: [&str; 3] = ["description", "listen.name", "pass_environment"];
     check_each_key(|bed, Change { key, .. }| {
         let Some((start, end)) = samples::value(*key).rsplit_once('\'') else { return Ok(()) };
         let service = samples::service(&samples::lines(*key, &format!("{start}${{arg.x}}'{end}")));

@@ -8,14 +8,17 @@ use serde_json::Value;
 use crate::support::bed::{Bed, repository};
 
 /// The pages that show complete trees which `woodward run` accepts.
-const PAGES_WITH_TREES: [&str; 7] = [
+const PAGES_WITH_TREES: [&str; 10] = [
     "README.md",
     "docs/concepts/supervision.md",
+    "docs/guides/consoles.md",
     "docs/guides/control-systems.md",
     "docs/guides/dependencies-between-hosts.md",
     "docs/guides/deploying.md",
     "docs/guides/failover.md",
     "docs/guides/health-checks.md",
+    "docs/guides/scheduled-jobs.md",
+    "docs/guides/web-stack.md",
 ];
 
 fn read(path: &str) -> String {
@@ -49,18 +52,56 @@ fn the_reference_names_every_key_of_a_tree_file() {
     assert!(missing.is_empty(), "docs/reference/tree-files.md does not name these keys: {missing:?}");
 }
 
-#[test]
-fn the_example_trees_pass_check() {
-    let bed = Bed::new();
+/// Returns each complete tree with its page.
+fn example_trees() -> Vec<(&'static str, String)> {
+    let mut trees = Vec::new();
     for page in PAGES_WITH_TREES {
         let text = read(page);
         let blocks = text.split("```toml\n").skip(1).filter_map(|rest| rest.split("```").next());
-        let trees: Vec<&str> = blocks.filter(|block| block.starts_with("id ")).collect();
-        assert!(!trees.is_empty(), "{page} shows no complete tree");
-        for tree in trees {
-            let file = bed.write("example.toml", tree);
-            let output = bed.command().arg("check").arg(file).output().expect("woodward starts");
-            assert!(output.status.success(), "{page}:\n{tree}\n{}", String::from_utf8_lossy(&output.stderr));
+        let before = trees.len();
+        trees.extend(blocks.filter(|block| block.starts_with("id ")).map(|tree| (page, tree.to_owned())));
+        assert!(trees.len() > before, "{page} shows no complete tree");
+    }
+    trees
+}
+
+#[test]
+fn the_example_trees_pass_check() {
+    let bed = Bed::new();
+    for (page, tree) in example_trees() {
+        let file = bed.write("example.toml", &tree);
+        let output = bed.command().arg("check").arg(file).output().expect("woodward starts");
+        assert!(output.status.success(), "{page}:\n{tree}\n{}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[test]
+fn no_crash_loop_stops_an_example_tree() {
+    let bed = Bed::new();
+    // A failover group is meant to give up, so that it moves.
+    for (page, tree) in example_trees().into_iter().filter(|(_, tree)| !tree.contains("[failover]")) {
+        bed.write("example.toml", &tree);
+        let last_line = |args: &[&str]| -> Value {
+            let output = String::from_utf8(bed.client(args).stdout).expect("JSON is text");
+            serde_json::from_str(output.lines().last().expect("there is output")).expect("it is JSON")
+        };
+        let plan = last_line(&["plan", "example.toml", "--json"]);
+        let children = plan["children"].as_array().expect("the plan has children");
+        let services: Vec<_> = children.iter().filter(|child| child["kind"] == "service").collect();
+        assert!(!services.is_empty(), "{page}: {plan}");
+        for service in services {
+            let fault = format!("{}*8", service["path"].as_str().expect("a path"));
+            let outcome = last_line(&["simulate", "example.toml", "--json", "--fault", &fault]);
+            assert!(outcome["what"] == "outcome" && outcome["ended"].is_null(), "{page}, {fault}: {outcome}");
+        }
+    }
+}
+
+#[test]
+fn postgresql_stops_cleanly_in_the_example_trees() {
+    for (page, tree) in example_trees() {
+        for service in tree.split("[[child]]").filter(|service| service.contains("postgres -D")) {
+            assert!(service.contains("\"SIGINT\""), "{page}: SIGTERM waits for the clients:\n{service}");
         }
     }
 }

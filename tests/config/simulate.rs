@@ -185,6 +185,7 @@ restart limit for db: exceeded after 6s of repeated crashes; never exceeded if
   crashes are more than 20s apart
 restart limit for bus, api, migrate, web: exceeded after 30s of repeated
   crashes; never exceeded if crashes are more than 2m apart
+not counted while a dependency is down: exits of api, jobs, web
 stop: in reverse order, at most 30s (web 5s, api 5s, db 20s)";
     check(&["plan", "tests/cli/graph.toml"], 0, expected);
 }

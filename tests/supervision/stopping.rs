@@ -191,3 +191,18 @@ fn shutdown_does_not_guess_a_target_while_another_daemon_hangs() {
     let last = command(&hangs, &["shutdown"]);
     assert!(last.status.success(), "{last:?}");
 }
+
+#[test]
+fn a_helper_that_an_ordinary_stop_leaves_behind_is_not_taken_for_daemonizing() {
+    let bed = Bed::up(
+        r#"id = "t"
+        [[child]]
+        id = "a"
+        command = ["sh", "-c", "trap 'exit 0' TERM; sleep 1000 & echo ready; wait"]
+        ready.log = "ready""#,
+    );
+    bed.client_ok(&["restart", "a"]);
+    let told = bed.client_ok(&["events"]) + &bed.client_ok(&["status", "a"]);
+    assert!(told.contains("killed its remaining processes") && !told.contains("background"), "{told}");
+    bed.stop();
+}

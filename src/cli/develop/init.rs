@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::daemon::trees::is_id;
-use crate::tree::{self, Foreign, write};
+use crate::tree::{self, Files, Foreign, Severity, write};
 use crate::util::report::{self, Code, Failure};
 
 /// The usual names of the files that `woodward import` converts.
@@ -59,7 +59,18 @@ fn init(args: &Args) -> Result<Code, Failure> {
     };
     let name = file.to_string_lossy();
     let name = shlex::try_quote(&name).unwrap_or_default();
-    let written = create(&file, &text(&id, &directory, &args.command));
+    let text = |command: &str| text(&id, &directory, command);
+    let text = match &args.command[..] {
+        [] => text("\"sleep infinity\"   # your program; it must stay in the foreground"),
+        // A whole command line in quotes is split when the tree is read, unless it needs a shell.
+        [line] if line.contains(' ') && !Path::new(line).is_file() => {
+            let split = text(&write::string(line));
+            if check(&split).is_ok() { split } else { text(&write::list(["sh", "-c", line])) }
+        }
+        arguments => text(&write::list(arguments)),
+    };
+    check(&text)?;
+    let written = create(&file, &text);
     if written.is_ok() {
         let edit = if args.command.is_empty() { "put your command in it, and " } else { "" };
         report::print(&format!("wrote {}\n{edit}start it with: woodward run -d {name}\n", file.display()));
@@ -86,15 +97,20 @@ fn id_of_directory(directory: &Path) -> String {
     }
 }
 
-/// Returns the tree file. `directory` is a TOML value.
-fn text(id: &str, directory: &str, command: &[String]) -> String {
+/// Checks the text of a tree, so that an invalid one is never written.
+fn check(text: &str) -> Result<(), Failure> {
+    let place = Path::new("tree.toml");
+    let options = tree::Options { files: Files::of(place, text), ..tree::Options::of_this_process() };
+    let diagnostics = tree::load(place, &options).err().unwrap_or_default();
+    match diagnostics.iter().find(|diagnostic| diagnostic.severity == Severity::Error) {
+        Some(error) => Err(Failure::usage(format!("cannot write a tree: {}", error.message))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the tree file. `directory` and `command` are TOML values.
+fn text(id: &str, directory: &str, command: &str) -> String {
     let id = write::string(id);
-    let command = match command {
-        [] => "\"sleep infinity\"   # your program; it must stay in the foreground".to_owned(),
-        // A whole command line in quotes is split into arguments when the tree is read.
-        [line] if line.contains(' ') && !Path::new(line).is_file() => write::string(line),
-        arguments => write::list(arguments),
-    };
     format!(
         r#"# A woodward tree. After an edit, run `woodward apply` to restart only what has changed.
 id    = {id}

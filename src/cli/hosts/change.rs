@@ -234,7 +234,7 @@ async fn next_signal(signals: Option<&SignalPipe>) -> Option<Signal> {
     Signal::try_from(i32::from(reader.read_u8().await.ok()?)).ok()
 }
 
-/// Prints to standard output. A closed pipe must not end a change halfway with the exit code 0, so errors are ignored.
+/// Prints to standard output. Errors are ignored, because a full disk must not end a change halfway.
 pub(super) fn print(text: &str) {
     let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes());
 }

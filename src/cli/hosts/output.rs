@@ -211,7 +211,7 @@ async fn follow(site: &Site, sources: Vec<(String, Running)>, printer: &mut Prin
     }
     drop(sender);
     let (mut batch, mut problems) = (Vec::new(), Vec::new());
-    while receiver.recv_many(&mut batch, MAX_BATCH).await > 0 {
+    while !report::is_output_closed() && receiver.recv_many(&mut batch, MAX_BATCH).await > 0 {
         if batch.len() < MAX_BATCH {
             tokio::time::sleep(BATCH_TIME).await;
             batch.extend(std::iter::from_fn(|| receiver.try_recv().ok()));

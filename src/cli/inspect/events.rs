@@ -107,6 +107,7 @@ impl Output<'_> {
         if !self.args.follow || self.filter.has_ended() {
             return Ok(());
         }
+        report::exit_if_output_closed();
         // The stream begins with the events in memory, so nothing that happened in the meantime is missed.
         let key = |fact: &FactLine| (fact.seq, fact.at, fact.path.clone());
         let seen: HashSet<(u64, u64, String)> = facts.iter().map(key).collect();
@@ -130,6 +131,7 @@ impl Output<'_> {
                         report::print(&format!("{}\n", if self.args.json { text } else { &note }));
                     }
                 }
+                report::exit_if_output_closed();
                 Ok(())
             });
         let Some(result) = closed else { return Ok(()) };

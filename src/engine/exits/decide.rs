@@ -397,6 +397,9 @@ impl Engine {
         if is_over && self.handle_final_exit(child_index) {
             return;
         }
+        if until.is_none() && !self.is_root(child_index) && self.end_if_essential_is_stranded(child_index) {
+            return;
+        }
         if self.triggers_auto_shutdown(node_index, child_index) {
             self.record_fact(child_index, What::AutoShutdown);
             self.stop_supervisor(node_index, Reason::Shutdown);

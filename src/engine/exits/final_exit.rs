@@ -8,8 +8,10 @@
 //! * It is a one-shot that has finished.
 //! * It is temporary and was stopped with its restart group.
 //!
-//! All of these lead to [`Engine::handle_final_exit`], the only place where `essential` ends a tree. The tree
+//! All of these lead to [`Engine::handle_final_exit`], where `essential` ends a tree. The tree
 //! then has that child's exit status.
+//!
+//! A tree also ends if a child is parked for good before an essential child that waits for it has ever started.
 //!
 //! An exit is not final if an operator stopped the child, an apply removed it, or its supervisor is stopping.
 
@@ -18,6 +20,7 @@ use crate::event::{Exit, PathId};
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::NodeIndex;
 use crate::records::plan::{ChildSpec, SupervisorSpec};
+use crate::spec::Strategy;
 use crate::{Engine, Reason};
 
 impl Engine {
@@ -38,6 +41,40 @@ impl Engine {
             }
             None => false,
         }
+    }
+
+    /// Ends the tree with the exit status of `parked` if an essential child cannot have its first start without it, as after a
+    /// failed migration. Returns whether it did.
+    pub(crate) fn end_if_essential_is_stranded(&mut self, parked: ChildIndex) -> bool {
+        let is_stranded = |other: ChildIndex| {
+            let child = &self.child[other];
+            !child.history.started && !self.is_held(other) && has_essential(&child.item)
+        };
+        if !self.children_waiting_for(parked).into_iter().any(is_stranded) {
+            return false;
+        }
+        let (tree, status) = (self.tree_root(self.child[parked].node), self.final_status(parked));
+        self.stop_tree(tree, TreeEnd::Essential(as_failure(status, Reason::Crash)));
+        true
+    }
+
+    /// Returns the siblings that cannot start before `blocker` is ready.
+    fn children_waiting_for(&self, blocker: ChildIndex) -> Vec<ChildIndex> {
+        let node = self.node_of(blocker);
+        let waits = |other: &ChildIndex| self.child[*other].state == ChildStatus::Waiting;
+        if !node.by_dependencies() {
+            let keeps_order = !matches!(node.sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne);
+            let is_later =
+                |other: &ChildIndex| keeps_order && self.child[*other].seq > self.child[blocker].seq;
+            return self.children(self.child[blocker].node).filter(is_later).filter(waits).collect();
+        }
+        let (mut found, mut open) = (std::collections::HashSet::new(), vec![blocker]);
+        while let Some(other) = open.pop() {
+            let dependents =
+                self.child[other].edges.iter().flat_map(|edges| edges.dependents.iter().copied());
+            open.extend(dependents.filter(waits).filter(|&dependent| found.insert(dependent)));
+        }
+        found.into_iter().collect()
     }
 
     /// Returns the exit status that the final exit of `child_index` gives its tree, or `None` if neither `child_index` nor
@@ -106,6 +143,14 @@ impl Engine {
         let child_index = self.paths[root].child?;
         self.child[child_index].gave_up().flatten().map(|exit| as_failure(exit, Reason::Crash))
     }
+}
+
+/// Returns whether a child is an essential worker, or a supervisor that starts one.
+fn has_essential(item: &ChildSpec) -> bool {
+    item.worker().is_some_and(|worker| worker.essential)
+        || item
+            .supervisor()
+            .is_some_and(|sup| !sup.is_pool() && sup.items.iter().any(|item| has_essential(item)))
 }
 
 /// Replaces a successful exit status with `reason`, so that the status shows the failure.

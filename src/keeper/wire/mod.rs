@@ -27,6 +27,8 @@ pub const EXTRAS: usize = 16;
 pub const NAME: usize = 255;
 /// The byte that separates a service's name from the number of one of its helper processes.
 pub const HELPER: u8 = 0x1f;
+/// Helpers with this number or a higher one are hooks, which the next daemon continues to wait for.
+pub const FIRST_HOOK: u32 = 1 << 31;
 /// The environment variable that marks the processes of a generation when there are no cgroups. Its value is
 /// `path#generation`.
 pub const MARK: &str = "WOODWARD_CHILD";

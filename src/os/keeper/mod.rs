@@ -1,6 +1,7 @@
 //! The daemon's side of the keeper: starting it, and the requests and reports on its channel.
 
 pub(super) mod client;
+pub(super) mod hooks;
 pub(crate) mod hosted;
 pub(super) mod keeper_file;
 pub(super) mod requests;

@@ -90,6 +90,9 @@ impl Client {
     }
 
     pub fn release_slot(&self, table: &mut Table, slot: u32) {
+        if table.is_latest_hook(slot) {
+            table.hooks.remove(&table.slots[slot as usize].path);
+        }
         self.ack_if_due(table, slot);
         self.send_request(table, &Order::Forget { slot }, Vec::new());
         table.set_sink(slot, None);
@@ -238,6 +241,7 @@ impl Client {
             (generation, SlotState::Requested, 0, None);
         place.staging = watch.map_or(Staging::None, Staging::Waiting);
         table.set_sink(slot, Some(std::mem::replace(sink, Box::new(drop))));
+        self.supersede_hook(table, &program.path, slot);
         Ok(())
     }
 
@@ -430,6 +434,13 @@ impl Client {
         }
     }
 
+    /// See [`crate::os::Os::resume_stop`].
+    pub fn resume_stop(&self, path: &str, generation: u64) {
+        if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {
+            child.all_signalled = child.kill == KillMode::Group;
+        }
+    }
+
     /// See [`crate::os::Os::kill`].
     pub fn kill(&self, path: &str, generation: u64) {
         let mut table = self.lock();
@@ -458,9 +469,10 @@ impl Client {
     }
 
     /// Starts tracking a generation that an earlier daemon started, unless `path` is already tracked.
-    fn track_found_generation(&self, table: &mut Table, path: &str, generation: u64) {
+    pub(super) fn track_found_generation(&self, table: &mut Table, path: &str, generation: u64) {
+        let hook = || self.found_hooks.get(path).filter(|hook| hook.generation == generation);
         if !table.children.contains_key(path)
-            && let Some(found) = self.found_generation(path, generation)
+            && let Some(found) = self.found_generation(path, generation).or_else(hook)
         {
             let group = table.found_groups.remove(path);
             let is_alone = found.ended.is_some() && group.as_ref().is_some_and(Group::is_spared);
@@ -498,6 +510,8 @@ impl Client {
         if let Some(slot) = slot.filter(|&slot| table.slots[slot as usize].generation == generation) {
             self.ack_if_due(&mut table, slot);
         }
+        drop(table);
+        self.release_hook(path, generation);
     }
 
     /// See [`crate::os::Os::finish_generation`].
@@ -591,7 +605,8 @@ impl Client {
             child.kill = kill;
         }
         table.set_sink(slot, Some(sink));
-        let ended = found.ended.filter(|_| table.slots[slot as usize].stage == SlotState::Ended);
+        let place = &table.slots[slot as usize];
+        let ended = place.exit.filter(|_| place.stage == SlotState::Ended);
         let _ = self.inbox.send(LocalEvent::Adopted(slot, generation, ended));
         Some(found.pid).filter(|_| ended.is_none())
     }
@@ -624,6 +639,11 @@ impl Client {
             self.ack_if_due(&mut table, slot);
             self.release_slot(&mut table, slot);
         }
+        self.release_latest_hook(&mut table, path);
+        if let Some(child) = table.children.get_mut(path) {
+            // An adopted `after_stop` hook was protected like a stop command.
+            child.stop_command = StopCommand::NotRunning;
+        }
     }
 
     /// See [`crate::os::Os::forget`]. If `generation` is given, the service is forgotten only if that generation
@@ -638,6 +658,7 @@ impl Client {
         if let Some(slot) = table.find(path, Role::Main).filter(|&slot| idle(&table, slot)) {
             self.release_slot(&mut table, slot);
         }
+        self.release_latest_hook(&mut table, path);
         self.limits.forget(path);
         if let Some(group) = table.children.remove(path).and_then(|c| c.group) {
             group.retire();

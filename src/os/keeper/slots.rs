@@ -28,6 +28,8 @@ pub(in crate::os) struct Table {
     pub mains: HashMap<Arc<str>, u32>,
     /// The slots of helpers, by path and number.
     pub helpers: HashMap<(Arc<str>, u32), u32>,
+    /// The slot of each service's latest hook, whose exit is not acknowledged until the next step has begun.
+    pub hooks: HashMap<Arc<str>, u32>,
     pub children: HashMap<Arc<str>, Box<GenerationState>>,
     /// The cgroups of generations that an earlier daemon started, until those generations are tracked in
     /// `children`.
@@ -99,6 +101,8 @@ pub(in crate::os) struct Slot {
     pub staging: Staging,
     /// The process has exited, and the keeper is waiting for the acknowledgement.
     pub ack_due: bool,
+    /// The exit status of a found process, which may have exited before it got a sink.
+    pub exit: Option<ExitStatus>,
     /// The new main process of a `Follow` request that the keeper has not answered yet.
     pub pending_main_pid: Option<i32>,
 }
@@ -233,6 +237,7 @@ impl Table {
             State::Running => SlotState::Running,
             State::Ended(_) | State::Failed { .. } => SlotState::Ended,
         };
+        let ended = exit_status(state);
         self.grow(slot);
         self.free.remove(&slot);
         self.register_name(&path, role, slot);
@@ -246,12 +251,8 @@ impl Table {
             defined: None,
             staging: Staging::None,
             ack_due: false,
+            exit: ended,
             pending_main_pid: None,
-        };
-        let ended = match state {
-            State::Ended(status) => Some(status),
-            State::Failed { .. } => Some(ExitStatus::Unknown),
-            _ => None,
         };
         (role == Role::Main && stage != SlotState::Idle).then_some(Found {
             path,
@@ -275,6 +276,7 @@ impl Table {
                 defined: None,
                 staging: Staging::None,
                 ack_due: false,
+                exit: None,
                 pending_main_pid: None,
             });
         }
@@ -342,5 +344,14 @@ impl Table {
             Role::Main => self.mains.remove(&path),
             Role::Helper(number) => self.helpers.remove(&(path, number)),
         };
+    }
+}
+
+/// Returns the exit status of a process in this state, or `None` if it has not exited.
+pub(in crate::os) fn exit_status(state: State) -> Option<ExitStatus> {
+    match state {
+        State::Ended(status) => Some(status),
+        State::Failed { .. } => Some(ExitStatus::Unknown),
+        _ => None,
     }
 }

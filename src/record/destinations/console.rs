@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -46,6 +47,8 @@ pub(in crate::record) struct Console {
     /// file.
     log: Option<PathBuf>,
     raw: RawLines,
+    /// The number of output lines that are queued for the console and have not been written completely.
+    unwritten: Arc<AtomicU64>,
 }
 
 /// The name of the file, next to the history, to which a detached woodward writes its standard error.
@@ -67,10 +70,10 @@ fn is_shown(line: &FactLine) -> bool {
 }
 
 impl Console {
-    pub(in crate::record) fn new(format: Format) -> Console {
+    pub(in crate::record) fn new(format: Format, unwritten: Arc<AtomicU64>) -> Console {
         let terminal = std::io::stderr().is_terminal();
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Console { format, terminal, colour, log: detached_log(), raw: RawLines::default() }
+        Console { format, terminal, colour, log: detached_log(), raw: RawLines::default(), unwritten }
     }
 
     /// Rotates the log by copying and truncating it, because both the keeper and the daemon have it open. If
@@ -150,8 +153,17 @@ impl JobHandler for Console {
     }
 
     fn handle(&mut self, job: Job) {
+        self.write_job(&job);
         // The job is dropped only after the write, because dropping a batch marks its lines as delivered.
-        let (out, text) = match &job {
+        if let Job::Lines(_, batch) | Job::Raw(_, batch) = job {
+            self.unwritten.fetch_sub(batch.lines, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Console {
+    fn write_job(&mut self, job: &Job) {
+        let (out, text) = match job {
             Job::Lines(out, batch) => (*out, self.format_lines(batch)),
             Job::Raw(out, batch) if self.raw.is_whole(batch.source.token, batch.offset, &batch.bytes) => {
                 return self.write(*out, &batch.bytes);
@@ -167,6 +179,13 @@ impl JobHandler for Console {
         };
         self.write(out, &text);
     }
+}
+
+/// Returns whether standard output and standard error are the same file, pipe or terminal.
+pub(in crate::record) fn is_one_stream() -> bool {
+    let identity = |fd| nix::sys::stat::fstat(fd).ok().map(|stat| (stat.st_dev, stat.st_ino));
+    let (output, errors) = (std::io::stdout(), std::io::stderr());
+    identity(output.as_fd()) == identity(errors.as_fd())
 }
 
 fn push_json_line(text: &mut Vec<u8>, value: &impl serde::Serialize) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use tracing::Dispatch;
 
@@ -31,6 +31,11 @@ type FileThread = Arc<SinkThread<file_writer::Job>>;
 pub(in crate::record) struct Sinks {
     journal: Option<Arc<SinkThread<journal::Job>>>,
     console: Arc<SinkThread<console::Job>>,
+    /// The thread for standard output, if that has a reader of its own. It is started when it is first needed.
+    stdout: OnceLock<Option<SinkThread<console::Job>>>,
+    format: settings::Format,
+    /// The number of output lines that wait for the console.
+    unwritten: Arc<AtomicU64>,
     /// Whether woodward may write to the console when the tree file does not ask for it. It is false when
     /// woodward is embedded.
     owns_console: bool,
@@ -79,7 +84,8 @@ impl Sinks {
         let history = history.map(|history| FileWriter::for_history(history, queue_capacity, back.clone()));
         let history =
             history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
-        let console = Console::new(settings.format);
+        let unwritten = Arc::new(AtomicU64::new(0));
+        let console = Console::new(settings.format, unwritten.clone());
         let owns_console = places.console;
         let terminal = owns_console && console.is_terminal();
         let console = Arc::new(SinkThread::start("console", queue_capacity, console, room())?);
@@ -93,6 +99,9 @@ impl Sinks {
             owns_console,
             terminal,
             console,
+            stdout: OnceLock::new(),
+            format: settings.format,
+            unwritten,
             history,
             files: Mutex::default(),
             logs: Mutex::default(),
@@ -172,11 +181,41 @@ impl Sinks {
         Ok(device)
     }
 
+    /// Returns the thread that writes to `out`. A stalled standard output must not hold back the events on standard error.
+    fn console_for(&self, out: StdStream) -> &SinkThread<console::Job> {
+        let start = || {
+            if console::is_one_stream() {
+                return None;
+            }
+            let console = Console::new(self.format, self.unwritten.clone());
+            SinkThread::start("stdout", self.queue_capacity, console, space_callback(self.logger.clone()))
+                .ok()
+        };
+        let own = if out == StdStream::Output { self.stdout.get_or_init(start).as_ref() } else { None };
+        own.unwrap_or(&*self.console)
+    }
+
+    /// Queues a batch for the console. Returns `false` if the queue is full.
+    fn send_to_console(&self, out: StdStream, batch: &Arc<Batch>, is_raw: bool) -> bool {
+        let job = if is_raw { console::Job::Raw } else { console::Job::Lines };
+        self.unwritten.fetch_add(batch.lines, Ordering::Relaxed);
+        let is_taken = self.console_for(out).send(job(out, batch.clone()), batch.bytes.len());
+        if !is_taken {
+            self.unwritten.fetch_sub(batch.lines, Ordering::Relaxed);
+        }
+        is_taken
+    }
+
+    /// Returns the number of output lines that the console has not written completely.
+    pub(in crate::record) fn unwritten_lines(&self) -> u64 {
+        self.unwritten.load(Ordering::Relaxed)
+    }
+
     /// Returns whether all of these sinks would accept lines now.
     pub(in crate::record) fn have_space(&self, sinks: &[Sink]) -> bool {
         sinks.iter().all(|sink| match sink {
             Sink::Journal => self.journal.as_ref().is_none_or(|journal| journal.has_space()),
-            Sink::Console(_) | Sink::Raw(_) => self.console.has_space(),
+            Sink::Console(out) | Sink::Raw(out) => self.console_for(*out).has_space(),
             Sink::File(_, device) => device.has_space(),
         })
     }
@@ -194,12 +233,10 @@ impl Sinks {
                     Some(journal) => journal.send(journal::Job::Lines(batch.clone()), bytes),
                     None => false,
                 },
-                Sink::Console(out) => self.console.send(console::Job::Lines(*out, batch.clone()), bytes),
+                Sink::Console(out) => self.send_to_console(*out, &batch, false),
                 // Raw output contains only what the service wrote.
-                Sink::Raw(_) if batch.is_notice => {
-                    self.console.send(console::Job::Lines(StdStream::Error, batch.clone()), bytes)
-                }
-                Sink::Raw(out) => self.console.send(console::Job::Raw(*out, batch.clone()), bytes),
+                Sink::Raw(_) if batch.is_notice => self.send_to_console(StdStream::Error, &batch, false),
+                Sink::Raw(out) => self.send_to_console(*out, &batch, true),
                 Sink::File(share, device) => {
                     device.send(file_writer::Job::Lines(share.clone(), batch.clone()), bytes)
                 }
@@ -249,6 +286,15 @@ impl Sinks {
 
     /// Resolves when everything queued so far has been written.
     pub(in crate::record) async fn flushed(&self) {
+        self.events_flushed().await;
+        if let Some(Some(stdout)) = self.stdout.get() {
+            let _ = stdout.flushed().await;
+        }
+        self.files_flushed().await;
+    }
+
+    /// Resolves when the events queued so far have been written.
+    pub(in crate::record) async fn events_flushed(&self) {
         if let Some(journal) = &self.journal {
             let _ = journal.flushed().await;
         }
@@ -256,7 +302,6 @@ impl Sinks {
         if let Some(history) = &self.history {
             let _ = history.flushed().await;
         }
-        self.files_flushed().await;
     }
 
     /// Returns whether output can go to the journal.

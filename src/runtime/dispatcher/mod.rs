@@ -269,7 +269,8 @@ impl Dispatcher {
         jobs.follow(&handle.plans.load(), clock::wall);
         let credentials = crate::os::credentials::CredentialStore::new(run.as_deref());
         // Services that disappeared together with an earlier daemon have left their credentials behind.
-        credentials.retain(|| os.found().into_iter().map(|found| found.path).collect());
+        credentials
+            .retain(|| os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect());
         let persistence = Persistence::new(state_log, run);
         let mut dispatcher = Dispatcher {
             engine,
@@ -385,6 +386,7 @@ impl Dispatcher {
             false => self.save_changes(),
         }
         drop(together);
+        self.save_passed_steps();
         self.record.keep();
         let (now, next) = (clock::now(), self.last_published + MAX_VIEW_AGE);
         let defer_publishing =

@@ -17,7 +17,9 @@ use crate::os::clock;
 use crate::os::notify::NotifyServer;
 use crate::record::fact::FactLine;
 use crate::runtime::generations::GenerationBound;
-use crate::runtime::state_log::{LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog};
+use crate::runtime::state_log::{
+    LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog, StopSent,
+};
 
 /// The files that the next daemon continues from, and the changes that are not in them yet.
 pub(super) struct Persistence {
@@ -31,6 +33,8 @@ pub(super) struct Persistence {
     pub(super) restored_notifications: BTreeMap<String, NotifiedState>,
     /// The generations whose sd_notify state has changed since it was written to the state log.
     pub(super) unsaved_notifications: BTreeSet<Gen>,
+    /// The generations that have passed a step in this turn, each with what it was sent to make it stop.
+    pub(super) passed_steps: Vec<(Gen, Option<StopSent>)>,
 }
 
 impl Persistence {
@@ -42,6 +46,7 @@ impl Persistence {
             uncommitted: Unsaved::default(),
             restored_notifications: BTreeMap::new(),
             unsaved_notifications: BTreeSet::new(),
+            passed_steps: Vec::new(),
         }
     }
 }
@@ -202,6 +207,25 @@ impl Dispatcher {
         }
     }
 
+    /// Records the stop signals of this turn, and releases the hooks that the state log now shows to be over. Call this
+    /// after the signals have left the daemon, so that a crash cannot lose one.
+    pub(super) fn save_passed_steps(&mut self) {
+        if self.persistence.passed_steps.is_empty() {
+            return;
+        }
+        let passed = std::mem::take(&mut self.persistence.passed_steps);
+        for &(generation, sent) in &passed {
+            if let (Some(live), Some(sent)) = (self.live.get_mut(&generation), sent) {
+                live.stop_sent = Some(sent);
+                self.persistence.uncommitted.record.stops.get_or_insert_default().push((generation.0, sent));
+            }
+        }
+        self.write_state_log();
+        for live in passed.iter().filter_map(|(generation, _)| self.live.get(generation)) {
+            live.worker.release_recorded_hook();
+        }
+    }
+
     /// Rewrites the state log with the complete state.
     pub(super) fn save_everything(&mut self) {
         if !self.persistence.state_log.is_enabled() {
@@ -222,6 +246,12 @@ impl Dispatcher {
                 .filter(|said| said.has_content())
                 .cloned()
                 .collect(),
+            stops: Some(
+                self.live
+                    .iter()
+                    .filter_map(|(generation, live)| Some((generation.0, live.stop_sent?)))
+                    .collect(),
+            ),
         };
         self.persistence.committed.clear();
         self.persistence.uncommitted.clear();

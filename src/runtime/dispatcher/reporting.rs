@@ -26,13 +26,13 @@ pub(super) struct PendingFact {
     now: Time,
 }
 
-/// Returns the event for processes that were killed after the main process exited. After a successful exit,
-/// the service most likely daemonized, so the event explains that.
+/// Returns the event for processes that were killed after the main process exited. After a successful exit
+/// that was not requested, the service most likely daemonized, so the event explains that.
 fn leftovers_event(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
     let (at, incident, path, generation) = (line.at, line.incident, &line.path, line.generation);
     let normal = matches!(
         fact.what,
-        What::Ended { exit: Exit::Code(0), .. }
+        What::Ended { exit: Exit::Code(0), asked: false, .. }
             | What::StartFailed { why: FailedStart::Ended(Exit::Code(0)) }
     );
     if normal {

@@ -9,7 +9,7 @@
 //! one.
 
 use std::any::Any;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
@@ -20,15 +20,15 @@ use woodward_engine::adopt::{self, Fate, SavedState};
 use woodward_engine::{Engine, Gen, Incident, Key, Time, Verb, spec};
 
 use super::Dispatcher;
-use crate::os::{self, ProcessEvent, Role, Scope, clock};
+use crate::os::{self, Hook, ProcessEvent, Role, Scope, clock};
 use crate::plan::KillMode;
 use crate::record::fact::FactLine;
 use crate::runtime::groups::root;
 use crate::runtime::health::HealthMonitor;
 use crate::runtime::inbox::Input;
-use crate::runtime::state_log::RestoredState;
+use crate::runtime::state_log::{RestoredState, StopSent};
 use crate::runtime::task::panic_message;
-use crate::runtime::worker::WorkerState;
+use crate::runtime::worker::{Adoption, WorkerState};
 use crate::tree;
 
 /// The daemon exits after this many panics within [`PANIC_PERIOD`].
@@ -38,7 +38,8 @@ const PANIC_PERIOD: Duration = Duration::from_secs(10);
 
 impl Dispatcher {
     /// Prepares the first turn: adopts the running services and starts the rest of each tree.
-    pub(super) fn start_or_take_over(&mut self, remembered: RestoredState) {
+    pub(super) fn start_or_take_over(&mut self, mut remembered: RestoredState) {
+        let stops = remembered.stops.take();
         self.engine.reserve_generations(self.persistence.generation_bound.bound());
         let mut saved = self.restore_state(remembered);
         // Tasks died with the previous program, which must not count as a crash.
@@ -47,9 +48,10 @@ impl Dispatcher {
             worker.is_some_and(|worker| worker.plan.task)
         };
         saved.paths.iter_mut().filter(|saved| is_task(&saved.path)).for_each(|saved| saved.child = None);
-        let found = self.adopt_processes(&mut saved);
+        let found = self.adopt_processes(&mut saved, stops.as_ref());
         self.reopen_logs(&saved);
         self.add_all_trees(&saved, found);
+        self.renew_unbegun_stops(&saved);
         self.report_adopted_groups();
         self.save_everything();
         self.watch_run_state();
@@ -57,7 +59,7 @@ impl Dispatcher {
 
     /// Restores the dispatcher's own part of the saved state, and returns the engine's part.
     fn restore_state(&mut self, remembered: RestoredState) -> adopt::Saved {
-        let RestoredState { generation, incident, paths, annotations, ends, notified } = remembered;
+        let RestoredState { generation, incident, paths, annotations, ends, notified, stops: _ } = remembered;
         self.persistence.restored_notifications = notified;
         annotations.into_values().for_each(|saved| self.annotations.restore(saved));
         self.trees.ends = ends.into_iter().map(|(tree, how)| (tree, how.into())).collect();
@@ -133,34 +135,60 @@ impl Dispatcher {
         }
     }
 
-    /// Adopts the processes that an earlier daemon started. Each main process gets a worker, which also
-    /// reports an exit that happened in between. Hooks that were still running are killed.
-    fn adopt_processes(&mut self, saved: &mut adopt::Saved) -> Vec<adopt::Found> {
-        let found = self.context.os.found();
-        let last = found.iter().map(|found| found.generation).max().unwrap_or(0);
+    /// Gives the full stop timeout to the services that the earlier daemon had not begun to stop yet.
+    fn renew_unbegun_stops(&mut self, saved: &adopt::Saved) {
+        for path in &saved.paths {
+            if let Some(SavedState::Stopping { .. }) = path.child.as_ref().map(|child| child.state)
+                && let Some(live) = self.live.get(&path.generation)
+                && let (Fate::Ready, Some(time)) = (live.worker.fate(), live.worker.child.shutdown)
+            {
+                self.engine.move_stop_deadline(path.generation, clock::now() + time, false);
+            }
+        }
+    }
+
+    /// Adopts the processes that an earlier daemon started. Each generation with a main process or a hook gets a worker,
+    /// which also reports an exit that happened in between. `stops` comes from [`RestoredState::stops`].
+    fn adopt_processes(
+        &mut self,
+        saved: &mut adopt::Saved,
+        stops: Option<&BTreeMap<u64, StopSent>>,
+    ) -> Vec<adopt::Found> {
+        let os = self.context.os.clone();
+        let found = os.found();
+        let last = found.iter().chain(os.found_hooks()).map(|found| found.generation).max().unwrap_or(0);
         self.engine.reserve_generations(Gen(last));
-        let mains_found = found.iter().filter(|found| found.role == Role::Main);
-        keep_unlogged_starts(saved, mains_found.map(|found| (&*found.path, found.generation)));
+        keep_unlogged_starts(saved, found.iter().map(|found| (&*found.path, found.generation)));
         let memory: HashMap<&str, &adopt::SavedPath> =
             saved.paths.iter().map(|path| (path.path.as_str(), path)).collect();
+        let mut hooks: BTreeMap<&str, &os::Found> =
+            os.found_hooks().map(|hook| (&*hook.path, hook)).collect();
         let mut mains = Vec::new();
-        for os::Found { path, generation, role, pid, ended } in found {
-            if role != Role::Main {
-                self.context.os.signal(&path, generation, role, libc::SIGKILL, Scope::Main);
-                continue;
-            }
-            let saved = memory.get(&*path);
-            if ended.is_some() && saved.is_some_and(|saved| is_exit_logged(saved, generation)) {
+        for main in &found {
+            let (hook, saved) = (hooks.remove(&*main.path), memory.get(&*main.path).copied());
+            if main.ended.is_some() && saved.is_some_and(|saved| is_exit_logged(saved, main.generation)) {
                 // The exit is in the state log, but the earlier daemon died before acknowledging it.
-                self.context.os.dismiss(&path, generation);
-                continue;
+                os.discard_hook(&main.path);
+                os.dismiss(&main.path, main.generation);
+            } else {
+                mains.push(self.adopt_generation(main, hook, saved, stops));
             }
-            let saved = saved.filter(|saved| saved.generation.0 == generation);
-            let child = saved.and_then(|saved| saved.child.as_ref());
-            let key = child.and_then(|child| child.key);
-            let pid = (pid > 0 && ended.is_none()).then_some(pid);
-            let state = child.map(|child| child.state);
-            mains.push(self.adopt_process((path.to_string(), Gen(generation), pid), key, state));
+        }
+        for (path, hook) in hooks {
+            let is_due = |saved: &&adopt::SavedPath| {
+                saved.generation.0 == hook.generation && !is_exit_logged(saved, hook.generation)
+            };
+            let needs_no_main =
+                matches!(Hook::of(hook.role), Some(Hook::BeforeStart(_) | Hook::AfterStop(_)));
+            match memory
+                .get(path)
+                .copied()
+                .filter(is_due)
+                .filter(|_| needs_no_main && !self.is_inactive_group(root(path)))
+            {
+                Some(saved) => mains.push(self.adopt_generation(hook, Some(hook), Some(saved), stops)),
+                None => os.discard_hook(path),
+            }
         }
         // A lazy service that is only listening has no process to find, so it is restored from the saved
         // state.
@@ -201,14 +229,43 @@ impl Dispatcher {
         }
     }
 
-    fn adopt_process(
+    /// Adopts the generation of `process`, which is its main process or, if it has none, its `hook`.
+    fn adopt_generation(
         &mut self,
-        (path, generation, pid): (String, Gen, Option<i32>),
-        key: Option<Key>,
-        state: Option<SavedState>,
+        process: &os::Found,
+        hook: Option<&os::Found>,
+        saved: Option<&adopt::SavedPath>,
+        stops: Option<&BTreeMap<u64, StopSent>>,
     ) -> adopt::Found {
-        let planned = key.or_else(|| self.table.find(&path));
+        let (path, generation) = (process.path.to_string(), Gen(process.generation));
+        let saved = saved.filter(|saved| saved.generation == generation);
+        let saved_child = saved.and_then(|saved| saved.child.as_ref());
+        let planned = saved_child.and_then(|child| child.key).or_else(|| self.table.find(&path));
         let plan = planned.and_then(|key| self.table.worker(key)).map(|entry| entry.plan.to_plan());
+        let mut adoption = Adoption {
+            generation,
+            main: (process.role == Role::Main).then(|| process.clone()),
+            hook: None,
+            state: saved_child.map(|child| child.state),
+            until: saved_child.and_then(|child| child.until),
+            stop_sent: None,
+            is_first: saved.is_some_and(|saved| saved.restarts == 0 && saved.exit.is_none()),
+        };
+        // Older releases do not record the stop signal. They send it at once, unless something has to run before it.
+        let signals_at_once = plan.as_ref().is_some_and(|plan| {
+            plan.stop.command.is_none() && plan.stop_input().is_none() && plan.before_kill.is_none()
+        });
+        if adoption.is_stopping() {
+            adoption.stop_sent = match stops {
+                Some(stops) => stops.get(&generation.0).copied(),
+                None => signals_at_once.then_some(StopSent::Signal),
+            };
+        }
+        adoption.hook =
+            hook.filter(|hook| Hook::of(hook.role).is_some_and(|hook| adoption.is_at(hook))).cloned();
+        if adoption.hook.is_none() {
+            self.context.os.discard_hook(&path);
+        }
         // The engine restarts a service whose key differs from the planned one.
         let former = self.configuration.applied.load().former_plan(&path, generation.0, plan.as_ref());
         let former = former.map(|plan| self.table.add_former_plan(plan));
@@ -216,17 +273,21 @@ impl Dispatcher {
         if let Some(key) = former.or(planned)
             && let Some(child) = self.make_child(&path, key)
         {
-            let is_ready = match state {
+            let is_ready = match adoption.state {
                 Some(SavedState::Starting | SavedState::Up { ready: false }) => false,
                 Some(SavedState::Up { ready: true } | SavedState::Stopping { .. }) => true,
-                _ => !child.can_repeat_readiness(),
+                _ => !child.can_repeat_readiness() && !matches!(adoption.hook(), Some(Hook::AfterReady(_))),
             };
             if !is_ready {
-                fate = Fate::Started;
+                fate =
+                    if adoption.main.is_none() && !child.plan.lazy { Fate::Starting } else { Fate::Started };
             }
-            let worker = WorkerState::adopted(self.context.clone(), child, generation, pid, is_ready);
+            let worker = WorkerState::adopted(self.context.clone(), child, &adoption, is_ready);
             self.register_worker(worker, key, Incident::default());
+            self.live.entry(generation).and_modify(|live| live.stop_sent = adoption.stop_sent);
             self.resume_worker(generation);
+        } else {
+            self.context.os.discard_hook(&path);
         }
         adopt::Found { path, generation, key: former, fate }
     }
@@ -242,6 +303,7 @@ impl Dispatcher {
                 let _ = tell.send(());
             }
         };
+        os.discard_hook(&path);
         os.adopt(&path, generation, KillMode::Mixed, Box::new(sink));
         os.signal(&path, generation, Role::Main, libc::SIGTERM, Scope::All);
         let text = match self.is_inactive_group(root(&path)) {

@@ -12,7 +12,7 @@ use crate::record::fact::FactLine;
 use crate::runtime::Who;
 use crate::runtime::health::Watched;
 use crate::runtime::inbox::Input;
-use crate::runtime::state_log::NotifiedState;
+use crate::runtime::state_log::{NotifiedState, StopSent};
 use crate::runtime::task::panic_message;
 use crate::runtime::worker::{Child, StartError, WorkerEvent, WorkerState};
 
@@ -26,6 +26,8 @@ pub(super) struct LiveGeneration {
     pub(super) key: Key,
     pub(super) incident: Incident,
     pub(super) panics: u32,
+    /// What it has been sent to make it stop, as recorded in the state log.
+    pub(super) stop_sent: Option<StopSent>,
     /// The state of its health checks, while it is up.
     pub(super) watched: Option<Box<Watched>>,
     pub(super) details: Option<Box<Details>>,
@@ -92,8 +94,10 @@ impl Dispatcher {
         let restored = self.persistence.restored_notifications.remove(&*worker.child.path);
         let restored = restored.filter(|notified| notified.generation == generation.0);
         let details = restored.map(|notified| Box::new(Details { notified, ..Details::default() }));
-        self.live
-            .insert(generation, LiveGeneration { worker, key, incident, panics: 0, watched: None, details });
+        self.live.insert(
+            generation,
+            LiveGeneration { worker, key, incident, panics: 0, stop_sent: None, watched: None, details },
+        );
     }
 
     /// Returns the data that all generations of a child share. It is created at the first start and when the
@@ -134,7 +138,19 @@ impl Dispatcher {
         let Some(live) = self.live.get_mut(&generation) else { return };
         match event {
             WorkerEvent::Started => self.feed_engine(Event::Started { generation }),
-            WorkerEvent::Ready => self.feed_engine(Event::Ready { generation }),
+            WorkerEvent::Ready => {
+                if !live.worker.child.plan.after_ready.is_empty() {
+                    self.persistence.passed_steps.push((generation, None));
+                }
+                self.feed_engine(Event::Ready { generation });
+            }
+            WorkerEvent::StopSignalDue => {
+                live.worker.deliver_stop_signal();
+                self.persistence.passed_steps.push((generation, Some(StopSent::Signal)));
+            }
+            WorkerEvent::StopInputTyped => {
+                self.persistence.passed_steps.push((generation, Some(StopSent::Input)))
+            }
             WorkerEvent::Failed(error) => {
                 let tree = crate::runtime::groups::root(&live.worker.child.path).to_owned();
                 self.trees.failed_start_status.insert(tree, error.status.unwrap_or(1));

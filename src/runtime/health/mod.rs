@@ -78,6 +78,8 @@ pub(super) struct HealthMonitor {
     failing: HashSet<PathId>,
     /// The number of watches started so far, which determines the phase of the next one.
     watches_started: u32,
+    /// The secrets of the latest watch. The watches of a tree share them.
+    secrets: Arc<[String]>,
 }
 
 /// The health check state of one generation.
@@ -87,7 +89,7 @@ pub(super) struct Watched {
     /// The plan that `health` came from. It is compared with the plan of a later apply.
     plan: WorkerRef,
     health: Health,
-    secrets: Vec<String>,
+    secrets: Arc<[String]>,
     running_check: Option<AbortHandle>,
     /// The last observation of the file, for a check of a file's age.
     last_observation: LastObservation,
@@ -143,12 +145,15 @@ impl HealthMonitor {
             Watch::new(&health, self.watches_started, clock::now()).retrying(plan.probing().retry_every);
         self.watches_started = self.watches_started.wrapping_add(1);
         self.schedule.set(generation, None, Some(watch.next_due()));
+        if *self.secrets != *secrets {
+            self.secrets = secrets.into();
+        }
         Some(Box::new(Watched {
             watch,
             path,
             plan: plan.clone(),
             health,
-            secrets: secrets.to_vec(),
+            secrets: self.secrets.clone(),
             running_check: None,
             last_observation: LastObservation::default(),
             waited_for: String::new(),
@@ -209,7 +214,7 @@ impl HealthMonitor {
             Err(NotReady { why, is_inconclusive: true }) => {
                 watched.watch.check_not_run(n, clock::now());
                 self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
-                watched.set_last_failure(&hide(&watched.secrets, &format!("not checked: {why}")));
+                watched.record_not_run(&hide(&watched.secrets, &why));
                 return Vec::new();
             }
             answer => answer.map_err(|why| why.why),
@@ -347,7 +352,7 @@ impl Watched {
             Some(ProbeStart::Requested(_)) if worker.context.os.start_capacity() == 0 => {
                 self.running_check.take().inspect(AbortHandle::abort);
                 self.watch.check_not_run(n, clock::now());
-                self.set_last_failure("not checked: too many other processes were being started");
+                self.record_not_run("too many other processes were being started");
                 true
             }
             _ => false,
@@ -362,6 +367,12 @@ impl Watched {
     fn record_failure(&mut self, why: &str) {
         self.health_record.count_check(false);
         self.set_last_failure(why);
+    }
+
+    /// Records a check that woodward could not run. The service is not restarted for it, but no longer counts as healthy.
+    fn record_not_run(&mut self, why: &str) {
+        self.health_record.count_not_run();
+        self.set_last_failure(&format!("not checked: {why}"));
     }
 
     fn set_last_failure(&mut self, why: &str) {

@@ -41,7 +41,9 @@ use woodward_engine::Time;
 
 use crate::os::{clock, run_state};
 use crate::util::atomic_file;
-pub(super) use records::{LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath};
+pub(super) use records::{
+    LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath, StopSent,
+};
 
 /// The capacity that the write buffer keeps between records, in bytes.
 const BUFFER_CAPACITY: usize = 16 << 10;
@@ -122,6 +124,8 @@ pub(super) struct RestoredState {
     pub(super) ends: Vec<(String, SavedEnd)>,
     /// The state that each service has reported with sd_notify.
     pub(super) notified: BTreeMap<String, NotifiedState>,
+    /// What each generation has been sent to make it stop, or `None` if an older release wrote the log.
+    pub(super) stops: Option<BTreeMap<u64, StopSent>>,
 }
 
 impl StateLog {
@@ -344,6 +348,9 @@ impl RestoredState {
         }
         self.annotations.extend(entry.annotations.into_iter().map(|saved| (saved.path.clone(), saved)));
         self.notified.extend(entry.notified.into_iter().map(|saved| (saved.path.clone(), saved)));
+        if let Some(stops) = entry.stops {
+            self.stops.get_or_insert_default().extend(stops);
+        }
         for (tree, how) in entry.ends {
             self.ends.retain(|(of, _)| *of != tree);
             self.ends.push((tree, how));

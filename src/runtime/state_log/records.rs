@@ -38,6 +38,18 @@ pub(in crate::runtime) struct LogRecord {
     /// The sd_notify states that have changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::runtime) notified: Vec<NotifiedState>,
+    /// What generations have been sent to make them stop. The first record of a log has this list even if it is empty,
+    /// unless an older release wrote it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) stops: Option<Vec<(u64, StopSent)>>,
+}
+
+/// What a service has been sent to make it stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(in crate::runtime) enum StopSent {
+    Input,
+    Signal,
 }
 
 impl LogRecord {
@@ -48,6 +60,7 @@ impl LogRecord {
             && self.annotations.is_empty()
             && self.ends.is_empty()
             && self.notified.is_empty()
+            && self.stops.is_none()
     }
 
     /// Moves the changes from `later` to the end of this record.
@@ -57,6 +70,9 @@ impl LogRecord {
         move_to(&mut self.annotations, &mut later.annotations);
         move_to(&mut self.ends, &mut later.ends);
         move_to(&mut self.notified, &mut later.notified);
+        if let Some(stops) = later.stops.take() {
+            self.stops.get_or_insert_default().extend(stops);
+        }
     }
 
     /// Empties the record after it has been written.
@@ -66,6 +82,7 @@ impl LogRecord {
         clear(&mut self.annotations);
         clear(&mut self.ends);
         clear(&mut self.notified);
+        self.stops = None;
     }
 }
 

@@ -49,7 +49,7 @@ use super::readiness::NotReady;
 use crate::os::SpawnError;
 pub(crate) use execution::{Execution, Streams};
 pub(super) use probing::{probe_once, run_reload_command};
-pub(super) use state::{Child, ProbeStart, WorkerContext, WorkerState};
+pub(super) use state::{Adoption, Child, ProbeStart, WorkerContext, WorkerState};
 
 /// The message that tells a worker's actor that its state has changed. It is the unit type for the same
 /// reason as [`Turn`](super::inbox::Turn).
@@ -70,6 +70,10 @@ pub(super) enum WorkerEvent {
     KeeperBusy(Time),
     /// The keeper has executed a hook or a stop command, this long after the request.
     LaunchedLate(Duration),
+    /// The service is to get its stop signal. The dispatcher sends it, in the same turn in which it records that.
+    StopSignalDue,
+    /// The service's `stop.input` has been typed.
+    StopInputTyped,
     /// The `before_kill` hook has been executed, and has this timeout.
     EvidenceHookStarted(Duration),
     /// The `before_kill` hook is over.

@@ -37,17 +37,8 @@ pub struct Key {
     /// The key's part in a probe.
     pub role: Role,
     /// A use of the key for the tests. Every key of a service needs it, unless its value is always a table.
-    pub sample: Sample,
-}
-
-/// A use of a key, as pieces of TOML. An empty piece is left out.
-#[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(test), allow(dead_code, reason = "only the tests read it"))]
-pub struct Sample {
-    value: &'static str,
-    was: &'static str,
-    beside: &'static str,
-    needs: &'static str,
+    #[cfg(test)]
+    pub sample: samples::Sample,
 }
 
 /// The type of a key's value.
@@ -146,8 +137,16 @@ pub enum Kind {
 }
 
 const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'static str) -> Key {
-    let sample = Sample { value: "", was: "", beside: "", needs: "" };
-    Key { name, kind, default, about, meaning: None, role: Role::Setting, sample }
+    Key {
+        name,
+        kind,
+        default,
+        about,
+        meaning: None,
+        role: Role::Setting,
+        #[cfg(test)]
+        sample: samples::Sample::NONE,
+    }
 }
 
 impl Key {
@@ -159,25 +158,25 @@ impl Key {
     const fn role(self, role: Role) -> Key {
         Key { role, ..self }
     }
+}
 
-    /// Sets a valid value that differs from the default.
-    const fn sample(self, value: &'static str) -> Key {
-        Key { sample: Sample { value, ..self.sample }, ..self }
+/// Only the tests need the samples, so the program drops them. `samples.rs` explains these methods.
+#[cfg(not(test))]
+impl Key {
+    const fn sample(self, _: &str) -> Key {
+        self
     }
 
-    /// Sets the value that the sample is compared with, for a key that cannot simply be left out.
-    const fn was(self, was: &'static str) -> Key {
-        Key { sample: Sample { was, ..self.sample }, ..self }
+    const fn was(self, _: &str) -> Key {
+        self
     }
 
-    /// Sets the other keys of the same table that the sample needs, separated by commas.
-    const fn beside(self, beside: &'static str) -> Key {
-        Key { sample: Sample { beside, ..self.sample }, ..self }
+    const fn beside(self, _: &str) -> Key {
+        self
     }
 
-    /// Sets the other keys of the service that the sample needs, separated by semicolons.
-    const fn needs(self, needs: &'static str) -> Key {
-        Key { sample: Sample { needs, ..self.sample }, ..self }
+    const fn needs(self, _: &str) -> Key {
+        self
     }
 }
 

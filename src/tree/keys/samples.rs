@@ -1,6 +1,41 @@
 //! Turns the sample in each row into trees for the tests.
 
-use super::{Kind, ServiceKey, of_service};
+use super::{Key, Kind, ServiceKey, of_service};
+
+/// A use of a key, as pieces of TOML. An empty piece is left out.
+#[derive(Clone, Copy, Debug)]
+pub struct Sample {
+    value: &'static str,
+    was: &'static str,
+    beside: &'static str,
+    needs: &'static str,
+}
+
+impl Sample {
+    pub(super) const NONE: Sample = Sample { value: "", was: "", beside: "", needs: "" };
+}
+
+impl Key {
+    /// Sets a valid value that differs from the default.
+    pub(super) const fn sample(self, value: &'static str) -> Key {
+        Key { sample: Sample { value, ..self.sample }, ..self }
+    }
+
+    /// Sets the value that the sample is compared with, for a key that cannot simply be left out.
+    pub(super) const fn was(self, was: &'static str) -> Key {
+        Key { sample: Sample { was, ..self.sample }, ..self }
+    }
+
+    /// Sets the other keys of the same table that the sample needs, separated by commas.
+    pub(super) const fn beside(self, beside: &'static str) -> Key {
+        Key { sample: Sample { beside, ..self.sample }, ..self }
+    }
+
+    /// Sets the other keys of the service that the sample needs, separated by semicolons.
+    pub(super) const fn needs(self, needs: &'static str) -> Key {
+        Key { sample: Sample { needs, ..self.sample }, ..self }
+    }
+}
 
 /// Two versions of a service that differ in one key. Each is the lines of its table.
 pub struct Change {

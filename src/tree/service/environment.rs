@@ -124,6 +124,14 @@ impl Environments {
         }
     }
 
+    /// Returns the values from all files that are to be masked. Short values, such as `true` or a port, would match
+    /// unrelated text, so they are masked only if they have the name of a secret.
+    pub fn secrets(&self) -> std::collections::BTreeSet<String> {
+        let pairs = self.files.values().flat_map(|contents| &contents.pairs);
+        let secrets = pairs.filter(|(name, value)| value.len() >= if is_secret_name(name) { 4 } else { 8 });
+        secrets.map(|(_, value)| value.clone()).collect()
+    }
+
     /// Returns the variables from the files in `environment_file`, in order.
     pub fn variables_from_files(
         &mut self,
@@ -243,6 +251,9 @@ fn split_optional(written: &str) -> (&str, bool) {
 /// Returns whether a file avoids all syntax that shells, systemd, Docker and woodward interpret differently.
 fn is_plain(bytes: &[u8]) -> bool {
     let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    if environment_file::first_bare_return(text).is_some() {
+        return false;
+    }
     text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with(['#', ';'])).all(|line| {
         let Some((name, value)) = line.split_once('=') else { return false };
         let value = value.trim();

@@ -25,11 +25,18 @@ const CONTINUATION: &str =
     "the trailing backslash is kept, because the next line sets a variable; systemd would join the lines";
 const TRAILING_TEXT: &str = "text after the closing quote is ignored; systemd includes it";
 const NO_VARIABLE: &str = "the line has no `=` and is ignored, as in docker and systemd";
+const BARE_RETURN: &str = "a carriage return without a line feed ends the line, as in systemd; docker does not end the line there. Save the file with LF line endings";
 const INNER_QUOTES: &str = "only the outer quotes are removed; systemd also removes the inner ones";
 
 /// Parses the text of an environment file.
 pub fn parse(text: &str) -> Parsed {
-    let mut reader = Parser { text, at: 0, parsed: Parsed::default(), counted: (0, 1) };
+    let mut parsed = Parsed::default();
+    let converted = first_bare_return(text).map(|at| {
+        parsed.ambiguities.insert(BARE_RETURN, vec![text[..at].matches('\n').count() + 1]);
+        text.replace("\r\n", "\n").replace('\r', "\n")
+    });
+    let text = converted.as_deref().unwrap_or(text);
+    let mut reader = Parser { text, at: 0, parsed, counted: (0, 1) };
     while reader.at < text.len() {
         if let Err(wrong) = reader.parse_entry() {
             reader.parsed.errors.push(wrong);
@@ -39,6 +46,12 @@ pub fn parse(text: &str) -> Parsed {
         }
     }
     reader.parsed
+}
+
+/// Returns the offset of the first carriage return that is followed by more text on the same line.
+pub(super) fn first_bare_return(text: &str) -> Option<usize> {
+    let is_bare = |at: &usize| text.as_bytes().get(at + 1).is_some_and(|next| !matches!(next, b'\r' | b'\n'));
+    text.match_indices('\r').map(|(at, _)| at).find(is_bare)
 }
 
 /// Returns the values that the contents of an environment file assign, or `None` if they have errors.

@@ -3,7 +3,7 @@
 /**
  * @typedef {"healthy" | "starting" | "degraded" | "failed" | "stopped" | "unknown"} Condition
  * @typedef {{ used: number, intensity: number, period: number }} Budget
- * @typedef {{ good: number, asked: number, failing?: number, last_failure: { at: string, text: string } | null,
+ * @typedef {{ good: number, asked: number, failing?: number, not_run?: number, last_failure: { at: string, text: string } | null,
  *   starved: string | null, waits_for: string | null }} Health
  * @typedef {{ path: string, kind: string, state: string, pid: number | null, generation: number, restarts: number,
  *   since: string, reason: string | null, held: { by: string, text: string | null, until: string | null } | null,

@@ -44,6 +44,7 @@ export function healthLabel(health) {
   if (!health) return null;
   const [level, text, detail] = health.waits_for ? ["stopped", "paused", `${health.waits_for} is not up`]
     : health.starved ? ["degraded", "starved", health.starved]
+    : health.not_run ? ["degraded", "not checked", health.last_failure?.text]
     : health.failing ? ["degraded", "failing", health.last_failure?.text]
     : health.good > 0 ? ["healthy", "passing"]
     : ["stopped", "pending"];

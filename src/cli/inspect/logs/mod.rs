@@ -115,7 +115,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
             }
         }
         let histories = || queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect();
-        print(args, filter, Search::new(filter, &stores, memory, histories), &mut printer);
+        print(args, filter, Search::new(filter, &stores, memory, histories), &mut printer, true);
     } else {
         memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
         printer.flush();
@@ -123,6 +123,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
     if !args.follow || filter.has_ended() {
         return Ok(());
     }
+    report::exit_if_output_closed();
     // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
     let requests = queries
         .iter()
@@ -144,6 +145,7 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
                 report::print(&format!("{}\n", if args.json { text } else { &note }));
             }
         }
+        report::exit_if_output_closed();
         Ok(())
     });
     let Some(result) = closed else { return Ok(()) };
@@ -204,13 +206,19 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[
     lines.sort_by_key(|line| line.at);
     let search =
         Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all_events).collect());
-    print(args, filter, search, &mut Printer::new(args.json, paths));
+    print(args, filter, search, &mut Printer::new(args.json, paths), false);
 }
 
-/// Prints the result of a search, or its last lines, followed by its warnings.
-fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Printer) {
+/// Prints the result of a search, or its last lines, followed by its warnings. If the command `succeeds` whatever the
+/// search finds, a closed pipe ends it, because the rest of the search may take minutes.
+fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Printer, succeeds: bool) {
     let Some(most) = args.lines.or((!filter.has_range()).then_some(DEFAULT_LINES)) else {
-        let warnings = search.run(|entry| printer.line(&entry.line));
+        let warnings = search.run(|entry| {
+            printer.line(&entry.line);
+            if succeeds {
+                report::exit_if_output_closed();
+            }
+        });
         printer.flush();
         return warnings.print(filter.since);
     };

@@ -153,3 +153,30 @@ fn removing_an_essential_child_by_apply_does_not_end_the_tree() {
          a exit 0 => reply ok",
     );
 }
+
+#[test]
+fn a_failed_oneshot_ends_the_tree_if_an_essential_child_waits_for_it() {
+    for (tree, start) in [
+        (
+            "supervisor t order=dependencies initial_start=retry",
+            "worker t/b after=m\n worker t/a essential after=b",
+        ),
+        ("supervisor t strategy=rest_for_one initial_start=retry", "worker t/a essential"),
+    ] {
+        check(
+            &format!("{tree}\n worker t/m oneshot restart=temporary\n {start}"),
+            "boot => open t, start m
+             m exit 7 => parked m, close t, reply Overtaken, ended by essential Code(7)",
+        );
+    }
+}
+
+#[test]
+fn a_failed_oneshot_that_no_essential_child_waits_for_is_only_parked() {
+    check(
+        "supervisor t order=dependencies initial_start=retry
+         worker t/m oneshot restart=temporary\n worker t/b after=m\n worker t/a essential",
+        "boot => open t, start m, start a
+         m exit 7 => parked m, ready t, reply ok",
+    );
+}

@@ -60,13 +60,15 @@ impl Client {
             }
         }
         let page = page.ok_or_else(|| malformed(wire::Malformed))?;
+        let hooks = table.find_hooks();
         let mut has_spared = false;
         if let Some(cgroups) = &cgroups {
             let term = standing.filter(|standing| standing.fired == 0).map(|standing| standing.term);
             let has_right = |tree: &str| bound.iter().any(|(name, of)| **name == *tree && Some(*of) == term);
+            let all: Vec<Found> = found.iter().chain(&hooks).cloned().collect();
             let kept;
-            (kept, has_spared) = remove_stale_cgroups(cgroups, &found, has_right).await;
-            table.found_groups = found.iter().map(|found| found.path.clone()).zip(kept).collect();
+            (kept, has_spared) = remove_stale_cgroups(cgroups, &all, has_right).await;
+            table.found_groups = all.into_iter().map(|found| found.path).zip(kept).collect();
         }
         let (inbox, locals) = mpsc::unbounded_channel();
         let (signals, receiver) = mpsc::unbounded_channel();
@@ -86,6 +88,7 @@ impl Client {
             runtime: tokio::runtime::Handle::current(),
             found_index: found.iter().enumerate().map(|(at, found)| (found.path.clone(), at)).collect(),
             found,
+            found_hooks: hooks.into_iter().map(|hook| (hook.path.clone(), hook)).collect(),
             has_spared,
             lease,
             notify_flush: OnceLock::new(),
@@ -104,12 +107,13 @@ impl Client {
     }
 
     /// Kills the helper processes of an earlier daemon and frees their slots, because nothing waits for them
-    /// any more.
+    /// any more. The latest hook of each service is left to be adopted or discarded.
     fn clean_up_old_helpers(&self, table: &mut Table) {
         for slot in 0..table.slots.len() as u32 {
             let Slot { role, generation, stage, .. } = table.slots[slot as usize];
             match (role, stage) {
                 (Role::Main, _) => {}
+                _ if table.is_latest_hook(slot) => {}
                 (_, SlotState::Requested | SlotState::Running) => {
                     let signal = libc::SIGKILL as u8;
                     self.send_request(

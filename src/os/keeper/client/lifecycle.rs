@@ -10,7 +10,7 @@ use woodward_keeper::wire::{self, Order, State};
 
 use super::{Client, LocalEvent};
 use crate::os::cgroups::cgroup::Group;
-use crate::os::keeper::slots::{Slot, SlotState, Staging, StopCommand, Table};
+use crate::os::keeper::slots::{Slot, SlotState, Staging, StopCommand, Table, exit_status};
 use crate::os::process::program;
 use crate::os::stage::Outcome;
 use crate::os::{ExitStatus, ProcessEvent, Role, SpawnError};
@@ -42,9 +42,11 @@ impl Slot {
             (_, State::Ended(_), Staging::Failed(error)) => [Some(Failed(*error)), None],
             (Requested, State::Ended(status), _) => [Some(Started { pid }), Some(Exited(status))],
             (Running, State::Ended(status), _) => [None, Some(Exited(status))],
-            (Requested, State::Failed { step, errno }, _) => {
-                [self.defined.as_ref().map(|d| Failed(program::start_error(&d.details, step, errno))), None]
-            }
+            (Requested, State::Failed { step, errno }, _) => match &self.defined {
+                Some(defined) => [Some(Failed(program::start_error(&defined.details, step, errno))), None],
+                // An earlier daemon requested this start.
+                None => [None, Some(Exited(ExitStatus::Unknown))],
+            },
             _ => return None,
         };
         match state {
@@ -82,6 +84,15 @@ impl Client {
         if !place.accept_report(state, pid) {
             return;
         }
+        place.exit = exit_status(state);
+        let is_unclaimed =
+            role == Role::Main && place.sink.is_none() && self.found_generation(&path, generation).is_some();
+        if is_unclaimed && place.exit.is_some() && !table.children.contains_key(&path) {
+            // The process has exited between the snapshot and its adoption, which delivers the exit.
+            table.slots[slot as usize].stage = SlotState::Ended;
+            return;
+        }
+        let place = &mut table.slots[slot as usize];
         if was_requested && self.defer_for_stage(place, slot, state, pid) {
             if let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
                 && role == Role::Main
@@ -94,7 +105,7 @@ impl Client {
         let over = state != State::Running;
         if over {
             self.undefine(&mut table, slot);
-            if role != Role::Main {
+            if role != Role::Main && !table.is_latest_hook(slot) {
                 self.ack_if_due(&mut table, slot);
             }
         }
@@ -125,7 +136,11 @@ impl Client {
         let place = &table.slots[slot as usize];
         // A sink may already have started the next generation in this slot.
         let same = place.generation == generation && *place.path == *path && place.stage == SlotState::Idle;
-        if same && (place.role != Role::Main || !table.children.contains_key(path)) {
+        let is_needed = match place.role {
+            Role::Main => table.children.contains_key(path),
+            Role::Helper(_) => table.is_latest_hook(slot),
+        };
+        if same && !is_needed {
             self.release_slot(&mut table, slot);
         }
     }

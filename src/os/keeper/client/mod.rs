@@ -54,6 +54,8 @@ pub(in crate::os) struct Client {
     pub found: Vec<Found>,
     /// The index of each path in `found`.
     found_index: HashMap<Arc<str>, usize>,
+    /// The latest hook of each service that an earlier daemon started, by path.
+    pub found_hooks: HashMap<Arc<str>, Found>,
     /// Whether spared processes from an earlier run are still alive.
     pub has_spared: bool,
     pub lease: lease::LeaseTracker,

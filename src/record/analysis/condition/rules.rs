@@ -334,12 +334,16 @@ fn lost_provider(row: &Row) -> Option<Verdict> {
 
 fn failing_checks(row: &Row) -> Option<Verdict> {
     let health = row.health.as_ref()?;
-    let text = match health.failing() {
-        0 => return None,
-        1 => "Its last health check failed".to_owned(),
-        count => format!("Its last {count} health checks failed"),
+    let (count, what) = match health.not_run() {
+        0 => (health.failing(), "failed"),
+        count => (count, "could not be run"),
     };
-    Some(Verdict::new(Degraded, sentence(&text, &health.why())))
+    let text = match count {
+        0 => return None,
+        1 => format!("Its last health check {what}"),
+        count => format!("Its last {count} health checks {what}"),
+    };
+    Some(Verdict::new(Degraded, sentence(&text, health.why().trim_start_matches("not checked: "))))
 }
 
 /// Returns whether the reason ends like `4 times in 10m`, as opposed to `3 times in a row`.

@@ -10,7 +10,7 @@ use woodward_engine::Exit;
 
 use super::{Helper, MainProcess, Step, WorkerState};
 use crate::os::notify::Notice;
-use crate::os::{Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
+use crate::os::{Hook, Launch, ProcessEvent, Program, Role, Scope, SpawnError, clock};
 use crate::plan::container::{OUT_OF_MEMORY, PULLING};
 use crate::plan::{Check, Health, Output, Probe};
 use crate::record::Stream;
@@ -177,6 +177,7 @@ impl WorkerState {
     /// Always returns `None`, because the step must wait.
     pub(super) fn start_step_helper(
         self: &Arc<WorkerState>,
+        hook: Hook,
         command: &[String],
         additions: ExtraVariables,
     ) -> Option<Step> {
@@ -189,12 +190,22 @@ impl WorkerState {
             if must_wait {
                 return None;
             }
-            progress.helpers += 1;
-            progress.helper = Helper::Running(progress.helpers);
-            progress.helpers
+            let serial = progress.next_helper();
+            let number = hook.number(&self.child.path, serial).unwrap_or(serial);
+            progress.helper = Helper::Running(number);
+            number
         };
+        self.launch_helper(number, command, additions, self.log_pipe(), self.step_helper_sink(number));
+        None
+    }
+
+    /// Returns the callback that receives the events of the hook or stop command with this number.
+    pub(super) fn step_helper_sink(
+        self: &Arc<WorkerState>,
+        number: u32,
+    ) -> Box<dyn FnMut(ProcessEvent) + Send> {
         let (worker, requested) = (self.clone(), clock::now());
-        self.launch_helper(number, command, additions, self.log_pipe(), move |event| {
+        Box::new(move |event| {
             if let ProcessEvent::Started { .. } = event {
                 return worker.refund_launch_time(number, clock::now().since(requested));
             }
@@ -208,8 +219,7 @@ impl WorkerState {
                     ProcessEvent::Started { .. } | ProcessEvent::Emptied => {}
                 }
             });
-        });
-        None
+        })
     }
 
     /// Gives a program the latest resource limits, which may have changed since the generation started.
@@ -285,9 +295,7 @@ impl WorkerState {
 
     /// Allocates a number for a helper that is not part of a step, such as a probe or a reload command.
     pub(in crate::runtime::worker) fn next_helper(&self) -> u32 {
-        let mut progress = self.lock();
-        progress.helpers += 1;
-        progress.helpers
+        self.lock().next_helper()
     }
 
     /// Kills one helper process.

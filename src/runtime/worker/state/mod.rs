@@ -6,12 +6,14 @@
 //!
 //! * `steps` has the action and the successor of each step.
 //! * `launch` starts the processes of a generation and handles their events.
+//! * `adoption` continues a generation of an earlier daemon.
 //! * `credentials` installs and removes its credentials.
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `external` has the generation of an external child, which runs nothing.
 //! * `terminal` manages the pseudo-terminal of a service that has a console.
 //! * `timeouts` keeps waits for the keeper out of the timeouts of hooks and probes.
 
+mod adoption;
 mod credentials;
 mod external;
 mod launch;
@@ -46,6 +48,7 @@ use crate::runtime::readiness::{ATTEMPT_TIMEOUT, FileStamp};
 use crate::runtime::running_plan::WorkerRef;
 use crate::runtime::task::{TaskHandle, Tasks};
 use crate::util::sync::Locked;
+pub(in crate::runtime) use adoption::Adoption;
 pub(in crate::runtime) use timeouts::ProbeStart;
 
 /// The services that all workers share.
@@ -178,6 +181,8 @@ struct Rare {
     not_ready: Option<String>,
     /// Until this time, internal hooks are protected from a kill. See [`crate::plan::container::TIDYING`].
     cleanup_deadline: Option<Time>,
+    /// Whether the next kill only repeats one that an earlier daemon carried out before the `after_stop` hooks began.
+    is_repeating_kill: bool,
     /// The child's count of OOM kills when this generation started or first got a memory limit. It is `None`
     /// without a memory limit.
     oom_kills: Option<u64>,
@@ -277,6 +282,12 @@ impl Progress {
         }
     }
 
+    /// Allocates a helper number that is not the number of a hook.
+    fn next_helper(&mut self) -> u32 {
+        self.helpers = (self.helpers + 1) % os::Hook::FIRST_NUMBER;
+        self.helpers
+    }
+
     /// Resets the state for another process of the same generation, when a lazy service listens again.
     pub(super) fn reset_for_next_process(&mut self) {
         (self.main, self.helper, self.leftovers) =
@@ -326,47 +337,6 @@ impl WorkerState {
             reload_lock,
             progress,
         })
-    }
-
-    /// Creates the worker for a generation that an earlier daemon started. `pid` is its main process, if that
-    /// is still running, and `ready` is whether it had become ready.
-    pub(in crate::runtime) fn adopted(
-        context: Arc<WorkerContext>,
-        child: Arc<Child>,
-        generation: Gen,
-        pid: Option<i32>,
-        ready: bool,
-    ) -> Arc<WorkerState> {
-        let worker = WorkerState::new(context, child, generation, false, Incident::default());
-        {
-            let mut progress = worker.lock();
-            progress.step = if ready { Step::Serving } else { Step::AwaitingReady };
-            progress.main = pid.map_or(MainProcess::Launched, |pid| MainProcess::Running { pid });
-            progress.lazy.start_reported = true;
-        }
-        if let Err(error) = worker.context.os.limit(&worker.child.path, &worker.child.plan.cgroup_limits()) {
-            worker.report(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
-        }
-        worker.record_hooks(0);
-        // Use the earlier count, so that OOM kills while no daemon was running are detected.
-        let before = worker.context.os.killed_for_memory_before(&worker.child.path, generation.0);
-        let starved = worker.oom_kills().map(|now| before.unwrap_or(now));
-        worker.lock().set_oom_baseline(starved);
-        worker.context.os.recover_sockets(&worker.child.path, generation.0, &worker.child.plan.listen);
-        if worker.wants_notify() {
-            worker.listen_for_notify();
-        }
-        if let (Some(Probe::Fd(_)), false) = (&worker.child.plan.ready, ready) {
-            let newline = worker.kept_newline_pipe();
-            worker.lock().rare().newline = newline;
-        }
-        let (path, kill) = (&worker.child.path, worker.child.plan.stop.kill);
-        if let Some(pid) = worker.context.os.adopt(path, generation.0, kill, worker.main_sink()) {
-            // Set the PID now, because the row is published before the `Started` event arrives.
-            worker.lock().main = MainProcess::Running { pid };
-        }
-        worker.adopt_terminal();
-        worker
     }
 
     /// Creates the worker for an adopted lazy service that has no process and is listening.
@@ -495,6 +465,9 @@ impl WorkerState {
 
     /// Kills all processes of the generation. The kill is delayed while an internal cleanup hook is running.
     pub(in crate::runtime) fn kill(self: &Arc<WorkerState>) {
+        if self.lock().rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.is_repeating_kill)) {
+            return;
+        }
         if let Some(until) = self.cleanup_deadline() {
             // Retry at the deadline, because not every caller repeats its kill.
             let worker = Arc::downgrade(self);

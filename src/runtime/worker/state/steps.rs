@@ -7,7 +7,7 @@ use std::sync::Arc;
 use woodward_engine::{Exit, Reason};
 
 use super::{Goal, Helper, Leftovers, MainProcess, Outcome, Readiness, Step, WorkerState, is_internal_hook};
-use crate::os::{ExitStatus, Role, Scope, SpawnError, clock};
+use crate::os::{ExitStatus, Hook, Role, Scope, SpawnError, clock};
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Probe};
 use crate::record::format;
@@ -76,8 +76,11 @@ impl WorkerState {
                 self.launch_main(self.sockets().transpose()?);
                 Some(Step::Launching)
             }
-            (Helper::Idle, Some(command)) => self.start_step_helper(command, Vec::new()),
+            (Helper::Idle, Some(command)) => {
+                self.start_step_helper(Hook::BeforeStart(n), command, Vec::new())
+            }
             (Helper::Running(_), _) => None,
+            (Helper::Finished(end), _) if self.is_result_lost(&end) => Some(Step::BeforeStartHook(n)),
             (Helper::Finished(end), hook) => match hook_result("before_start", hook, end) {
                 Ok(()) => Some(Step::BeforeStartHook(n + 1)),
                 Err(why) => Some(self.end_with(Outcome::Failed(why.into()))),
@@ -129,7 +132,7 @@ impl WorkerState {
                 let aim = self.lock().goal;
                 match (self.take_helper(), &self.plan().stop.command) {
                     (Helper::Idle, Some(command)) if aim < Goal::Kill && self.main_exit().is_none() => {
-                        self.start_step_helper(command, self.main_pid_variable())
+                        self.start_step_helper(Hook::StopCommand, command, self.main_pid_variable())
                     }
                     (Helper::Running(_), _) if aim < Goal::Kill => None,
                     (Helper::Finished(end), command) => {
@@ -177,8 +180,11 @@ impl WorkerState {
                 }
                 Some(Step::Serving)
             }
-            (Helper::Idle, Some(command)) => self.start_step_helper(command, self.main_pid_variable()),
+            (Helper::Idle, Some(command)) => {
+                self.start_step_helper(Hook::AfterReady(n), command, self.main_pid_variable())
+            }
             (Helper::Running(_), _) => None,
+            (Helper::Finished(end), _) if self.is_result_lost(&end) => Some(Step::AfterReadyHook(n)),
             (Helper::Finished(end), hook) => match hook_result("after_ready", hook, end) {
                 Ok(()) => Some(Step::AfterReadyHook(n + 1)),
                 Err(why) => {
@@ -223,6 +229,22 @@ impl WorkerState {
                 return Step::Signalled;
             }
         }
+        if self.lock().goal == Goal::Kill {
+            // The kill may have been requested before the process existed.
+            self.context.os.kill(&self.child.path, self.generation.0);
+            self.context.os.command_over(&self.child.path, self.generation.0);
+        } else {
+            self.report(WorkerEvent::StopSignalDue);
+        }
+        Step::Signalled
+    }
+
+    /// Sends the stop signal that [`WorkerEvent::StopSignalDue`] has announced.
+    pub(in crate::runtime) fn deliver_stop_signal(&self) {
+        if !matches!(self.step(), Step::Signalled | Step::AwaitingCleanup) {
+            // The service has exited in the meantime, and its hooks must not get the signal.
+            return;
+        }
         let plan = self.plan();
         let stop = &plan.stop;
         let scope = match stop.kill {
@@ -230,19 +252,19 @@ impl WorkerState {
             KillMode::Mixed | KillMode::Process => Scope::Main,
         };
         let (os, path, generation) = (&self.context.os, &self.child.path, self.generation.0);
-        match self.lock().goal {
-            // The kill may have been requested before the process existed.
-            Goal::Kill => os.kill(path, generation),
-            Goal::Run | Goal::Stop => {
-                os.signal(path, generation, Role::Main, stop.signal, scope);
-                // A paused process handles the stop signal only when it continues.
-                if !matches!(stop.signal, libc::SIGKILL | libc::SIGCONT) {
-                    os.signal(path, generation, Role::Main, libc::SIGCONT, scope);
-                }
-            }
+        os.signal(path, generation, Role::Main, stop.signal, scope);
+        // A paused process handles the stop signal only when it continues.
+        if !matches!(stop.signal, libc::SIGKILL | libc::SIGCONT) {
+            os.signal(path, generation, Role::Main, libc::SIGCONT, scope);
         }
         os.command_over(path, generation);
-        Step::Signalled
+    }
+
+    /// Lets the keeper forget a finished `after_ready` hook or stop command. Call this when the state log has the next step.
+    pub(in crate::runtime) fn release_recorded_hook(&self) {
+        if matches!(self.step(), Step::Serving | Step::Signalled) {
+            self.context.os.release_hook(&self.child.path, self.generation.0);
+        }
     }
 
     /// Stores the outcome, unless there already is one, and returns the step that waits for the cleanup.
@@ -277,7 +299,14 @@ impl WorkerState {
             progress.killed = true;
             progress.goal = Goal::Stop;
         }
-        let plan = self.plan();
+        drop(progress);
+        self.begin_after_stop();
+        Some(if self.plan().after_stop.is_empty() { Step::Closing } else { Step::AfterStopHook(0) })
+    }
+
+    /// Sets the timeouts of the `after_stop` hooks.
+    pub(super) fn begin_after_stop(self: &Arc<WorkerState>) {
+        let (plan, mut progress) = (self.plan(), self.lock());
         let hooks = !plan.after_stop.is_empty();
         let own = plan.after_stop.iter().any(|command| is_internal_hook(command));
         if own || progress.rare.is_some() {
@@ -288,7 +317,6 @@ impl WorkerState {
             let time = if own { time.max(TIDYING) } else { time };
             self.start_hook_timeout(time, progress.lazy.since);
         }
-        Some(if hooks { Step::AfterStopHook(0) } else { Step::Closing })
     }
 
     fn step_after_stop(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
@@ -329,7 +357,7 @@ impl WorkerState {
                 });
                 drop(progress);
                 let additions = additions.unwrap_or_default();
-                self.start_step_helper(command, additions)
+                self.start_step_helper(Hook::AfterStop(n), command, additions)
             }
             (Helper::Finished(end), hook) => {
                 if let Err(why) = hook_result("after_stop", hook, end) {
@@ -418,6 +446,12 @@ impl WorkerState {
             MainProcess::Exited(exit) | MainProcess::Emptied(exit) => Some(exit),
             _ => None,
         }
+    }
+
+    /// Returns whether an adopted hook has exited without a known status, as it can after the death of a keeper. It then
+    /// runs again, because a start must not fail for that.
+    fn is_result_lost(&self, end: &Result<ExitStatus, Box<SpawnError>>) -> bool {
+        matches!(end, Ok(ExitStatus::Unknown)) && self.lock().helpers == 0
     }
 
     fn goal_and_helper(&self) -> (Goal, Helper) {

@@ -3,6 +3,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::task::spawn;
 
@@ -84,16 +85,22 @@ impl WorkerState {
         }
         // A paused service could not read its input.
         self.context.os.signal(&self.child.path, self.generation.0, Role::Main, libc::SIGCONT, Scope::Main);
-        if let Some(time) = self.child.shutdown {
+        self.report(WorkerEvent::StopInputTyped);
+        self.signal_after_input(self.child.shutdown.map(|time| time / 2));
+        true
+    }
+
+    /// Sends the stop signal after `delay`, unless the service has exited by then.
+    pub(super) fn signal_after_input(self: &Arc<WorkerState>, delay: Option<Duration>) {
+        if let Some(delay) = delay {
             let worker = Arc::downgrade(self);
             spawn(async move {
-                tokio::time::sleep(time / 2).await;
+                tokio::time::sleep(delay).await;
                 if let Some(worker) = worker.upgrade().filter(|worker| worker.is_ignoring_stop_input()) {
                     worker.send_stop_signal();
                 }
             });
         }
-        true
     }
 
     fn is_ignoring_stop_input(&self) -> bool {
