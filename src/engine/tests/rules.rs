@@ -1214,6 +1214,18 @@ fn a_restart_finished_by_the_next_engine_keeps_its_incident() {
 }
 
 #[test]
+fn a_job_whose_start_was_lost_with_the_daemon_can_run_again() {
+    let tree = "supervisor t\nworker t/j oneshot job key=1";
+    let mut old = ScriptRunner::new(tree);
+    old.input("boot");
+    let job = old.engine.find("t/j").expect("the job is planned");
+    old.engine.run_job(old.now, job, &mut Vec::new());
+    let new = old.succeed(tree);
+    let job = new.engine.find("t/j").expect("the job is planned");
+    assert_eq!(new.engine.job_status(job), woodward_engine::job::JobStatus::Idle);
+}
+
+#[test]
 fn holds_stops_parking_and_restart_counts_survive_adoption() {
     let tree = "supervisor t intensity=5 period=60\nworker t/a\nworker t/b\nworker t/c prevent=code:78";
     let mut old = ScriptRunner::new(tree);
