@@ -21,7 +21,8 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::runtime::apply::{Operation, Refused};
-use crate::runtime::changes::{Following, NOTICE, Outcome, Refusal, Terms, Update};
+use crate::runtime::changes::machine::Stage;
+use crate::runtime::changes::{EVENT, Following, NOTICE, Outcome, Refusal, Terms, Update};
 use crate::runtime::{Handle, apply_first};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities::duration;
@@ -125,8 +126,16 @@ pub(super) async fn respond<H: DaemonApi>(
         first => first,
     };
     let (sender, response) = follow::json_lines_response();
-    let relay =
-        Relay { daemon, sender, trees: Vec::new(), facts: None, output: HashMap::new(), one_shot: None };
+    let relay = Relay {
+        daemon,
+        sender,
+        trees: Vec::new(),
+        facts: None,
+        output: HashMap::new(),
+        one_shot: None,
+        rolls_back: terms.rollback,
+        is_paused: false,
+    };
     spawn(relay.run(first, following, terms, wait));
     Ok(response)
 }
@@ -142,6 +151,9 @@ struct Relay<H> {
     output: HashMap<String, Vec<Line>>,
     /// The path and generation of the latest one-shot that has run first.
     one_shot: Option<(String, u64)>,
+    rolls_back: bool,
+    /// Whether events are held back, so that those of a rollback come after its forecast.
+    is_paused: bool,
 }
 
 impl<H: DaemonApi> Relay<H> {
@@ -156,6 +168,7 @@ impl<H: DaemonApi> Relay<H> {
                 }
                 Update::Switched { forecasts, revisions, events, facts } => {
                     self.forward_queued_facts().await;
+                    self.is_paused = false;
                     for forecast in forecasts {
                         self.trees.push(forecast.tree.clone());
                         self.send(&Step::Forecast(forecast)).await;
@@ -174,6 +187,7 @@ impl<H: DaemonApi> Relay<H> {
             let Some(next) = self.next(&mut following).await else { return };
             update = next;
         };
+        (self.rolls_back, self.is_paused) = (false, false);
         self.forward_queued_facts().await;
         let outcomes = match result {
             Ok(outcomes) => outcomes,
@@ -217,7 +231,7 @@ impl<H: DaemonApi> Relay<H> {
     async fn next(&mut self, following: &mut Following) -> Option<Update> {
         loop {
             let fact = async {
-                match self.facts.as_mut() {
+                match self.facts.as_mut().filter(|_| !self.is_paused) {
                     Some(facts) => facts.recv().await,
                     None => std::future::pending().await,
                 }
@@ -239,7 +253,7 @@ impl<H: DaemonApi> Relay<H> {
     async fn forward_queued_facts(&mut self) {
         // Only the events that are queued now are forwarded, so that a busy tree cannot delay the outcome.
         for _ in 0..self.facts.as_ref().map_or(0, broadcast::Receiver::len) {
-            match self.facts.as_mut().map(broadcast::Receiver::try_recv) {
+            match self.facts.as_mut().filter(|_| !self.is_paused).map(broadcast::Receiver::try_recv) {
                 Some(Ok(fact)) => self.forward(&fact).await,
                 Some(Err(TryRecvError::Lagged(count))) => self.send(&Step::skipped(count)).await,
                 _ => return,
@@ -247,10 +261,12 @@ impl<H: DaemonApi> Relay<H> {
         }
     }
 
-    async fn forward(&self, fact: &FactLine) {
+    async fn forward(&mut self, fact: &FactLine) {
         // These events are sent to the client of their own change only.
         let is_private = fact.flag(apply_first::KEY) || fact.flag(NOTICE);
         if !is_private && self.trees.iter().any(|tree| is_within(&fact.path, tree)) {
+            self.is_paused =
+                self.rolls_back && fact.kind == EVENT && fact.word("state") == Some(Stage::Failed.name());
             self.send(&Step::Fact(fact.clone())).await;
         }
     }

@@ -217,6 +217,11 @@ async fn the_socket_answers_why_logs_events_and_restart() {
         // `status` reports the crashed task in its exit code.
         assert!(output.status.success() || arguments == ["status"], "{arguments:?}: {text}{errors}");
     }
+    let mut apply = Command::new(env!("CARGO_BIN_EXE_woodward"));
+    apply.arg("apply").env("WOODWARD_SOCKET", &socket).env("WOODWARD_SETTINGS", "/dev/null");
+    let output = apply.output().await.expect("woodward runs");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the program that embeds woodward defines it"));
+    assert_eq!(output.status.code(), Some(64));
     let after = running.status().row("t/driver").and_then(|row| row.pid);
     assert!(after.is_some() && after != before);
     running.stop().await.expect("the tree stops");

@@ -40,7 +40,7 @@ fn a_failed_start_is_parked_and_undo_restores_the_last_release_that_worked() {
     kill_the_daemon(&bed);
     assert_eq!(bed.state("t/web"), "parked");
     apply(&bed, &["--var", "run=exit 4"], 1);
-    assert!(apply(&bed, &["--undo"], 0).ends_with("t is up\n"));
+    assert!(apply(&bed, &["--undo"], 0).contains("\nt is up\n"));
     assert_eq!((bed.state("t/web").as_str(), bed.pid("t/db")), ("up", db));
     bed.stop();
 }

@@ -94,6 +94,7 @@ fn a_rollback_skips_failed_revisions_and_can_be_repeated() {
     bed.write("tree.toml", "id = 3");
     apply(&bed, &[], 78);
     assert_eq!(revisions(&bed)[0]["state"], "refused");
+    assert_eq!(bed.client(&["rollback", "--to", "6"]).status.code(), Some(64));
     assert!(words(&bed, &["status"]).contains("tree.toml, which differs from what runs"));
     bed.stop();
 }
@@ -157,6 +158,10 @@ fn a_failing_before_apply_does_not_block_the_way_back() {
     let bed = start("before_apply = [\"sh\", \"-c\", \"tail -n 1 served | grep -qv bad\"]");
     let text = apply(&bed, &["--var", "r=bad", "--rollback"], 1);
     assert!(text.contains("`before_apply` failed") && text.contains("; rolled back"), "{text}");
+    assert!(
+        text.split_once("rolling back").is_some_and(|(_, rest)| rest.contains("t/web  starting")),
+        "{text}"
+    );
     assert_eq!(served(&bed), "v1 bad v1");
     bed.stop();
 }

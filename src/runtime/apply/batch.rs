@@ -10,7 +10,7 @@ use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
 use crate::runtime::applied::{Applied, Source};
-use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Ledger, Revision};
+use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Ledger, Revision, Stage};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Terms, notice};
 use crate::runtime::set::Set;
@@ -187,8 +187,9 @@ impl Batch {
 
 fn rollback_target<'l>(ledger: &'l Ledger, tree: &str, to: Option<u64>) -> Result<&'l Revision, Failure> {
     let why = match (to, to.map_or_else(|| ledger.rollback_target(), |number| ledger.get(number))) {
-        (_, Some(target)) if !target.configuration.identity.is_empty() => return Ok(target),
-        (_, Some(target)) => format!("the files of revision {} were invalid", target.number),
+        (_, Some(target)) if !matches!(target.stage, Stage::Refused | Stage::Preparing) => return Ok(target),
+        // Its migration has not succeeded, and a rollback would skip it.
+        (_, Some(target)) => format!("revision {} never took effect", target.number),
         (Some(number), None) => format!("revision {number} does not exist, or is no longer kept"),
         (None, None) => "no earlier revision was live".to_owned(),
     };

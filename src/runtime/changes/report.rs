@@ -114,6 +114,7 @@ fn failure(tree: &str, fault: &Fault) -> Failure {
 fn event(tree: &str, revision: &Revision, text: String) -> FactLine {
     FactLine::note(clock::wall(), 0, tree, 0, EVENT, text)
         .with("revision", revision.number)
+        .with("state", revision.stage.name())
         .with("digest", digest_of(&revision.configuration.identity))
 }
 

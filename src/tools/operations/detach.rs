@@ -147,6 +147,7 @@ fn wait_and_report(
         }
     };
     print_storage_warnings(&target);
+    print_revision_notes(log);
     let failure = found.failure();
     if failure.is_some() {
         diagnosis.explain_failures();
@@ -162,6 +163,16 @@ fn wait_and_report(
             report::print(&format!("{up}; {runs}"));
             Ok(Code::Done)
         }
+    }
+}
+
+/// Repeats the daemon's notes about trees that differ from their last live revision.
+fn print_revision_notes(log: &Log<'_>) {
+    let Ok(mut file) = File::open(log.path) else { return };
+    if std::io::Seek::seek(&mut file, std::io::SeekFrom::Start(log.before)).is_ok() {
+        let lines = std::io::BufRead::lines(std::io::BufReader::new(file)).map_while(Result::ok);
+        let is_note = |line: &String| line.starts_with("note: ") && line.contains("woodward rollback");
+        lines.filter(is_note).for_each(|line| report::print_stderr(printable(&line)));
     }
 }
 
