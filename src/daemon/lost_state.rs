@@ -5,7 +5,7 @@
 //! a second time.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
@@ -36,8 +36,8 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     if has_table && !in_any_session || woodward_keeper::served(&places.run).is_some() {
         return Ok(());
     }
-    let processes = processes();
-    let mut history = places.history.as_deref();
+    let mut processes = processes();
+    let mut supervised = HashSet::new();
     for daemon in processes.iter().filter_map(|pid| Daemon::read(*pid)) {
         let has_same_history = is_same(daemon.history.as_deref(), places.history.as_deref());
         let is_in_session = daemon.run.file_name() == places.run.file_name()
@@ -51,10 +51,14 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
                 "if woodward status does not find it, run `kill {pid}`, which stops its services in order"
             )));
         }
-        // The processes in this history are those of the other woodward.
-        history = history.filter(|_| has_same_state || !has_same_history);
+        supervised.extend(woodward_keeper::noted(&daemon.run).iter().map(|process| process.pid));
     }
-    let found = if has_table { Vec::new() } else { services(&processes, &places.run, history) };
+    if has_table {
+        return Ok(());
+    }
+    // The history may be a copy of that of another woodward, whose services must be left alone.
+    processes.retain(|pid| !supervised.contains(pid) && !writes_to_a_running_woodward(*pid));
+    let found = services(&processes, &places.run, places.history.as_deref());
     if found.is_empty() {
         return Ok(());
     }
@@ -184,6 +188,14 @@ fn pipe_owner(pid: i32, pipes: &Path) -> Option<String> {
             name.strip_suffix(" (deleted)").or(is_same(Some(&link), Some(&proc(pid, fd))).then_some(name))?;
         Some(name.strip_suffix(".fifo")?.split('+').next()?.to_owned())
     })
+}
+
+/// Returns whether the standard output of a process is a log pipe in a run state that a keeper has locked.
+fn writes_to_a_running_woodward(pid: i32) -> bool {
+    let Ok(link) = fs::read_link(proc(pid, "fd/1")) else { return false };
+    let mut states = link.ancestors().filter(|dir| dir.ends_with("log")).filter_map(Path::parent);
+    link.extension().is_some_and(|end| end == "fifo")
+        && states.any(|run| woodward_keeper::served(run).is_some())
 }
 
 /// Returns the generation in the environment of a process. A program that sets its title has overwritten it.
