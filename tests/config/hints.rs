@@ -165,6 +165,7 @@ const MANUAL_EDITS: &[(&str, &str, &str)] = &[
     ("unit", "user = \"nobody\"\nstop = { signal = \"SIGINT\" }\nready = { log = \"up\" }\n", ""),
     ("unit", "x.target", "x.service"),
     ("unit", "x@.service", "x@1.service"),
+    ("variable_allowed", "bare = { ", "bare = { default = \"day\", "),
     ("variable_environment", "${env.NOT_SET}", "${env.NOT_SET:-/}"),
 ];
 

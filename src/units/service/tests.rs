@@ -4,9 +4,17 @@ use crate::tree::{self, keys::samples};
 use crate::units::{self, Mode, Options};
 
 /// The keys that do not affect how a unit runs. External children and `limit.min_uptime` are refused as native units,
-/// and the other keys are resolved when the tree is planned.
-const KEYS_WITHOUT_UNIT_LINES: &[&str] =
-    &["each", "only", "enabled", "lost_timeout", "ready.service", "limit.min_uptime"];
+/// the deviation of `max_size` also covers `keep`, and the other keys are resolved when the tree is planned.
+const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
+    "each",
+    "only",
+    "enabled",
+    "lost_timeout",
+    "ready.service",
+    "limit.min_uptime",
+    "output.keep",
+    "stderr.keep",
+];
 
 /// Renders a tree whose worker has these keys, and returns its units and deviations as text.
 fn rendered(own: &str) -> String {

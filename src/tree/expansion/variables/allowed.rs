@@ -42,7 +42,7 @@ impl Variables {
         let (Some(_), Some(allowed)) = (table.get("default"), table.get("allowed")) else {
             self.report
                 .error(table.span, format!("the variable `{name}` needs both `default` and `allowed`"))
-                .hint("write it like { default = \"day\", allowed = [\"day\", \"night\"] }, or give it a plain value");
+                .hint("add the missing key, or give the variable a plain value");
             return None;
         };
         let literal = |value: &Value| match &value.data {

@@ -149,9 +149,7 @@ pub fn value(
             .parse_with(quantities::share, "a percentage from \"0%\" to \"100%\"")
             .map(TypedValue::Share),
         Kind::Octal => decoder.octal(),
-        Kind::Cpus => decoder
-            .parse_with(quantities::cpus, "CPU numbers and ranges such as \"2-3,6\"")
-            .map(|cpus| TypedValue::Text(quantities::show_cpus(&cpus))),
+        Kind::Cpus => decoder.cpus(),
         Kind::Signal => decoder.signal(),
         Kind::Statuses => decoder.statuses(),
         Kind::Account => decoder.account(),

@@ -213,6 +213,21 @@ impl Decoder<'_, '_> {
         self.parse_with(quantities::octal, "an octal number such as \"0022\"").map(TypedValue::Mask)
     }
 
+    pub(super) fn cpus(&mut self) -> Option<TypedValue> {
+        let cpus = match self.value.data {
+            // An integer is the right type, so only its range can be wrong.
+            Data::Integer(cpu) => match quantities::cpus(&cpu.to_string()) {
+                Ok(cpus) => cpus,
+                Err(misread) => {
+                    self.report_parse_error(self.value.span, &misread);
+                    return None;
+                }
+            },
+            _ => self.parse_with(quantities::cpus, "CPU numbers and ranges such as \"2-3,6\"")?,
+        };
+        Some(TypedValue::Text(quantities::show_cpus(&cpus)))
+    }
+
     pub(super) fn signal(&mut self) -> Option<TypedValue> {
         let text = match &self.value.data {
             Data::Text(_) => self.text()?,
