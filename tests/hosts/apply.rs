@@ -84,10 +84,11 @@ fn release(name: &str) -> String {
     let wait = |files: &str| format!("until ls {files} 2>/dev/null | grep -q .; do sleep 0.05; done");
     let migrate = format!("touch {name}.began; {}", wait(&format!("{name}.go")));
     let start = wait(&format!("{name}.ready {name}.crash"));
-    let web = format!("echo {name} >>served; {start}; rm {name}.crash || {{ echo ready; exec sleep 1000; }}");
+    let web =
+        format!("echo {name} >>served; {start}; rm {name}.crash || {{ echo listening; exec sleep 1000; }}");
     format!(
         "id = \"t\"\n[[child]]\nid = \"migrate\"\nkind = \"oneshot\"\napply_first = true\ncommand = [\"sh\", \"-c\", {migrate:?}]\n\
-         [[child]]\nid = \"web\"\nready = {{ log = \"^ready\", within = \"1h\" }}\ncommand = [\"sh\", \"-c\", {web:?}]\n"
+         [[child]]\nid = \"web\"\nready = {{ log = \"listening\", within = \"1h\" }}\ncommand = [\"sh\", \"-c\", {web:?}]\n"
     )
 }
 

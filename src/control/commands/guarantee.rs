@@ -7,8 +7,8 @@
 use std::collections::{HashMap, HashSet};
 use std::iter::successors;
 use std::sync::Arc;
-use std::time::Instant;
 
+use tokio::time::Instant;
 use woodward_engine::trial::MIN_UPTIME;
 
 use super::super::message::Problem;

@@ -339,7 +339,7 @@ impl<H: DaemonApi> CommandTask<H> {
         let generation = self.running_generation();
         let mut broken = None;
         loop {
-            let now = std::time::Instant::now();
+            let now = tokio::time::Instant::now();
             self.daemon.caught_up().await;
             let view = self.daemon.view();
             loop {
