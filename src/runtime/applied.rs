@@ -103,6 +103,9 @@ pub struct Applied {
     /// The command that each outdated generation was started with. Its secrets are masked.
     #[serde(default)]
     commands: BTreeMap<u64, Vec<String>>,
+    /// The finished one-shots that an apply runs again, each with the generation of its earlier run.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) reruns: BTreeMap<String, u64>,
     #[serde(skip)]
     run: Option<PathBuf>,
     /// The plans that an earlier run had for the services whose plan is now different.
@@ -129,6 +132,7 @@ impl Applied {
             beneath: BTreeMap::new(),
             before: None,
             outdated: BTreeSet::new(),
+            reruns: BTreeMap::new(),
             commands: BTreeMap::new(),
             run,
             former: BTreeMap::new(),
@@ -153,6 +157,7 @@ impl Applied {
         self.former = differing.collect();
         self.outdated.clone_from(&earlier.outdated);
         self.commands.clone_from(&earlier.commands);
+        self.reruns.clone_from(&earlier.reruns);
         // If services are still running, the files were read with the earlier overrides, which stay in
         // effect.
         let set = earlier.set.iter().filter(|(file, layer)| self.override_layer(file) == **layer);

@@ -69,6 +69,39 @@ fn a_failed_rollout_stays_halted_when_the_daemon_is_replaced() {
 }
 
 #[test]
+fn a_migration_still_runs_if_the_daemon_dies_while_the_old_release_stops() {
+    for order in ["strategy = \"rest_for_one\"", "order = \"dependencies\""] {
+        let after = if order.starts_with("order") { "after = [\"migrate\"]" } else { "" };
+        let bed = Bed::up(&format!(
+            r#"
+            id = "t"
+            vars.r = "1"
+            {order}
+            [[child]]
+            id = "migrate"
+            kind = "oneshot"
+            command = ["sh", "-c", "echo migrate ${{r}} >>began"]
+            [[child]]
+            id = "web"
+            {after}
+            command = ["sh", "-c", "trap '' TERM; echo web ${{r}} >>began; echo serving; until test -e go${{r}}; do sleep 0.05; done"]
+            ready.log = "serving"
+            shutdown = "1h"
+            "#
+        ));
+        apply(&bed, &["--no-wait", "--var", "r=2"], 0);
+        bed.wait("the old release to stop", |bed| bed.state("t/web") == "stopping");
+        kill_the_daemon(&bed);
+        bed.write("go1", "");
+        bed.wait("the new release", |bed| bed.read("began").contains("web 2"));
+        bed.wait_until_up();
+        bed.client_ok(&["upgrade"]);
+        bed.wait_until_up();
+        assert_eq!(bed.read("began"), "migrate 1\nweb 1\nmigrate 2\nweb 2\n", "{order}");
+    }
+}
+
+#[test]
 fn a_daemon_crash_after_a_rollback_restarts_nothing() {
     let bed = pool(3, "");
     let before = others(&bed);

@@ -129,6 +129,7 @@ impl Dispatcher {
                 applied.mark_current(&path.path, path.generation);
             }
         }
+        self.mark_reruns(&mut applied, &forecast, &already_run);
         applied.keep()?;
         self.configuration.applied.store(Arc::new(applied));
         self.requests.requester = Some(who);

@@ -1,13 +1,16 @@
-//! Marks the services whose process is older than their configuration, such as a held service after an apply.
+//! Marks the services whose process is older than their configuration, such as a held service after an apply, and the
+//! one-shots whose result is.
 
 use std::sync::Arc;
 
 use woodward_engine::Gen;
+use woodward_engine::adopt::{SavedPath, SavedState};
 
 use super::Dispatcher;
 use super::reporting::secrets;
 use crate::record::view::{RESTART_PENDING, State};
 use crate::runtime::applied::Applied;
+use crate::runtime::apply::{Forecast, What};
 use crate::runtime::compact_view::CompactRow;
 use crate::util::secrets::hide_arguments;
 
@@ -22,6 +25,31 @@ impl Dispatcher {
             applied.remember_command(generation, hide_arguments(secrets(&plans, path), &command));
         }
         applied.mark_outdated(path, generation);
+    }
+
+    /// Records the finished one-shots that an apply runs again. They stay `done` until the changed services have stopped, so
+    /// a daemon that takes over meanwhile could not tell otherwise.
+    pub(super) fn mark_reruns(&self, applied: &mut Applied, forecast: &Forecast, already_run: &[String]) {
+        let finished_run = |path: &str| {
+            let saved = self.engine.saved(self.engine.find(path)?)?;
+            (saved.child?.state == SavedState::Done).then_some(saved.generation.0)
+        };
+        let restarted = forecast.paths.iter().filter(|path| path.what == What::Restart && !path.supervisor);
+        applied
+            .reruns
+            .extend(restarted.filter_map(|path| Some((path.path.clone(), finished_run(&path.path)?))));
+        applied.reruns.retain(|path, run| finished_run(path) == Some(*run) && !already_run.contains(path));
+    }
+
+    /// Makes a restored one-shot wait for its start if an apply has yet to run it again. Returns whether it did.
+    pub(super) fn resume_rerun(&self, saved: &mut SavedPath) -> bool {
+        let is_due = self.configuration.applied.load().reruns.get(&saved.path) == Some(&saved.generation.0);
+        let Some(child) = saved.child.as_mut().filter(|child| is_due && child.state == SavedState::Done)
+        else {
+            return false;
+        };
+        (child.state, child.wanted, child.starts) = (SavedState::Waiting, true, true);
+        true
     }
 
     /// Marks the rows that a change of the applied configuration affects, and returns that configuration.

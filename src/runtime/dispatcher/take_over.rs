@@ -17,6 +17,7 @@ use ractor::ActorProcessingErr;
 use tokio::sync::oneshot;
 use tokio::task::spawn;
 use woodward_engine::adopt::{self, Fate, SavedState};
+use woodward_engine::trial::Trial;
 use woodward_engine::{Engine, Gen, Incident, Key, Time, Verb, spec};
 
 use super::Dispatcher;
@@ -82,7 +83,11 @@ impl Dispatcher {
                     }
                 }
             }
-            saved.paths.push(kept.restore(key));
+            let mut restored = kept.restore(key);
+            if self.resume_rerun(&mut restored) {
+                trials.push((path, Trial::Next));
+            }
+            saved.paths.push(restored);
         }
         self.engine.expect_trials(trials);
         saved
