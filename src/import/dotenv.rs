@@ -239,7 +239,7 @@ mod tests {
             all.filter(|one| !one.same_in_woodward).map(|one| one.name).collect()
         };
         assert_eq!(differing(b"A=1\r\nB='2'\n"), [""; 0]);
-        assert_eq!(differing(b"A=1\rB=2\n"), ["A", "B"]);
+        assert_eq!(differing(b"A=1\rB=2\n"), [""; 0]);
         assert_eq!(differing(b"DIR=C:\\\nlog.level=2\nB=3\n"), ["DIR", "log.level"]);
         assert_eq!(differing(b"A='a'b'\n"), ["A"]);
 

@@ -111,7 +111,7 @@ mod tests {
     fn the_alert_position_survives_a_failed_update() {
         let dir = tempfile::tempdir().expect("a directory");
         set_last_alerted_seq(dir.path(), 7);
-        std::os::unix::fs::symlink("/dev/full", dir.path().join("facts.told.new")).expect("a full disk");
+        std::fs::create_dir(dir.path().join("facts.told.new")).expect("an obstacle to the update");
         set_last_alerted_seq(dir.path(), 8);
         assert_eq!(last_alerted_seq(dir.path()), Some(7));
     }
