@@ -102,6 +102,35 @@ fn a_migration_still_runs_if_the_daemon_dies_while_the_old_release_stops() {
 }
 
 #[test]
+fn a_worker_that_starts_during_a_rollback_is_not_outdated() {
+    let stubborn = |name: &str| {
+        format!(
+            "[\"sh\", \"-c\", \"trap '' TERM; echo serving; until rm {name}.go; do sleep 0.05; done 2>/dev/null\"]"
+        )
+    };
+    let (web, worker) = (stubborn("web${r}"), stubborn("w${n}-${r}"));
+    let bed = Bed::up(&format!(
+        "id = \"t\"\norder = \"dependencies\"\nvars.r = \"1\"\n\
+         [[child]]\nid = \"web\"\ncommand = {web}\nready.log = \"serving\"\nshutdown = \"1h\"\n\
+         [[child]]\nid = \"w${{n}}\"\neach.n = 2\ncommand = {worker}\nready.log = \"serving\"\nshutdown = \"1h\"\n"
+    ));
+    let wait_for = |path: &str, state: &str| bed.wait(state, |bed| bed.state(path) == state);
+    apply(&bed, &["--no-wait", "--var", "r=2"], 0);
+    wait_for("t/web", "stopping");
+    bed.write("web1.go", "");
+    wait_for("t/w0", "stopping");
+    wait_for("t/web", "up");
+    bed.client_ok(&["rollback", "--no-wait"]);
+    wait_for("t/web", "stopping");
+    bed.write("w0-1.go", "");
+    wait_for("t/w0", "up");
+    bed.write("web2.go", "");
+    bed.wait_until_up();
+    let status = bed.client_ok(&["status"]);
+    assert!(!status.contains("restart pending"), "{status}");
+}
+
+#[test]
 fn a_daemon_crash_after_a_rollback_restarts_nothing() {
     let bed = pool(3, "");
     let before = others(&bed);

@@ -241,7 +241,12 @@ impl Dispatcher {
             return;
         }
         let path = self.engine.path(path);
-        if self.table.find(&path).is_some_and(|planned| planned != key) {
+        let planned = self.table.find(&path).filter(|planned| *planned != key);
+        // An earlier key that no process was using resolves to the current plan.
+        let plans = planned.and_then(|planned| self.table.worker(key).zip(self.table.worker(planned)));
+        if plans
+            .is_some_and(|(its, now)| !crate::plan::diff::is_same(&its.plan.to_plan(), &now.plan.to_plan()))
+        {
             let mut applied = (*self.configuration.applied.load_full()).clone();
             applied.mark_outdated(&path, generation.0);
             if let Err(error) = applied.keep() {
