@@ -269,6 +269,8 @@ impl LastKnown {
             last_seen,
         };
         last.reconcile_with_processes(&run.map(woodward_keeper::noted).unwrap_or_default());
+        // The process of an `apply_first` one-shot has a path of its own, which is not a service of the tree.
+        last.rows.retain(|row| row.pid.is_some() || !row.path.ends_with("#apply"));
         if let Some(cause) = last.cause_of_failure() {
             last.rows[0].reason = Some(format!("{GAVE_UP}{cause}"));
         }

@@ -69,9 +69,10 @@ fn a_rollback_skips_failed_revisions_and_can_be_repeated() {
     let bed = start("");
     assert_eq!(bed.client(&["rollback"]).status.code(), Some(64));
     let text = apply(&bed, &["--var", "r=v2", "-m", "new checkout"], 0);
-    assert!(text.contains("revision 2 of t\n") && text.contains("--var r=v2 --save"), "{text}");
+    assert!(text.contains("revision 2 of t\n") && text.contains("/tree.toml --var r=v2 --save"), "{text}");
     apply(&bed, &[], 0);
     apply(&bed, &["--var", "r=bad"], 1);
+    assert!(!words(&bed, &["status"]).contains("--save"), "a value that has failed is not worth saving");
     assert!(bed.client_ok(&["rollback", "--dry-run"]).contains("restart 1\n"));
     bed.client_ok(&["rollback"]);
     assert!(bed.client_ok(&["rollback", "t"]).contains("already runs revision 2"));
@@ -97,6 +98,19 @@ fn a_rollback_skips_failed_revisions_and_can_be_repeated() {
     assert_eq!(bed.client(&["rollback", "--to", "6"]).status.code(), Some(64));
     assert!(words(&bed, &["status"]).contains("tree.toml, which differs from what runs"));
     bed.stop();
+}
+
+#[test]
+fn the_last_known_status_lists_a_migration_once() {
+    let mut bed =
+        start("[[child]]\nid = \"migrate\"\nkind = \"oneshot\"\napply_first = true\ncommand = \"true ${r}\"");
+    apply(&bed, &["--var", "r=v2"], 0);
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
+    let out =
+        bed.command().env_remove("WOODWARD_SOCKET").args(["status", "--all", "--state", "state"]).output();
+    let text = String::from_utf8_lossy(&out.expect("the program runs").stdout).into_owned();
+    assert!(text.contains("migrate") && !text.contains("#apply"), "{text}");
 }
 
 #[test]

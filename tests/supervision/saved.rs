@@ -159,6 +159,20 @@ fn an_outdated_variable_and_a_damaged_limit_are_repaired_without_a_daemon() {
 }
 
 #[test]
+fn a_damaged_file_is_named_even_if_the_run_state_has_an_outdated_variable() {
+    let mut bed = Bed::up(TREE);
+    bed.client_ok(&["apply", "--var", "speed=2", "--save"]);
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
+    bed.write("tree.toml", &TREE.replace("speed", "pace"));
+    bed.write("state/t.saved.json", "{");
+    bed.run(&["tree.toml"]);
+    assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
+    repair_and_run(&mut bed);
+    bed.stop();
+}
+
+#[test]
 fn a_stop_that_an_older_release_has_ended_does_not_return() {
     let mut bed = Bed::up(TREE);
     bed.client_ok(&["stop", "--save", "t/motor"]);

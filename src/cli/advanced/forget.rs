@@ -118,8 +118,12 @@ fn forget(args: &Args) -> Result<(), Failure> {
 fn forget_saved(args: &Args, tree: &str, running: &[String]) -> Result<(), Failure> {
     let names = args.vars.join(", ");
     if running.iter().any(|id| id == tree) {
-        return Err(Failure::new(Code::Failed, format!("cannot forget {names}: {tree} is running"))
-            .hint(format!("woodward apply --unset {}", args.vars.join(" --unset "))));
+        return Err(Failure::new(Code::Failed, format!("cannot forget {names}: {tree} is running")).hint(
+            format!(
+                "run woodward apply FILE --unset {}, where FILE is the tree file of {tree}",
+                args.vars.join(" --unset ")
+            ),
+        ));
     }
     let directory = args.state.clone().or(host().state).ok_or_else(|| {
         Failure::usage(format!("cannot forget {names}: there is no state directory")).hint("add --state DIR")

@@ -120,7 +120,7 @@ impl Handle {
         {
             let mut listed = describe(&machine, tree, revision);
             if listed.in_effect {
-                listed.notices = self.next_start(tree, true).await;
+                listed.notices = self.next_start(tree, revision.stage, true).await;
                 listed.notices.extend(self.changes.store.error(tree));
                 if !self.changes.store.has_state_directory() && revision.number > 1 {
                     listed.notices.push(

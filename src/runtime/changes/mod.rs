@@ -519,7 +519,7 @@ impl Handle {
             let Some(revision) = revision else { continue };
             // An apply has just read the files on disk.
             let compares_files = revision.configuration.cause != Cause::Apply;
-            for text in self.next_start(&outcome.tree, compares_files).await {
+            for text in self.next_start(&outcome.tree, revision.stage, compares_files).await {
                 let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
             }
         }

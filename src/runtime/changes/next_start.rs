@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::machine::Stage;
 use super::store::Snapshot;
 use crate::runtime::applied::Applied;
 use crate::runtime::{Handle, set};
@@ -13,11 +14,17 @@ use crate::tree::{self, Options};
 use crate::util::input::{self, hang};
 use crate::util::secrets::{HIDDEN, hide_value};
 use crate::util::values::encoding::{from_path, to_path};
+use crate::util::values::shell_quote;
 
 /// The comparison is left out if it takes longer, so that a hung disk cannot hold up `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-fn differing_variables(applied: &Applied, running: &Snapshot, next: &[(String, String)]) -> Vec<String> {
+fn differing_variables(
+    applied: &Applied,
+    running: &Snapshot,
+    next: &[(String, String)],
+    stage: Stage,
+) -> Vec<String> {
     let (now, then) =
         (running.vars(), next.iter().map(|(name, value)| (name, value)).collect::<BTreeMap<_, _>>());
     let mut names: BTreeSet<&String> = now.keys().chain(then.keys()).copied().collect();
@@ -36,19 +43,21 @@ fn differing_variables(applied: &Applied, running: &Snapshot, next: &[(String, S
             .get(*name)
             .is_none_or(|value| value.contains(HIDDEN) || values_then.get(*name) != Some(value))
     });
-    let file = match applied.sources().len() {
-        1 => String::new(),
-        _ => format!(" {}", running.source.file.display()),
-    };
+    // Without the file, the command would also change the trees of every other daemon.
+    let file = shell_quote(&[running.source.file.display().to_string()]);
     let describe = |name: &String| match now.get(name).map(|value| hide_value(name, value)) {
+        // The value of a failed revision is not one to recommend, and an apply that fails saves nothing.
+        Some(_) if matches!(stage, Stage::Failed) => format!("{name} will not keep its value after a reboot"),
         Some(value) => {
             let flag =
                 shlex::try_quote(if value.contains(HIDDEN) { "VALUE" } else { &value }).unwrap_or_default();
             format!(
-                "{name} will not keep its value after a reboot; to keep it, run woodward apply{file} --var {name}={flag} --save"
+                "{name} will not keep its value after a reboot; to keep it, run woodward apply {file} --var {name}={flag} --save"
             )
         }
-        None => format!("the next start will set {name}, which has its value from the file now"),
+        None => format!(
+            "{name} has the tree file's value now, but will get a value from --save or run --var after a reboot"
+        ),
     };
     names.into_iter().map(describe).collect()
 }
@@ -69,8 +78,9 @@ fn differing_files(running: &Snapshot) -> Option<String> {
 }
 
 impl Handle {
-    /// Returns a sentence for each way in which the next start of a tree would differ from what runs.
-    pub(super) async fn next_start(&self, tree: &str, compares_files: bool) -> Vec<String> {
+    /// Returns a sentence for each way in which the next start of a tree would differ from what runs. `stage` is
+    /// that of the revision in effect.
+    pub(super) async fn next_start(&self, tree: &str, stage: Stage, compares_files: bool) -> Vec<String> {
         let applied = self.applied.load_full();
         let (Some(command), Some(running)) = (applied.start_command(), applied.snapshot(tree)) else {
             return Vec::new();
@@ -84,7 +94,7 @@ impl Handle {
         let inputs = std::sync::Arc::new((running, self.saved.with_variables(tree, &command.vars)));
         let compare = move || {
             let (running, next) = &*inputs;
-            let mut all = differing_variables(&applied, running, next);
+            let mut all = differing_variables(&applied, running, next, stage);
             all.extend(compares_files.then(|| differing_files(running)).flatten());
             all
         };

@@ -26,6 +26,10 @@ fn quoted(path: &Path) -> String {
     shell_quote(&[path.display().to_string()])
 }
 
+fn discard_hint(file: &Path) -> String {
+    format!("restore the file from a backup, or discard its contents with: rm {}", quoted(file))
+}
+
 impl Saved {
     /// Fails if a tree's decisions cannot be read, because it might start a service that must stay stopped.
     pub(crate) fn check_readable(&self, tree: &str) -> Result<(), Failure> {
@@ -38,8 +42,7 @@ impl Saved {
             "cannot read the stops and variables saved with --save for {tree}: {}: {why}",
             file.display()
         );
-        Err(Failure::new(Code::Config, message)
-            .hint(format!("restore the file from a backup, or discard them with: rm {}", quoted(&file))))
+        Err(Failure::new(Code::Config, message).hint(discard_hint(&file)))
     }
 
     /// Returns the command that removes the saved variables with which a tree file cannot be loaded. `options` has
@@ -52,6 +55,10 @@ impl Saved {
             tree::load(file, &Options { vars, ..options.clone() }).is_err()
         };
         let saved = Some(self.with_variables(&tree, &[])).filter(|saved| fails(saved))?;
+        // These values come from the copy in the run state, and `forget` cannot edit the damaged file.
+        if let Err(failure) = self.check_readable(&tree) {
+            return Some(format!("{}; {}", failure.message, failure.hint.unwrap_or_default()));
+        }
         let wrong: Vec<_> = saved.iter().filter(|one| fails(std::slice::from_ref(one))).cloned().collect();
         // Values that are valid one by one can still be invalid together.
         let names: Vec<String> =
@@ -160,7 +167,8 @@ pub(crate) fn forget_variables(directory: &Path, tree: &str, names: &[String]) -
         let message = format!("cannot forget the saved variables of {tree}: {}: {error}", file.display());
         Failure::new(Code::Failed, message)
     };
-    let mut decisions = files::read(directory, tree).map_err(cannot)?;
+    let mut decisions =
+        files::read(directory, tree).map_err(|error| cannot(error).hint(discard_hint(&file)))?;
     if let Some(name) = names.iter().find(|name| !decisions.contains_key(&format!("var/{name}"))) {
         let message = format!("cannot forget {name}: {} has no such variable", file.display());
         return Err(Failure::usage(message).hint("if the tree was run with --state DIR, add that option"));
