@@ -115,6 +115,20 @@ pub(crate) fn with_history_hint(failure: Failure, state: Option<&Path>, elsewher
     )
 }
 
+/// Adds to the hint of a missing daemon what to do about the processes that `known` trees have left running.
+pub(crate) fn with_leftovers_hint(failure: Failure, known: &[LastKnown]) -> Failure {
+    let alive = known.iter().filter(|last| LastKnown::count_live_processes(&last.rows) > 0);
+    let trees: Vec<&str> = alive.filter_map(|last| last.rows.first()).map(|root| &*root.path).collect();
+    if trees.is_empty() || failure.code != Code::NoDaemon {
+        return failure;
+    }
+    let earlier = failure.hint.as_ref().map(|hint| format!("{hint}. ")).unwrap_or_default();
+    failure.hint(format!(
+        "{earlier}Services of {} are still running: if their woodward was killed, woodward run FILE takes them over, and woodward sweep FILE stops them",
+        trees.join(", ")
+    ))
+}
+
 /// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read, and
 /// the events before the last run of each tree may be missing.
 pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<LastKnown> {

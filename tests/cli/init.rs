@@ -37,6 +37,18 @@ fn the_command_runs_with_exactly_the_given_arguments() {
 }
 
 #[test]
+fn python_gets_its_variables_and_its_output_reaches_the_log() {
+    let mut bed = Bed::new();
+    let script = "import os, time; print(os.environ['WORD']); time.sleep(1000)";
+    check(&bed, &["init", "-o", "tree.toml", "--", "WORD=hello", "python3", "-c", script], 0, &[]);
+    bed.run_with(&["tree.toml"], |command| command.env_remove("PYTHONUNBUFFERED"));
+    bed.wait("the line", |bed| {
+        String::from_utf8_lossy(&bed.client(&["logs", "app"]).stdout).contains(" hello\n")
+    });
+    bed.stop();
+}
+
+#[test]
 fn a_quoted_command_line_gets_a_shell_only_if_it_needs_one() {
     let bed = Bed::new();
     for (id, line, written) in

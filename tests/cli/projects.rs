@@ -51,6 +51,7 @@ fn projects_run_side_by_side_and_none_starts_twice() {
         String::from_utf8_lossy(&out.stderr).into_owned()
     };
     woodward(&["run", "-d", "shop.toml"], 0);
+    assert!(woodward(&["run", "-d", "shop.toml"], 75).contains("woodward apply FILE"));
     woodward(&["run", "-d", "wiki.toml"], 0);
     assert_eq!(woodward(&["shutdown", "wiki"], 0), "");
     woodward(&["is-up", "shop"], 0);
@@ -58,6 +59,23 @@ fn projects_run_side_by_side_and_none_starts_twice() {
     woodward(&["apply", "wiki.toml", "--socket", &socket], 0);
     assert!(woodward(&["run", "-d", "wiki.toml"], 75).contains("cannot run wiki: it is already running"));
     assert_eq!(woodward(&["shutdown", "wiki", "shop"], 0), "");
+}
+
+#[test]
+fn the_hints_lead_to_sweep_after_woodward_was_killed() {
+    let mut bed = with_two_projects();
+    bed.settings(&format!("trees = {:?}\n", bed.path().join("none")));
+    bed.run(&["shop.toml"]);
+    bed.wait_until_up();
+    bed.kill_keeper();
+    bed.wait("the hint", |bed| {
+        let said = bed.client(&["status", "--state", "state"]).stderr;
+        String::from_utf8_lossy(&said).contains("Services of shop are still running")
+    });
+    check(&bed, &["sweep"], 64, &["cannot sweep: no tree file given", "woodward sweep FILE"]);
+    check(&bed, &["sweep", "shop.toml", "--state", "state"], 0, &["1 process stopped"]);
+    bed.wait("the daemon to exit", |bed| bed.leftovers().is_empty());
+    assert!(!check(&bed, &["status", "--state", "state"], 69, &[]).contains("sweep"));
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
     }
     let (name, ids) = match known_tree(&args) {
         Some(id) => (id.clone(), Some(vec![id])),
-        None => (run::state_name(&mut args.trees)?, run::tree_ids(&args.trees)),
+        None => (state_name(&mut args.trees)?, run::tree_ids(&args.trees)),
     };
     let places = places_of(&name, &args)?;
     lost_state::recover(&places, host().has_sessions() && args.state.is_none(), &format!("sweep {name}"))?;
@@ -69,6 +69,17 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+/// Like [`run::state_name`], but does not advise `woodward run` to an operator who wants to stop services.
+fn state_name(trees: &mut Trees) -> Result<String, Failure> {
+    run::state_name(trees).map_err(|failure| match failure.code {
+        Code::Usage if trees.files.is_empty() => {
+            Failure::usage(failure.message.replacen("cannot run", "cannot sweep", 1))
+                .hint("name a tree file or the id of a tree: woodward sweep FILE")
+        }
+        _ => failure,
+    })
 }
 
 /// Returns the argument if it is the ID of a tree instead of a file. The tree file may no longer exist.

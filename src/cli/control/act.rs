@@ -191,7 +191,7 @@ fn send_one(
     }
     let mut printer = ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
     let mut along = Vec::new();
-    client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
+    let streamed = client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         let printed = printer.step(&step, clock::wall());
         wait::print(&if args.json { format!("{text}\n") } else { printed });
@@ -200,7 +200,11 @@ fn send_one(
             along = goes_along;
         }
         Ok(())
-    })?;
+    });
+    if streamed.is_err() && !args.json {
+        wait::print(&printer.close_line());
+    }
+    streamed?;
     Ok((along, printer.finish()))
 }
 

@@ -59,13 +59,23 @@ fn init(args: &Args) -> Result<Code, Failure> {
     };
     let name = file.to_string_lossy();
     let name = shlex::try_quote(&name).unwrap_or_default();
-    let text = |command: &str| text(&id, &directory, command);
+    let is_python = |word: &str| word.contains("python") || word.ends_with(".py");
+    let environment = match args.command.iter().flat_map(|line| line.split(' ')).any(is_python) {
+        true => "\nenvironment = { PYTHONUNBUFFERED = \"1\" }   # otherwise Python holds back its output",
+        false => "",
+    };
+    let text = |command: &str| text(&id, &directory, &format!("{command}{environment}"));
     let text = match &args.command[..] {
         [] => text("\"sleep infinity\"   # your program; it must stay in the foreground"),
         // A whole command line in quotes is split when the tree is read, unless it needs a shell.
         [line] if line.contains(' ') && !Path::new(line).is_file() => {
             let split = text(&write::string(line));
             if check(&split).is_ok() { split } else { text(&write::list(["sh", "-c", line])) }
+        }
+        // Only a shell understands a leading `NAME=value`, and `env` does the same without one.
+        [first, _, ..] if first.contains('=') && !Path::new(first).is_file() => {
+            let arguments: Vec<String> = ["env".to_owned()].into_iter().chain(args.command.clone()).collect();
+            text(&write::list(&arguments[..]))
         }
         arguments => text(&write::list(arguments)),
     };

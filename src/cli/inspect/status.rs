@@ -342,7 +342,7 @@ fn show_last_known(
         None if args.json => json(&merged(known.iter().map(LastKnown::report)))?,
         None => summarize_last_known(args, &known, clock::wall()),
     };
-    Ok(StatusOutput { text, failure: Some(absent) })
+    Ok(StatusOutput { text, failure: Some(offline::with_leftovers_hint(absent, &known)) })
 }
 
 /// Formats the trees that are not running.

@@ -109,7 +109,12 @@ fn prepare(args: &mut Args) -> Result<(woodward_keeper::Config, Places), Failure
     {
         print_stderr(format_args!("woodward: the socket is {}", places.socket.display()));
     }
-    ensure_socket_is_free(&places.socket)?;
+    ensure_socket_is_free(&places.socket).map_err(|failure| match failure.code {
+        // This socket is named after the tree, so the tree is running and another socket would not help.
+        Code::TryAgain if args.socket.is_none() => failure
+            .hint("the tree is already running; see woodward status, or change it with woodward apply FILE"),
+        _ => failure,
+    })?;
     let ids = tree_ids(&args.trees);
     if args.socket.is_none() {
         ensure_trees_are_not_running(ids.as_deref().unwrap_or(std::slice::from_ref(&id)), &host)?;

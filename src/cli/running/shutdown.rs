@@ -2,6 +2,7 @@
 
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::{Problem, Step};
+use crate::control::offline;
 use crate::control::resolve::listed;
 use crate::control::target::Target;
 use crate::runtime::own_unit::Unit;
@@ -49,6 +50,10 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     let client = match args.target.client() {
         // woodward has already been shut down, which is why systemd is now stopping its unit.
         Err(failure) if failure.code == Code::NoDaemon && stops_unit.is_some() => return Ok(()),
+        Err(failure) if failure.code == Code::NoDaemon => {
+            let known = offline::last_runs(None, args.target.has_explicit_socket());
+            return Err(offline::with_leftovers_hint(failure, &known));
+        }
         client => client?,
     };
     let request = Request { message: args.message.as_deref(), no_wait: args.no_wait, json: args.json };
