@@ -344,7 +344,8 @@ fn running_units_of_a_release_survive_installing_the_current_ones() {
                 fs::copy(file, into.join(name)).expect("a unit can be put back");
             }
         });
-        let all_up = "systemctl -q is-active t t-web t-stopped t-held t-pair t-pair-first";
+        // The exit status of `is-active` would be 0 as soon as one of the units is active.
+        let all_up = "[ $(systemctl is-active t t-web t-stopped t-held t-pair t-pair-first | grep -cx active) = 6 ]";
         bed.sh("systemctl start t");
         bed.wait(all_up);
         let main = |unit: &str| bed.sh(&format!("systemctl show -P MainPID {unit}"));
@@ -357,6 +358,6 @@ fn running_units_of_a_release_survive_installing_the_current_ones() {
         bed.sh("systemctl stop t");
         assert!(!bed.succeeds("pgrep -x sleep"), "{}", bed.sh("ps ax"));
         bed.sh("systemctl start t.target");
-        assert!(bed.succeeds(all_up));
+        bed.wait(all_up);
     }
 }

@@ -126,8 +126,11 @@ impl Handle {
                 return interrupted("the tree was stopped");
             }
             has_run |= runs;
+            // A standby node runs nothing, so it may never publish a view.
+            let is_standby =
+                plan.as_ref().is_some_and(|plan| plan.failover.is_some()) && self.groups.epoch(tree) == 0;
             let progress = match has_no_reply {
-                _ if view.version == 0 => continue,
+                _ if view.version == 0 && !is_standby => continue,
                 true => progress_without_reply(&expected, &view, tree),
                 false => expected.progress(&view, is_carried_out),
             };
