@@ -345,7 +345,8 @@ fn running_units_of_a_release_survive_installing_the_current_ones() {
             }
         });
         // The exit status of `is-active` would be 0 as soon as one of the units is active.
-        let all_up = "[ $(systemctl is-active t t-web t-stopped t-held t-pair t-pair-first | grep -cx active) = 6 ]";
+        let all_up =
+            "[ $(systemctl is-active t t-web t-stopped t-held t-pair t-pair-first | grep -cx active) = 6 ]";
         bed.sh("systemctl start t");
         bed.wait(all_up);
         let main = |unit: &str| bed.sh(&format!("systemctl show -P MainPID {unit}"));

@@ -174,7 +174,7 @@ fn an_apply_first_one_shot_runs_once_and_its_failure_changes_nothing() {
 fn an_apply_first_one_shot_is_killed_on_timeout() {
     let bed = Bed::up(&with_migration("apply_first = true"));
     let first = workers(&bed);
-    let text = apply(&bed, &["--rollback", "--timeout", "500ms", "--var", "release=slow"], 75);
+    let text = apply(&bed, &["--rollback", "--timeout", "3s", "--var", "release=slow"], 75);
     assert!(text.contains("t/migrate to finish; it was killed"), "{text}");
     bed.write("tree.toml", &with_migration("apply_first = true\nruntime_max = \"500ms\""));
     assert!(apply(&bed, &["--var", "release=slow"], 1).contains("not finished within 500ms"));

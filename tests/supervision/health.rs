@@ -138,7 +138,9 @@ fn watchdog_service(id: &str, keys: &str) -> String {
              if os.path.exists('trigger-' + g): say(b'WATCHDOG=trigger'); time.sleep(1000)\n    \
              f.seek(0); f.write(str(n)); f.flush()\n    \
              time.sleep(0.05)\n";
-    format!("[[child]]\nid = \"{id}\"\ncommand = [\"python3\", \"-c\", {text:?}]\n{keys}\n")
+    // The watchdog starts at readiness, because Python can take seconds to start on a busy machine.
+    let ready = "ready.file = \"usec\"";
+    format!("[[child]]\nid = \"{id}\"\ncommand = [\"python3\", \"-c\", {text:?}]\n{ready}\n{keys}\n")
 }
 
 fn beats(bed: &Bed) -> u64 {
