@@ -47,128 +47,171 @@ pub(in crate::cli) fn send_and_follow(
 ) -> Result<Code, Failure> {
     let mut worst = Code::Done;
     for endpoint in endpoints {
-        let style = Style::for_stdout();
-        let mut printer: Option<ProgressPrinter> = None;
-        let mut forecasts: Vec<Forecast> = Vec::new();
-        let mut running: Vec<(String, bool)> = Vec::new();
-        let mut inactive: Vec<(String, String)> = Vec::new();
-        let mut revisions = BTreeMap::new();
-        let (mut is_rolling_back, mut has_outcome) = (false, false);
+        let mut follower = Follower::new(endpoint, uri, output, wait);
         wait.waiting_for("the daemon to read the tree files and run `before_apply`, after any earlier apply");
         let streamed = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |json| {
             let step: Step = serde_json::from_str(json).map_err(|error| invalid_response(&error))?;
-            has_outcome |= matches!(step, Step::Outcome { .. });
-            if let Step::Fact(fact) = &step
-                && let (true, Some(number)) = (fact.flag(FOLLOWED), fact.number("revision"))
-            {
-                revisions.insert(fact.path.split('/').next().unwrap_or_default().to_owned(), number);
-            }
-            let text = match step {
-                Step::Forecast(forecast) => {
-                    let mut text = printer.as_mut().map(ProgressPrinter::close_line).unwrap_or_default();
-                    if forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !is_rolling_back {
-                        is_rolling_back = true;
-                        text.push_str("the apply failed; rolling back\n");
-                    }
-                    if output.several_trees {
-                        text.push_str(&format!("{}:\n", forecast.tree));
-                    }
-                    text.push_str(&format_forecast(&forecast));
-                    forecasts.push(forecast);
-                    wait.waiting_for_paths(
-                        &endpoint.socket,
-                        forecasts.iter().map(|one| one.tree.clone()).collect(),
-                    );
-                    style.for_locale(&text)
-                }
-                Step::Fact(fact) if fact.flag(apply_first::KEY) => {
-                    wait.waiting_for(format!("{} to finish", fact.path));
-                    style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
-                }
-                Step::Fact(fact) if fact.flag(FOLLOWED) || fact.flag(NOTICE) => {
-                    let open = printer.as_mut().map(ProgressPrinter::close_line).unwrap_or_default();
-                    let label = if fact.flag(NOTICE) { "note: " } else { "" };
-                    style.for_locale(&format!("{open}{label}{}\n", printable(&fact.text)))
-                }
-                step => {
-                    let path = endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
-                    let printer = printer
-                        .get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
-                    // Without a heading, the lines would appear to come from the release that was just restored.
-                    let heading = match &step {
-                        Step::Outcome { lines, .. } if is_rolling_back && !lines.is_empty() => {
-                            style.for_locale(&printer.close_line()) + "last output of the failed release:\n"
-                        }
-                        _ => String::new(),
-                    };
-                    let text = heading + &printer.step(&step, clock::wall());
-                    match step {
-                        Step::Outcome { path, row: Some(row), problem, .. }
-                            if output.wait && row.state == State::Up =>
-                        {
-                            // A running root does not mean that its services are up, so the summary is made below.
-                            let text =
-                                text.strip_suffix(&format!("{path} is up\n")).unwrap_or(&text).to_owned();
-                            running.push((path, problem.is_none()));
-                            text
-                        }
-                        Step::Outcome { path, problem: None, .. } if output.wait && !output.json => {
-                            // The tree may be a failover group that runs elsewhere, which is looked up below.
-                            let last = text.trim_end().rfind('\n').map_or(0, |at| at + 1);
-                            inactive.push((path, text[last..].to_owned()));
-                            text[..last].to_owned()
-                        }
-                        // A standby node has no row for the tree.
-                        Step::Outcome { path, row: None, problem: None, .. } if !uri.contains("&remove=") => {
-                            text.replace(
-                                &format!("{path} is gone"),
-                                &format!("{path} does not run on this host now"),
-                            )
-                        }
-                        _ => text,
-                    }
-                }
-            };
+            let text = follower.step(step);
             wait::print(&if output.json { format!("{json}\n") } else { text });
             Ok(())
         });
-        if let Some(digest) = forecasts
-            .last()
-            .and_then(|last| last.digest.as_ref())
-            .filter(|_| !output.json && uri.starts_with("/v1/apply"))
-        {
-            wait::print(&format!("to apply exactly this, add --expect {digest}\n"));
-        }
-        for (tree, succeeded) in running.iter().filter(|_| !output.json) {
-            let forecast = forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
-            wait::print(&style.for_locale(&final_summary(client, endpoint, tree, forecast)));
-        }
-        for (tree, summary) in inactive {
-            let elsewhere = locate_remote(client, endpoint, &tree);
-            let standby = |(_, line)| format!("applied on this standby node only; {line}\n");
-            wait::print(&elsewhere.map_or(summary, standby));
-        }
+        follower.print_summaries(client);
         // A failure in one daemon must not keep the request from reaching the others.
-        let ended = match streamed {
-            Ok(()) if printer.is_none() && !uri.contains("dry_run=true") => {
-                let error = "cannot get the result of apply: lost the connection to the daemon";
-                Err(Failure::new(Code::TryAgain, error)
-                    .hint("repeat the command, which is safe, or check woodward revisions"))
-            }
-            Ok(()) => printer.map_or(Ok(()), ProgressPrinter::finish),
-            Err(problem) => Err(problem.into()),
-        };
-        // Only the daemon that was lost could report whether the variables were saved, or what became of other trees.
-        let is_known =
-            !revisions.is_empty() && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
-        let can_follow = is_known && !has_outcome && output.wait && !uri.contains("&save=true");
-        let followed = can_follow.then(|| follow_again(client, endpoint, &revisions, output)).flatten();
-        if let Err(failure) = followed.unwrap_or(ended) {
+        if let Err(failure) = follower.finish(client, streamed.map_err(Into::into)) {
             failure.report();
             worst = if worst == Code::Done { failure.code } else { worst };
         }
     }
     Ok(worst)
+}
+
+/// Follows the response of one daemon.
+struct Follower<'a> {
+    endpoint: &'a Endpoint,
+    uri: &'a str,
+    output: &'a Output,
+    wait: &'a WaitMonitor,
+    style: Style,
+    printer: Option<ProgressPrinter>,
+    forecasts: Vec<Forecast>,
+    /// The trees that run, each with whether its change has succeeded.
+    running: Vec<(String, bool)>,
+    /// The trees that do not run here, each with its summary.
+    inactive: Vec<(String, String)>,
+    revisions: BTreeMap<String, u64>,
+    is_rolling_back: bool,
+    has_outcome: bool,
+}
+
+impl<'a> Follower<'a> {
+    fn new(endpoint: &'a Endpoint, uri: &'a str, output: &'a Output, wait: &'a WaitMonitor) -> Follower<'a> {
+        Follower {
+            endpoint,
+            uri,
+            output,
+            wait,
+            style: Style::for_stdout(),
+            printer: None,
+            forecasts: Vec::new(),
+            running: Vec::new(),
+            inactive: Vec::new(),
+            revisions: BTreeMap::new(),
+            is_rolling_back: false,
+            has_outcome: false,
+        }
+    }
+
+    /// Takes note of a step, and returns its text.
+    fn step(&mut self, step: Step) -> String {
+        self.has_outcome |= matches!(step, Step::Outcome { .. });
+        if let Step::Fact(fact) = &step
+            && let (true, Some(number)) = (fact.flag(FOLLOWED), fact.number("revision"))
+        {
+            self.revisions.insert(fact.path.split('/').next().unwrap_or_default().to_owned(), number);
+        }
+        match step {
+            Step::Forecast(forecast) => self.forecast(forecast),
+            Step::Fact(fact) if fact.flag(apply_first::KEY) => {
+                self.wait.waiting_for(format!("{} to finish", fact.path));
+                self.style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
+            }
+            Step::Fact(fact) if fact.flag(FOLLOWED) || fact.flag(NOTICE) => {
+                let open = self.close_line();
+                let label = if fact.flag(NOTICE) { "note: " } else { "" };
+                self.style.for_locale(&format!("{open}{label}{}\n", printable(&fact.text)))
+            }
+            step => self.progress(step),
+        }
+    }
+
+    fn close_line(&mut self) -> String {
+        self.printer.as_mut().map(ProgressPrinter::close_line).unwrap_or_default()
+    }
+
+    fn forecast(&mut self, forecast: Forecast) -> String {
+        let mut text = self.close_line();
+        if self.forecasts.iter().any(|earlier| earlier.tree == forecast.tree) && !self.is_rolling_back {
+            self.is_rolling_back = true;
+            text.push_str("the apply failed; rolling back\n");
+        }
+        if self.output.several_trees {
+            text.push_str(&format!("{}:\n", forecast.tree));
+        }
+        text.push_str(&format_forecast(&forecast));
+        self.forecasts.push(forecast);
+        let trees = self.forecasts.iter().map(|one| one.tree.clone()).collect();
+        self.wait.waiting_for_paths(&self.endpoint.socket, trees);
+        self.style.for_locale(&text)
+    }
+
+    fn progress(&mut self, step: Step) -> String {
+        let (output, style) = (self.output, self.style);
+        let path = self.endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
+        let printer =
+            self.printer.get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
+        // Without a heading, the lines would appear to come from the release that was just restored.
+        let heading = match &step {
+            Step::Outcome { lines, .. } if self.is_rolling_back && !lines.is_empty() => {
+                style.for_locale(&printer.close_line()) + "last output of the failed release:\n"
+            }
+            _ => String::new(),
+        };
+        let text = heading + &printer.step(&step, clock::wall());
+        match step {
+            Step::Outcome { path, row: Some(row), problem, .. } if output.wait && row.state == State::Up => {
+                // A running root does not mean that its services are up, so the summary is made later.
+                let text = text.strip_suffix(&format!("{path} is up\n")).unwrap_or(&text).to_owned();
+                self.running.push((path, problem.is_none()));
+                text
+            }
+            Step::Outcome { path, problem: None, .. } if output.wait && !output.json => {
+                // The tree may be a failover group that runs elsewhere, which is looked up later.
+                let last = text.trim_end().rfind('\n').map_or(0, |at| at + 1);
+                self.inactive.push((path, text[last..].to_owned()));
+                text[..last].to_owned()
+            }
+            // A standby node has no row for the tree.
+            Step::Outcome { path, row: None, problem: None, .. } if !self.uri.contains("&remove=") => {
+                text.replace(&format!("{path} is gone"), &format!("{path} does not run on this host now"))
+            }
+            _ => text,
+        }
+    }
+
+    fn print_summaries(&mut self, client: &Client) {
+        let (endpoint, is_text) = (self.endpoint, !self.output.json);
+        let digest = self.forecasts.last().and_then(|last| last.digest.as_ref());
+        if let Some(digest) = digest.filter(|_| is_text && self.uri.starts_with("/v1/apply")) {
+            wait::print(&format!("to apply exactly this, add --expect {digest}\n"));
+        }
+        for (tree, succeeded) in self.running.iter().filter(|_| is_text) {
+            let forecast = self.forecasts.iter().rfind(|forecast| *succeeded && forecast.tree == *tree);
+            wait::print(&self.style.for_locale(&final_summary(client, endpoint, tree, forecast)));
+        }
+        for (tree, summary) in self.inactive.drain(..) {
+            let elsewhere = locate_remote(client, endpoint, &tree);
+            let standby = |(_, line)| format!("applied on this standby node only; {line}\n");
+            wait::print(&elsewhere.map_or(summary, standby));
+        }
+    }
+
+    /// Returns the result of the request. If the response was cut off, it asks the next daemon.
+    fn finish(self, client: &Client, streamed: Result<(), Failure>) -> Result<(), Failure> {
+        let Follower { endpoint, uri, output, printer, forecasts, revisions, has_outcome, .. } = self;
+        let ended = streamed.and_then(|()| match printer {
+            None if !uri.contains("dry_run=true") => {
+                let error = "cannot get the result of apply: lost the connection to the daemon";
+                Err(Failure::new(Code::TryAgain, error)
+                    .hint("repeat the command, which is safe, or check woodward revisions"))
+            }
+            printer => printer.map_or(Ok(()), ProgressPrinter::finish),
+        });
+        // Only the daemon that was lost could report whether the variables were saved, or what became of other trees.
+        let is_known =
+            !revisions.is_empty() && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
+        let can_follow = is_known && !has_outcome && output.wait && !uri.contains("&save=true");
+        can_follow.then(|| follow_again(client, endpoint, &revisions, output)).flatten().unwrap_or(ended)
+    }
 }
 
 /// Waits for the stored outcome of a revision, after the connection that was to report it has been lost. Returns `None` if
