@@ -58,10 +58,10 @@ const scenarios = {
     await facts.filter({ hasText: /pid \d+/, hasNotText: pid }).waitFor();
     await page.locator(".why").getByText("mirror is <b>moved</b>").first().waitFor();
     await button(page, /Change limits/).click();
-    await page.getByLabel("Memory throttling threshold").fill("64 megs");
+    await page.getByLabel("Memory limit").fill("64 megs");
     await page.keyboard.press("Enter");
     await dialog(page).getByRole("alert").waitFor();
-    await page.getByLabel("Memory throttling threshold").fill("64M");
+    await page.getByLabel("Memory limit").fill("64M");
     await confirmDialog(page);
     await page.getByText("64M, set at runtime; the tree file has nothing").waitFor();
     await page.getByRole("link", { name: "Usage" }).click();
