@@ -245,8 +245,8 @@ mod tests {
 
         let is_same =
             |bytes: &[u8]| is_same_for_foreman(&crate::import::text::decode(bytes).expect("text"), bytes);
-        assert!(is_same(b"A=1\r\nB='2'\n"));
-        assert!(!is_same(b"A=1 \n") && !is_same(b"A='1' \n") && !is_same(b"A=1\rB=2\n"));
+        assert!(is_same(b"A=1\r\nB='2'\n") && is_same(b"A=1\rB=2\n"));
+        assert!(!is_same(b"A=1 \n") && !is_same(b"A='1' \n"));
     }
 
     #[test]
