@@ -4,7 +4,8 @@
 //!
 //! After each kill, stable services must have the same PID and generation, operator commands must still be in
 //! effect, and no counter may have decreased. At the end, no generation may have been used twice and no
-//! service may have run twice at once. Every crash must have been counted once, and no process may be left.
+//! service may have run twice at once. Every crash must have been counted once, unless a dependency was to blame,
+//! and no process may be left.
 //!
 //! `WOODWARD_SEED` sets the first seed, and `WOODWARD_KILLS` the number of kills. The keeper waits a second
 //! before it restarts a daemon that dies often, so several trees run in parallel.
@@ -33,6 +34,8 @@ struct TreeRoles {
     steady: Vec<String>,
     /// Services that crash and restart without their siblings, as pairs of supervisor and service.
     crashing_alone: Vec<(String, String)>,
+    /// Supervisors with a crashing child that has a dependency. Its crash may be charged to that dependency, and is then not counted.
+    with_dependents: Vec<String>,
     held: Option<String>,
     stopped: Option<String>,
     done: Vec<String>,
@@ -100,6 +103,9 @@ fn random_tree(random: &mut Random) -> (String, TreeRoles) {
                 }
                 _ => String::new(),
             };
+            if crashes && !after.is_empty() {
+                known.with_dependents.push(format!("t/s{s}"));
+            }
             let _ = write!(
                 text,
                 "[[child.child]]\nid = \"c{c}\"\ncommand = {}\n{condition}{after}{}",
@@ -219,7 +225,8 @@ fn kill_daemon_repeatedly(seed: u64, kills: u64) {
                 assert!(is >= was, "{path}: {key} {was} became {is} after {place}");
             }
             let (was, is) = (restarts_in_window(&before, path), restarts_in_window(&after, path));
-            assert!(is >= was, "{path}: used {was} became {is} after {place}");
+            let is_kept = is >= was || known.with_dependents.contains(path);
+            assert!(is_kept, "{path}: used {was} became {is} after {place}");
         }
         before = after;
     }
@@ -251,7 +258,9 @@ fn kill_daemon_repeatedly(seed: u64, kills: u64) {
     for above in supervisors {
         let own = known.crashing_alone.iter().filter(|(of, _)| of == above);
         let restarts: u64 = own.map(|(_, path)| number(&last, path, "restarts")).sum();
-        assert_eq!(restarts_in_window(&last, above), restarts, "restarts counted by {above}\n{place}");
+        let counted = restarts_in_window(&last, above);
+        let is_right = counted == restarts || (counted < restarts && known.with_dependents.contains(above));
+        assert!(is_right, "{above} counted {counted} of {restarts} restarts\n{place}");
     }
     bed.stop();
 }
