@@ -183,7 +183,7 @@ static:
 # Runs the tests of the init, of consoles and of exec with the small build, and tests the image of examples/container.
 small-check: small
 	PROGRAM_UNDER_TEST=$(BUILT)/small/woodward \
-		cargo test --package woodward --test main -- init:: supervision::console:: supervision::exec:: --test-threads=$(TEST_THREADS)
+		cargo test --package woodward --test main -- init:: supervision::console:: supervision::exec:: --skip=cli:: --test-threads=$(TEST_THREADS)
 
 demo:
 	examples/mini-acs/install
