@@ -45,9 +45,10 @@ restart   = "temporary"
 shutdown  = "50s"
 container = { engine = "ENGINE", image = "localhost/small", network = "none", mounts = ["${dir}:/test"] }
 
+# runc starts threads inside the container before it runs the command, and sometimes fails under a limit of a few tasks.
 [[child]]
 id        = "busy"
-tasks_max = 4
+tasks_max = 40
 command   = ["sh", "-c", """
 trap exit TERM
 busybox head -c 60000000 /dev/zero >/dev/shm/held
@@ -85,7 +86,7 @@ container = false
     let is_held =
         |bytes: &Value| bytes.as_u64().is_some_and(|bytes| (60_000_000..72_000_000).contains(&bytes));
     assert!(is_held(&used["memory"]), "{used}");
-    assert!(used["cpu_us"].as_u64() >= Some(450_000) && used["tasks_max"] == 4, "{used}");
+    assert!(used["cpu_us"].as_u64() >= Some(450_000) && used["tasks_max"] == 40, "{used}");
     let shown = get("show/t/busy")["memory"].clone();
     assert!(is_held(&shown["bytes"]), "{shown}");
     wait::until("the container's limit", || usage("t/option")["memory_max"] == 30 << 20);
