@@ -17,6 +17,7 @@ use crate::record::steady::steady;
 use crate::record::{format, history, history_tail};
 pub(crate) use crate::runtime::view::blank;
 use crate::runtime::view::{Held, Kind, Row, State};
+use crate::util::input;
 use crate::util::report::{Code, Failure};
 
 /// A tree that has not been seen for this long (in milliseconds) is no longer reported as missing or failed.
@@ -67,9 +68,18 @@ fn read_trees(
     let trees = target::host()
         .kept(state)
         .into_values()
+        .chain(state.into_iter().flat_map(embedded_histories))
         .filter_map(|kept| Some(LastKnown::split_by_tree(read(&kept)?, kept.run.as_deref())))
         .flatten();
     one_per_tree(trees)
+}
+
+/// Returns the histories of programs that embed a tree. They choose their own directory, which may be `state` or be in it.
+fn embedded_histories(state: &Path) -> impl Iterator<Item = Kept> + use<> {
+    let directories = input::list(state).unwrap_or_default().into_iter().chain([state.to_owned()]);
+    directories
+        .filter(|directory| history::history_file(directory).is_file())
+        .map(|directory| Kept { history: Some(directory), run: None })
 }
 
 /// Combines what several histories know about one tree, which happens after its daemon's first tree has changed. The latest

@@ -1,20 +1,25 @@
 //! Runs a ractor actor of the program as a task.
 //!
 //! ractor reports why an actor has exited only to a supervising actor, so each run has a small [`Observer`]
-//! that passes those reports on. The task returns only when the actor is gone, even if it is killed. The next
-//! run therefore finds the actor's name free and its state dropped.
+//! that passes those reports on. The task returns only when the actor and its linked actors are gone, even if it is
+//! killed. The next run therefore finds their names free and the actor's state dropped.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, ActorRuntime, SpawnErr, SupervisionEvent};
 use tokio::sync::mpsc;
 
 use super::child::{Child, Routine};
+use super::linked::{Links, Tracked};
 use super::{ActorHandle, Context, Outcome, Task};
 
 /// How long `pre_start` and `post_start` may take by default.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long linked actors may delay the report of an exit that was not requested. The next run still waits for them.
+const LINKED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The exit reasons that ractor gives an actor that was killed, or whose runtime has shut down.
 const KILLED: [&str; 2] = ["killed", "actor_task_cancelled"];
@@ -28,12 +33,13 @@ impl Child<Routine> {
     /// | has finished `pre_start` and `post_start` | It is ready. The limit is 60 s, and [`notifies`](Child::notifies) sets another one. [`ready`](Child::ready) replaces the condition. |
     /// | returns an error or panics, in any of its methods | It has crashed. The error with its sources, or the panic message, is the cause. |
     /// | is killed with `ActorCell::kill` | It has crashed. |
-    /// | stops or drains on its own, with any reason | It has exited normally. |
+    /// | stops because a linked actor has failed, as ractor's default handler does | It has crashed, and that failure is the cause. |
+    /// | stops or drains on its own for another reason | It has exited normally. |
     /// | is to be stopped | It finishes the current message and runs `post_stop`. The rest of its mailbox is dropped. |
     /// | exceeds its [shutdown timeout](Child::shutdown) | It is killed at its next `.await`, without `post_stop`. |
     ///
-    /// A restart begins only when the previous actor's state has been dropped and its name is free, so two
-    /// actors never hold the same device. If the previous actor blocks its thread, the new start waits for it.
+    /// A restart begins only when the previous actor's state has been dropped, its name is free and its linked actors
+    /// have exited, so two actors never hold the same device. If one of them blocks its thread, the new start waits for it.
     ///
     /// For a [watchdog](Child::watchdog), pass a clone of the [`Context`] to the actor and call
     /// [`Context::alive`] from a handler. For a health check, see [`ActorHandle::check`]. `status` shows the
@@ -106,7 +112,7 @@ where
     A: Actor,
     C: Fn(&Context) -> (A, A::Arguments) + Send + Sync + 'static,
 {
-    let (handle, create) = (handle.clone(), std::sync::Arc::new(create));
+    let (handle, create) = (handle.clone(), Arc::new(create));
     move |task| {
         let (handle, create) = (handle.clone(), create.clone());
         Box::pin(async move { run(&task, &handle, &*create).await })
@@ -131,8 +137,13 @@ async fn run<A: Actor>(
         return Ok(());
     }
     let (actor, arguments) = create(task);
-    let (actor, starting) =
-        ActorRuntime::spawn_linked_instant(slot.name(), actor, arguments, observer.get_cell())?;
+    let links = Arc::<Links>::default();
+    let (actor, starting) = ActorRuntime::spawn_linked_instant(
+        slot.name(),
+        Tracked(actor, links.clone()),
+        arguments,
+        observer.get_cell(),
+    )?;
     let cell = KillOnDrop(actor.get_cell());
     let life = async {
         // ractor's own text calls every failed start a panic.
@@ -149,7 +160,12 @@ async fn run<A: Actor>(
                 Some(SupervisionEvent::ActorFailed(_, error)) => break Err(error),
                 Some(SupervisionEvent::ActorTerminated(_, _, reason)) => {
                     let is_killed = reason.is_some_and(|reason| KILLED.contains(&reason.as_str()));
-                    break if is_killed { Err("the actor was killed".into()) } else { Ok(()) };
+                    let cause = if is_killed {
+                        Some("the actor was killed".to_owned())
+                    } else {
+                        links.take_failure()
+                    };
+                    break cause.map_or(Ok(()), |cause| Err(cause.into()));
                 }
                 Some(_) => {}
                 None => break Err("the actor's ractor supervisor was stopped".into()),
@@ -170,6 +186,7 @@ async fn run<A: Actor>(
             }
         }
         slot.withdraw();
+        links.add(&cell.0);
         cell.0.kill();
         std::future::pending().await
     };
@@ -177,6 +194,29 @@ async fn run<A: Actor>(
         outcome = life => outcome,
         outcome = relay => outcome,
     };
+    slot.withdraw();
+    let give_up = async {
+        tokio::select! {
+            biased;
+            () = task.aborted() => {}
+            () = task.stopped() => task.aborted().await,
+            () = tokio::time::sleep(LINKED_TIMEOUT) => return,
+        }
+        links.kill();
+        std::future::pending().await
+    };
+    let are_gone = tokio::select! {
+        biased;
+        () = links.wait() => true,
+        () = give_up => false,
+    };
+    if !are_gone {
+        tokio::spawn(async move {
+            links.kill();
+            links.wait().await;
+            drop(slot);
+        });
+    }
     // A kill that the supervisor requested is not a failure of the actor.
     if task.is_aborted() { Ok(()) } else { outcome }
 }

@@ -58,7 +58,8 @@ impl Running {
     /// Like [`Running::wait`], but also stops the tree in order at SIGTERM or SIGINT, and returns `Ok` then. A
     /// second signal kills whatever is still running. This is the usual last line of `main`.
     ///
-    /// It installs signal handlers. From this call on, those two signals no longer terminate the program.
+    /// It installs signal handlers. From this call on, those two signals no longer terminate the program, unless a
+    /// task blocks its thread (see [`Running::stop_on_signals`]).
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, or if its supervision is lost.

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use woodward_engine::spec::{self, Children};
+
 use super::BuildError;
-use crate::plan::Plan;
+use crate::plan::{Plan, Probe, WorkerPlan};
 use crate::runtime::task::{Body, Tasks};
 use crate::tree::{self, Diagnostic, Options};
 
@@ -40,6 +42,34 @@ pub(super) fn read(file: &Path, variables: &[(&str, &str)]) -> Result<Plan, Read
     reading.plan.ok_or(ReadError { diagnostics: reading.diagnostics })
 }
 
+fn is_named(path: &str, name: &str) -> bool {
+    path == name || path.rsplit('/').next() == Some(name)
+}
+
+/// Makes the actors that have no readiness probe ready only when they have started, as they are in a tree built in code.
+pub(super) fn wait_for_actors(
+    supervisor: &mut spec::Supervisor,
+    plans: &mut [WorkerPlan],
+    actors: &[String],
+) {
+    let children = match &mut supervisor.children {
+        Children::List(list) => list.as_mut_slice(),
+        Children::Template(template) => std::slice::from_mut(&mut **template),
+    };
+    for child in children {
+        match &mut child.kind {
+            spec::Kind::Supervisor(below) => wait_for_actors(below, plans, actors),
+            spec::Kind::Worker(worker) => {
+                let plan = &mut plans[worker.key.0 as usize];
+                let is_actor = plan.task && actors.iter().any(|name| is_named(&plan.path, name));
+                if is_actor && plan.ready.is_none() && !worker.oneshot {
+                    (plan.ready, worker.ready.probe) = (Some(Probe::Notify), true);
+                }
+            }
+        }
+    }
+}
+
 /// Assigns each function in `bodies` to the task with that ID or path. Fails unless every task ends up with
 /// exactly one function.
 pub(super) fn assign_tasks(
@@ -50,8 +80,7 @@ pub(super) fn assign_tasks(
     let error = |path: &str, why: String| Err(BuildError { path: path.to_owned(), why });
     let paths = || plan.workers.iter().filter(|worker| worker.task).map(|worker| worker.path.as_str());
     for (child, body) in bodies {
-        let is_it = |path: &&str| *path == child || path.rsplit('/').next() == Some(&child);
-        let found: Vec<&str> = paths().filter(is_it).collect();
+        let found: Vec<&str> = paths().filter(|path| is_named(path, &child)).collect();
         match found[..] {
             [path] if tasks.contains(path) => {
                 return error(path, "the program defines two tasks for it".to_owned());

@@ -132,7 +132,9 @@ mod end;
 mod events;
 mod file;
 mod fingerprints;
+mod linked;
 mod running;
+mod signals;
 #[cfg(test)]
 mod tests;
 mod unsupported;
@@ -194,6 +196,8 @@ pub struct Builder {
     tree: TreeSource,
     /// The functions for the tasks of a tree file, each with the ID or path of its task.
     bodies: Vec<(String, Body)>,
+    /// The IDs or paths of those tasks that are actors.
+    actors: Vec<String>,
     tasks: Tasks,
     options: RunOptions,
     /// Receives the [`Control`] before [`Builder::start`] returns.
@@ -315,6 +319,7 @@ impl Builder {
         Builder {
             tree,
             bodies: Vec::new(),
+            actors: Vec::new(),
             tasks: Tasks::default(),
             options: RunOptions::default(),
             on_control: None,
@@ -401,8 +406,7 @@ impl Builder {
     /// Supplies a ractor actor for a `kind = "task"` child of a tree file. The actor behaves as described for
     /// [`Task::actor`].
     ///
-    /// Give the child `ready = { notify = true }` in the file, so that it is ready only when the actor has
-    /// started.
+    /// Unless the file gives the child another probe, it is ready when the actor has started.
     ///
     /// # Examples
     /// ```
@@ -418,7 +422,6 @@ impl Builder {
     ///     [[child]]
     ///     id = "counter"
     ///     kind = "task"
-    ///     ready = { notify = true }
     /// "#)?;
     /// let counter = ActorHandle::new();
     /// let running = Builder::read(&file)?.actor("counter", &counter, |_| (Counter, 0)).start().await?;
@@ -427,11 +430,13 @@ impl Builder {
     /// # Ok(()) }
     /// ```
     pub fn actor<A: ractor::Actor>(
-        self,
+        mut self,
         child: impl Into<String>,
         handle: &ActorHandle<A::Msg>,
         create: impl Fn(&Context) -> (A, A::Arguments) + Send + Sync + 'static,
     ) -> Builder {
+        let child = child.into();
+        self.actors.push(child.clone());
         self.task(child, actor::body(handle, create))
     }
 
@@ -642,10 +647,13 @@ impl Builder {
     }
 
     fn prepare(self) -> Result<Prepared, BuildError> {
-        let Builder { tree, bodies, mut tasks, options, subscribers, .. } = self;
+        let Builder { tree, bodies, actors, mut tasks, options, subscribers, .. } = self;
         let plan = match tree {
             TreeSource::Built(tree) => child::to_plan(&tree, &mut tasks)?,
-            TreeSource::Read(plan) => *plan,
+            TreeSource::Read(mut plan) => {
+                file::wait_for_actors(&mut plan.tree.root, &mut plan.workers, &actors);
+                *plan
+            }
         };
         unsupported::check(&plan)?;
         file::assign_tasks(&plan, bodies, &mut tasks)?;

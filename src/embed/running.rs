@@ -20,7 +20,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
-use tokio::io::AsyncReadExt;
 use tokio::net::UnixListener;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, spawn, spawn_blocking};
@@ -32,7 +31,6 @@ use super::{BuildError, Builder, Prepared};
 use crate::control::{BindError, ServerConfig, bind, serve};
 use crate::os::hosted::{self, KeeperError, KeeperOptions};
 use crate::os::notify::NotifyServer;
-use crate::os::stop_signals;
 use crate::os::{self, Os};
 use crate::record::view::{Kind, Row, State, View};
 use crate::record::{Places, Record, Who};
@@ -487,7 +485,9 @@ impl Running {
     /// Waits until the tree terminates on its own or this program receives SIGTERM or SIGINT, and then
     /// [stops](Running::stop) the tree. A second signal kills whatever is still running.
     ///
-    /// This installs signal handlers. From this call on, those two signals no longer terminate the program.
+    /// This installs signal handlers. From this call on, those two signals no longer terminate the program, with one
+    /// exception. If a task was abandoned because it blocks its thread, the program exits with status 143 five seconds
+    /// after the second signal and the end of the tree, because tokio cannot shut its runtime down.
     ///
     /// A tree that gives up is an `Ok` here. Prefer [`Running::wait_with_signals`], which makes it an error.
     ///
@@ -509,23 +509,10 @@ impl Running {
     /// # Ok(()) }
     /// ```
     pub async fn stop_on_signals(mut self) -> Result<TreeEnd, Lost> {
-        let Ok(mut signals) = stop_signals::subscribe() else {
-            // The program is out of descriptors. A signal then still terminates it, and the services with it.
-            let _ = self.ended().await;
-            return self.stop().await;
-        };
-        tokio::select! {
-            _ = self.ended() => return self.stop().await,
-            _ = signals.read_u8() => {}
-        }
-        let control = self.control();
-        let mut stop = pin!(self.stop());
-        tokio::select! {
-            end = &mut stop => return end,
-            _ = signals.read_u8() => {}
-        }
-        control.handle.kill_all();
-        stop.await
+        super::signals::follow(self.control()).await;
+        // `stop` returns the same result again.
+        let _ = self.ended().await;
+        self.stop().await
     }
 }
 

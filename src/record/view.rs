@@ -67,6 +67,8 @@ pub(crate) const JOB_SCHEDULE: &str = "schedule: ";
 pub(crate) const JOB_FAILED: &str = "last run failed: ";
 /// Starts the `reason` of a scheduled job that has missed a run and has not run since.
 pub(crate) const JOB_MISSED: &str = "missed ";
+/// Starts the `reason` of a scheduled job that has skipped a run, and has not finished a run in time since.
+pub(crate) const JOB_SKIPPED: &str = "skipped ";
 /// Ends the `reason` of a service whose process is older than its configuration.
 pub(crate) const RESTART_PENDING: &str = "restart pending";
 
@@ -84,6 +86,11 @@ impl Row {
     /// Returns which runs a job has missed since its last run, and why.
     pub(crate) fn job_miss(&self) -> Option<&str> {
         self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_MISSED))
+    }
+
+    /// Returns which runs a job has skipped because its previous run was still going.
+    pub(crate) fn job_skip(&self) -> Option<&str> {
+        self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_SKIPPED))
     }
 
     /// Returns whether the service's process is older than its configuration.

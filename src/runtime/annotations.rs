@@ -15,6 +15,9 @@ use crate::os::clock;
 use crate::record::condition::GAVE_UP;
 use crate::record::format::{exit, leaf, parent, signal, span};
 
+/// The reason of a child whose processes have survived SIGKILL so far.
+const STUCK: &str = "killed, but has not exited";
+
 /// The details of each path's row that are derived from facts.
 #[derive(Default)]
 pub(super) struct Annotations {
@@ -27,6 +30,8 @@ pub(super) struct Annotations {
 pub(super) struct Annotation {
     /// A short description of the last change.
     pub(super) reason: Option<String>,
+    /// The reason that [`STUCK`] has replaced, which applies again when the child has exited.
+    reason_before_stuck: Option<Box<str>>,
     /// The incident of that change, and the reason that descendants inherit, such as `restarted with redis`.
     inherited_reason: Option<(Incident, String)>,
     /// Whether the main process exited successfully and its background processes were killed.
@@ -57,6 +62,14 @@ impl Annotations {
             What::Held { .. } | What::StoppedByHand => self.set_operator(path, who.cloned()),
             What::Released | What::StartedByHand => self.set_operator(path, None),
             What::Backoff { until, .. } => self.get_or_insert(path).delay = Some(until.since(clock::now())),
+            What::Stuck if self.reason(path) != Some(STUCK) => {
+                self.get_or_insert(path).reason_before_stuck = self.reason(path).map(Box::from);
+                return self.set_reason(path, Some(STUCK.to_owned()));
+            }
+            What::Ended { .. } | What::StartFailed { .. } if self.reason(path) == Some(STUCK) => {
+                let before = self.get_or_insert(path).reason_before_stuck.take();
+                self.set_reason(path, before.map(String::from));
+            }
             What::TreeEnded { how } => return self.tree_ended(path, fact.incident, how),
             What::Starting => {
                 if let Some(cause) = self.gave_up(path) {
@@ -109,7 +122,6 @@ impl Annotations {
             }
             What::DraggedAlong { with } => format!("restarted with {}", leaf(&engine.path(with))),
             What::ByApply { .. } => error.unwrap_or("by apply").to_owned(),
-            What::Stuck => "killed, but has not exited".to_owned(),
             What::Sick => error.map_or("its health check failed".to_owned(), |why| format!("health: {why}")),
             What::StoppedByHand => by("stopped"),
             What::StartedByHand => by("started"),

@@ -98,3 +98,22 @@ fn exec_gives_a_shell_a_terminal_with_job_control() {
     drop(terminal);
     bed.stop();
 }
+
+#[test]
+fn a_long_paste_waits_for_the_service_and_arrives_whole() {
+    let command =
+        r#"["sh", "-c", "echo is ready; until [ -e go ]; do sleep 0.05; done; exec cat >received"]"#;
+    let bed = Bed::up(&format!("id = \"t\"\n[[child]]\nid = \"ioc\"\ncommand = {command}\nconsole = true\n"));
+    let text: String = (0..400).map(|number| format!("dbpf channel{number} {}\n", "0".repeat(500))).collect();
+    let file = bed.write("pasted", &text);
+    let terminal = open(&bed, "paste", ("80", "24"), "attach ioc");
+    expect(&terminal, "is ready");
+    terminal.run(&["load-buffer", &file.to_string_lossy()]);
+    terminal.run(&["paste-buffer"]);
+    wait_for(&bed, &["events", "ioc"], "typed: dbpf channel1 ");
+    bed.write("go", "");
+    bed.wait("the whole paste", |bed| bed.read("received").len() >= text.len());
+    assert!(bed.read("received") == text, "the paste was changed");
+    drop(terminal);
+    bed.stop();
+}

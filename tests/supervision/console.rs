@@ -166,3 +166,78 @@ fn invalid_requests_on_the_stream_are_refused() {
     assert!(!bed.client_ok(EVENTS).contains("typed"));
     bed.stop();
 }
+
+/// Returns a tree whose service `t/ioc` runs a Python script on a console. The script prints `is ready`.
+fn python(script: &str) -> String {
+    let command = format!("[\"python3\", \"-c\", {script:?}]");
+    format!(
+        "id = \"t\"\n[[child]]\nid = \"ioc\"\ncommand = {command}\nconsole = true\nready.log = \"is ready\"\n"
+    )
+}
+
+/// Types `keys` from a pipe, and detaches.
+fn type_keys(bed: &Bed, keys: &str) {
+    let mut typist = Background::start(bed, &["attach", "ioc"], "typist");
+    typist.0.stdin.take().expect("a pipe").write_all(keys.as_bytes()).expect("the client reads");
+    assert_eq!(typist.exit_code(), Some(0), "{}", bed.read("typist"));
+}
+
+#[test]
+fn a_sent_line_never_completes_the_line_of_another_client() {
+    let lines = "print('is ready')\nwhile True: print(f'got [{input()}]')";
+    // The second program edits its own lines, and the operator has moved the cursor to the left.
+    for (import, half) in [("", "set gain 9"), ("import readline\n", "set gain 9\x1b[D")] {
+        let bed = Bed::up(&python(&format!("{import}{lines}")));
+        for line in ["0", "1"] {
+            type_keys(&bed, half);
+            if line == "1" {
+                kill_the_daemon(&bed);
+                wait_for(&bed, &["status", "t/ioc"], "no client is attached");
+            }
+            send(&bed, line);
+            wait_for(&bed, LOGS, &format!("got [{line}]"));
+        }
+        assert!(!bed.client_ok(LOGS).contains("got [set"));
+        bed.stop();
+    }
+}
+
+#[test]
+fn sending_fails_if_the_service_does_not_erase_an_unfinished_line() {
+    let script = "import os, tty\ntty.setcbreak(0)\nprint('is ready')\n\
+                  while True: print('key', os.read(0, 1).hex())";
+    let bed = Bed::up(&python(script));
+    type_keys(&bed, "9");
+    let (code, errors) = failure(&bed.client(&["attach", "ioc", "--send", "0"]));
+    assert!(code == Some(1) && errors.contains("unfinished line"), "{code:?} {errors}");
+    type_keys(&bed, "q");
+    wait_for(&bed, LOGS, "key 71");
+    assert!(!bed.client_ok(LOGS).contains("key 30"));
+    bed.stop();
+}
+
+#[test]
+fn a_line_that_the_terminal_would_cut_is_refused() {
+    let bed = Bed::up(&python("print('is ready')\nwhile True: print('got', len(input()), 'bytes')"));
+    let (code, errors) = failure(&bed.client(&["attach", "ioc", "--send", &"x".repeat(4096)]));
+    assert!(code == Some(1) && errors.contains("longer than 4095 bytes"), "{code:?} {errors}");
+    send(&bed, &"x".repeat(4095));
+    wait_for(&bed, LOGS, "got 4095 bytes");
+    assert_eq!(bed.client_ok(LOGS).matches("got ").count(), 1);
+    bed.stop();
+}
+
+#[test]
+fn a_line_is_recorded_although_messages_interrupt_its_echo() {
+    let script = r#"
+import os, tty
+tty.setcbreak(0)
+print("is ready")
+while True:
+    key = os.read(0, 1)
+    os.write(1, key + (b"no answer from the device\n" if key == b" " else b""))"#;
+    let bed = Bed::up(&python(script));
+    send(&bed, "dbpf valve 1");
+    wait_for(&bed, EVENTS, "typed: dbpf valve 1");
+    bed.stop();
+}

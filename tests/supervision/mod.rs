@@ -17,6 +17,7 @@ mod exec;
 mod external;
 mod health;
 mod incidents;
+mod linked_actors;
 mod long_running;
 mod many;
 pub mod notify;

@@ -145,8 +145,14 @@ fn an_overlapping_run_is_skipped_queued_or_replaced() {
     bed.wait("a replaced run", |bed| bed.read("replace").starts_with("start\nstart\n"));
     bed.wait("one run each", |bed| [bed.read("skip"), bed.read("wait")] == ["start\n"; 2]);
     assert!(events(&bed, "job_failed").is_empty());
+    bed.wait("the skips to show", |bed| {
+        ["t/skip", "t/wait"].iter().all(|path| bed.row(path)["condition"] == "degraded")
+    });
+    let why = String::from_utf8_lossy(&bed.client(&["why", "t/skip"]).stdout).into_owned();
+    assert!(why.contains("it skipped the run"), "{why}");
     bed.write("go", "");
     bed.wait("the queued run", |bed| bed.read("wait").starts_with("start\nend\nstart\n"));
+    bed.wait("a run without a skip", |bed| bed.row("t/skip")["condition"] == "healthy");
     bed.stop();
 }
 
@@ -240,4 +246,84 @@ fn a_run_that_was_due_while_the_host_was_down_is_made_up_within_late() {
     });
     bed.wait("the miss to show", |bed| bed.row("t/strict")["condition"] == "degraded");
     bed.stop();
+}
+
+#[test]
+fn before_kill_runs_when_a_job_exceeds_runtime_max() {
+    let hook = "before_kill.command = [\"sh\", \"-c\", \"echo $WOODWARD_KILL_REASON >evidence\"]";
+    let bed = Bed::up(&format!(
+        "id = \"t\"\n{}runtime_max = \"1s\"\n{hook}\n",
+        job("slow", NEVER, "exec sleep 1000")
+    ));
+    // On a slow machine, a run may exceed its time before it has a process.
+    bed.wait("the evidence", |bed| {
+        assert_eq!(bed.client(&["start", "t/slow"]).status.code(), Some(1));
+        bed.read("evidence") == "runtime_max\n"
+    });
+    assert!(bed.row("t/slow")["reason"].to_string().contains("runtime_max"));
+    bed.stop();
+}
+
+#[test]
+fn progress_follows_an_offset_that_changes_with_the_host_name() {
+    // The due time of 2020 ran at once under the earlier name. That of 2021 passed while the host was down.
+    let schedule = |at: &str| format!("{{ at = \"{at} UTC\", spread = \"30d\", late = \"infinity\" }}");
+    let (ran, missed) = (
+        job("ran", &schedule("2020-01-01"), "echo >>again"),
+        job("missed", &schedule("2021-01-01"), "echo >>runs"),
+    );
+    let mut bed = Bed::new();
+    bed.write("t.toml", &format!("id = \"t\"\n{ran}{missed}"));
+    let directory = bed.path().join("state/t/history/jobs");
+    let files = || {
+        let all = std::fs::read_dir(&directory).into_iter().flatten().flatten().map(|entry| entry.path());
+        all.filter(|file| file.extension().is_some_and(|end| end == "json"))
+    };
+    bed.run(&["t.toml"]);
+    bed.wait("the progress to be saved", |_| files().count() == 2);
+    bed.client_ok(&["shutdown"]);
+    assert!(bed.wait_for_exit().success());
+
+    let _ = std::fs::remove_dir_all(bed.path().join("state/t/run"));
+    for file in files() {
+        let mut saved: Value =
+            serde_json::from_slice(&std::fs::read(&file).expect("it is there")).expect("it is JSON");
+        let times =
+            saved["schedule"].as_str().and_then(|text| text.split(", plus").next()).expect("a schedule");
+        saved["schedule"] = format!("{times}, plus 1s").into();
+        saved["ledger"] = serde_json::json!({ "settled": 1_577_836_801, "last_run": 1_577_836_801 });
+        std::fs::write(file, saved.to_string()).expect("it can be written");
+    }
+    bed.run(&["t.toml"]);
+    wait_for_event(&bed, "job_due", "2021");
+    bed.wait("the run", |bed| runs(bed) == 1);
+    assert_eq!((events(&bed, "job_due").len(), &*bed.read("again")), (1, ""));
+    bed.stop();
+}
+
+#[test]
+fn a_queued_run_that_is_lost_is_not_blamed_on_the_clock() {
+    let job = job("job", "{ every = \"4s\", overlap = \"wait\", late = \"1s\" }", UNTIL_GO);
+    let bed = Bed::up(&format!("id = \"t\"\n{job}"));
+    wait_for_event(&bed, "job_skipped", "still going");
+    bed.client_ok(&["hold", "t/job"]);
+    bed.write("go", "");
+    wait_for_event(&bed, "job_missed", "it waited for the previous run, and then it was held");
+    bed.stop();
+}
+
+#[test]
+fn an_interval_goes_on_in_the_repeated_hour_and_utc_needs_no_database() {
+    let bed = Bed::new();
+    let plan = |schedule: &str, zones: &std::path::Path| {
+        bed.write("t.toml", &format!("id = \"t\"\n{}", job("job", schedule, "true")));
+        let output =
+            bed.command().env("TZDIR", zones).args(["plan", "t.toml"]).output().expect("woodward starts");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    let autumn = plan("\"2099-10-25 02:0/20 Europe/Berlin\"", "/usr/share/zoneinfo".as_ref());
+    assert!(autumn.contains("02:40:00 CEST") && autumn.contains("02:00:00 CET"), "{autumn}");
+    bed.write("Other", &"x".repeat(100));
+    assert!(plan("\"03:00 Etc/UTC\"", bed.path()).contains("03:00:00 UTC"));
 }

@@ -2,6 +2,7 @@
 //!
 //! The client is one thread that polls the connection, its standard input and its signals.
 
+use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -34,6 +35,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes that are read at once.
 const PIECE: usize = 32 << 10;
+/// The number of bytes of a paste that wait for the service. Beyond that, the terminal is not read, even for Ctrl-].
+const MAX_UNSENT: usize = 16 << 20;
+/// How long a client that detaches waits for the service to take the rest of its input.
+const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of an HTTP response.
 const MAX_RESPONSE: usize = 1 << 20;
 
@@ -103,6 +108,9 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
             Ending::Disconnected => {}
         }
         client.notice("lost the connection to the daemon; waiting for the next one to start");
+        if connection.unacknowledged > 0 {
+            client.notice("the most recent input may not have been sent");
+        }
         if !read_only {
             request.mode = if client.is_typist { AttachMode::Type } else { AttachMode::Wait };
         }
@@ -154,6 +162,8 @@ struct Connection {
     path: String,
     /// The number of `INPUT` frames that have not been acknowledged.
     unacknowledged: usize,
+    /// The input that waits for acknowledgements.
+    unsent: VecDeque<u8>,
 }
 
 impl Connection {
@@ -169,8 +179,13 @@ impl Connection {
             let code = if is_denied { Code::NotPermitted } else { Code::NoDaemon };
             Failure::new(code, format!("cannot reach a daemon at {at}: {error}"))
         })?;
-        let mut connection =
-            Connection { stream, received: Vec::new(), path: String::new(), unacknowledged: 0 };
+        let mut connection = Connection {
+            stream,
+            received: Vec::new(),
+            path: String::new(),
+            unacknowledged: 0,
+            unsent: VecDeque::new(),
+        };
         let left = deadline.map_or(RESPONSE_TIMEOUT, |deadline| deadline.since(clock::now()));
         match connection.handshake(verb, service.path, &request, left.clamp(RETRY_DELAY, RESPONSE_TIMEOUT)) {
             Ok(Ok(())) => Ok(connection),
@@ -248,6 +263,14 @@ impl Connection {
         Ok(())
     }
 
+    /// Sends as much of the waiting input as the daemon has room for.
+    fn send_input(&mut self) {
+        while self.unacknowledged < INPUT_WINDOW && !self.unsent.is_empty() {
+            let keys: Vec<u8> = self.unsent.drain(..self.unsent.len().min(PIECE)).collect();
+            self.send(&Frame::new(frame::INPUT, keys));
+        }
+    }
+
     fn send(&mut self, frame: &Frame) {
         self.unacknowledged += usize::from(frame.kind == frame::INPUT);
         // If the daemon has closed the connection, its last frames are still to be read, and they say why.
@@ -274,6 +297,8 @@ struct Client {
     reads_input: bool,
     /// Whether input is read only to find the key that detaches.
     discards_input: bool,
+    /// Set when the operator has pressed the key that detaches. It is the time until which earlier input is still delivered.
+    detaches_by: Option<Time>,
 }
 
 impl Client {
@@ -288,6 +313,7 @@ impl Client {
             is_silent: false,
             reads_input: true,
             discards_input: false,
+            detaches_by: None,
         })
     }
 
@@ -326,10 +352,28 @@ impl Client {
                     }
                 }
             }
-            if let Some(ending) = self.wait(Some(&mut *connection), self.deadline)? {
-                return Ok(ending);
+            connection.send_input();
+            if self.detaches_by.is_some() && connection.unacknowledged == 0 {
+                return Ok(self.detach());
+            }
+            match self.wait(Some(&mut *connection), self.detaches_by.or(self.deadline))? {
+                Some(Ending::TimedOut | Ending::Disconnected) if self.detaches_by.is_some() => {
+                    let message = format!(
+                        "cannot finish typing into {}: detached before it had read all input",
+                        connection.path
+                    );
+                    return Err(Failure::new(Code::TryAgain, message));
+                }
+                Some(ending) => return Ok(ending),
+                None => {}
             }
         }
+    }
+
+    fn detach(&mut self) -> Ending {
+        self.restore_modes();
+        self.notice("detached");
+        Ending::Exit(0)
     }
 
     /// Connects to the next daemon. The inner error is the exit code if the operator leaves first.
@@ -341,8 +385,15 @@ impl Client {
         let give_up = clock::now() + RECONNECT_TIMEOUT;
         let give_up = self.deadline.map_or(give_up, |deadline| deadline.min(give_up));
         loop {
-            if let Some(Ending::Exit(code)) = self.wait(None, Some(clock::now() + RETRY_DELAY))? {
-                return Ok(Err(code));
+            // Input is discarded until it pauses, so that the next daemon does not get the end of a paste.
+            let mut until = clock::now() + RETRY_DELAY;
+            loop {
+                match self.wait(None, Some(until))? {
+                    Some(Ending::Exit(code)) => return Ok(Err(code)),
+                    Some(_) => break,
+                    None if clock::now() < until => until = clock::now() + RETRY_DELAY,
+                    None => {}
+                }
             }
             match Connection::open(service, "attach", Frame::json(frame::REQUEST, request), Some(give_up)) {
                 Err(failure)
@@ -365,7 +416,9 @@ impl Client {
         }
         let has_room = connection.as_ref().is_none_or(|connection| connection.unacknowledged < INPUT_WINDOW);
         // The key that detaches must work even if the service has stopped reading.
-        let may_detach = self.is_console && self.raw_mode.is_some();
+        let may_detach = self.is_console
+            && self.raw_mode.is_some()
+            && connection.as_ref().is_none_or(|connection| connection.unsent.len() < MAX_UNSENT);
         let stdin = io::stdin();
         let sources = [
             connection.as_ref().map(|connection| connection.stream.as_fd()),
@@ -374,6 +427,8 @@ impl Client {
         ];
         let mut polled: Vec<PollFd> =
             sources.iter().flatten().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)).collect();
+        // `poll` counts whole milliseconds, and must not return before the deadline.
+        let left = left.map(|left| left + Duration::from_millis(1));
         let timeout =
             left.map_or(PollTimeout::NONE, |left| PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX));
         match poll(&mut polled, timeout) {
@@ -392,18 +447,14 @@ impl Client {
             (Some(libc::SIGWINCH) | None, _, _) => {}
             (Some(number), _, _) => return Ok(Some(Ending::Exit(128 + number as u8))),
         }
-        if has_input && let Some(ending) = self.forward_input(connection.as_deref_mut(), has_room)? {
+        if has_input && let Some(ending) = self.forward_input(connection.as_deref_mut())? {
             return Ok(Some(ending));
         }
         let is_closed = has_data && connection.is_some_and(|connection| connection.receive().is_err());
         Ok(is_closed.then_some(Ending::Disconnected))
     }
 
-    fn forward_input(
-        &mut self,
-        connection: Option<&mut Connection>,
-        has_room: bool,
-    ) -> Result<Option<Ending>, Failure> {
+    fn forward_input(&mut self, connection: Option<&mut Connection>) -> Result<Option<Ending>, Failure> {
         let mut piece = [0; PIECE];
         let length = match nix::unistd::read(io::stdin(), &mut piece) {
             Ok(length) => length,
@@ -421,6 +472,7 @@ impl Client {
         let detach =
             piece[..length].iter().position(|key| *key == DETACH).filter(|_| self.is_console && on_terminal);
         let keys = &piece[..detach.unwrap_or(length)];
+        let is_connected = connection.is_some();
         match connection {
             Some(connection) if length == 0 => {
                 self.reads_input = false;
@@ -430,15 +482,13 @@ impl Client {
             _ if self.discards_input => {
                 self.notice("input not sent: this client is read-only; press Ctrl-] to detach")
             }
-            Some(connection) if has_room => connection.send(&Frame::new(frame::INPUT, keys)),
-            Some(_) => self.notice("input not sent: the service is not reading its input"),
+            Some(connection) => connection.unsent.extend(keys),
             None => self.notice("input not sent: no daemon is connected; press Ctrl-] to detach"),
         }
         if detach.is_some() {
-            self.restore_modes();
-            self.notice("detached");
+            (self.reads_input, self.detaches_by) = (false, Some(clock::now() + DETACH_TIMEOUT));
         }
-        Ok(detach.map(|_| Ending::Exit(0)))
+        Ok((detach.is_some() && !is_connected).then(|| self.detach()))
     }
 
     fn show(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -29,6 +29,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const PIECE: usize = 64 << 10;
 /// The number of reads after a command has exited. Its background processes could write forever.
 const LAST_PIECES: usize = 32;
+/// A client at a terminal that sends this many bytes at once is pasting.
+const MIN_PASTE: usize = 32;
+/// A paste is over when no input has arrived for this time.
+const PASTE_GAP: Duration = Duration::from_secs(1);
 /// The keys that would interrupt, end, suspend or abort a service, with their names.
 const CONTROL_KEYS: [(u8, &str); 4] =
     [(0x03, "Ctrl-C"), (0x04, "Ctrl-D"), (0x1a, "Ctrl-Z"), (0x1c, "Ctrl-\\")];
@@ -277,8 +281,21 @@ async fn type_input(
             writer.send(Frame::new(frame::NOTICE, text)).await?;
             keys.retain(|key| filtered(key).is_none());
         }
-        match attachment.type_keys(&keys).await {
+        let is_batch = request.strict || keys.len() >= MIN_PASTE;
+        match attachment.type_keys(&keys, is_batch).await {
             Err(why) if request.strict => return Err(cannot(&why).into()),
+            Err(why) if is_batch => {
+                // A paste that went on after a gap would begin in the middle of a command.
+                writer
+                    .send(Frame::new(frame::NOTICE, format!("the rest of the paste was not sent: {why}")))
+                    .await?;
+                while let Ok(next) = tokio::time::timeout(PASTE_GAP, input.recv()).await {
+                    if next.ok_or(Abort::Disconnected)?.is_none() {
+                        return Ok(());
+                    }
+                    writer.send(Frame::new(frame::ACK, [])).await?;
+                }
+            }
             Err(why) if !keys.is_empty() => {
                 writer.send(Frame::new(frame::NOTICE, format!("not sent: {why}"))).await?
             }

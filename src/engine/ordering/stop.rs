@@ -129,6 +129,16 @@ impl Engine {
         worker.ready.within.into_iter().chain(worker.runtime_max).min()
     }
 
+    /// Returns whether a generation is being stopped because it has exceeded its `runtime_max`.
+    #[doc(hidden)]
+    pub fn has_exceeded_runtime_max(&self, generation: crate::Gen) -> bool {
+        self.generations.get(&generation).is_some_and(|&child_index| {
+            let child = &self.child[child_index];
+            matches!(child.state, ChildStatus::Stopping { why: Stop::TooLate, .. })
+                && child.worker().is_some_and(|worker| worker.runtime_max.is_some())
+        })
+    }
+
     /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it counts as stuck.
     /// The embedder calls this when it delays the signal to collect evidence.
     #[doc(hidden)]

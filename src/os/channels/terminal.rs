@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 
+use nix::sys::stat::{Mode, fchmod, fstat};
 use nix::sys::termios::{InputFlags, LocalFlags, SetArg, tcgetattr, tcsetattr};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
@@ -131,7 +132,7 @@ impl Pty {
             return Err(io::Error::last_os_error());
         }
         let pty = Pty::from_master(Arc::new(master.into()))?;
-        nix::sys::stat::fchmod(&pty.slave, nix::sys::stat::Mode::from_bits_truncate(0o600))?;
+        fchmod(&pty.slave, Mode::from_bits_truncate(0o600))?;
         let mut settings = tcgetattr(&pty.slave)?;
         // With flow control, one Ctrl-S would block the process at its next write.
         settings.input_flags.remove(InputFlags::IXON);
@@ -173,6 +174,29 @@ impl Pty {
             // The processes may have exited.
             let _ = nix::sys::signal::killpg(group, nix::sys::signal::Signal::SIGWINCH);
         }
+    }
+
+    /// Returns whether Linux assembles the lines, as opposed to a line editor in the program.
+    pub fn is_canonical(&self) -> bool {
+        tcgetattr(self.master.fd()).is_ok_and(|settings| settings.local_flags.contains(LocalFlags::ICANON))
+    }
+
+    /// Notes whether a line has been begun and not entered. The note is the owner's execute bit of the device, which has
+    /// no other meaning, so it outlives the daemon exactly as the line does.
+    pub fn mark_unfinished_line(&self, is_unfinished: bool) {
+        let mut mode = self.mode();
+        mode.set(Mode::S_IXUSR, is_unfinished);
+        // Only the next daemon needs the note.
+        let _ = fchmod(&self.slave, mode);
+    }
+
+    /// Returns the note of [`Pty::mark_unfinished_line`].
+    pub fn has_unfinished_line(&self) -> bool {
+        self.mode().contains(Mode::S_IXUSR)
+    }
+
+    fn mode(&self) -> Mode {
+        Mode::from_bits_truncate(fstat(&self.slave).map_or(0o600, |status| status.st_mode))
     }
 
     /// Returns how typed characters become visible right now.

@@ -8,6 +8,13 @@ use super::expression::Expression;
 /// The places where systems keep their time zone database.
 const DATABASES: [&str; 3] = ["/usr/share/zoneinfo", "/usr/share/lib/zoneinfo", "/etc/zoneinfo"];
 
+/// Returns whether a name is one of those that the time zone database has for UTC.
+fn is_utc(name: &str) -> bool {
+    let name = name.trim_start_matches(':').to_ascii_uppercase();
+    let names = ["UTC", "UCT", "UNIVERSAL", "ZULU", "GMT", "GMT0", "GMT+0", "GMT-0", "GREENWICH"];
+    names.contains(&name.strip_prefix("ETC/").unwrap_or(&name))
+}
+
 /// A time zone from the system's database.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Zone {
@@ -21,20 +28,21 @@ impl Zone {
         Zone { rules: TimeZone::UTC, name: Some("UTC".to_owned()) }
     }
 
-    /// Loads a zone such as `America/Santiago`. `UTC` needs no database.
+    /// Loads a zone such as `America/Santiago`. UTC needs no database, under any of its names.
     pub(crate) fn named(name: &str) -> Result<Zone, String> {
         if name.eq_ignore_ascii_case("UTC") {
             return Ok(Zone::utc());
         }
         match TimeZone::get(name) {
             Ok(rules) if !rules.is_unknown() => Ok(Zone { rules, name: Some(name.to_owned()) }),
+            _ if is_utc(name) => Ok(Zone { rules: TimeZone::UTC, name: Some(name.to_owned()) }),
             _ => Err(format!("cannot load the time zone \"{name}\": {}", why_missing())),
         }
     }
 
     /// Loads the zone that `TZ` or `/etc/localtime` names. A host that has neither uses UTC.
     pub(crate) fn of_host() -> Result<Zone, String> {
-        let named = std::env::var("TZ").ok().filter(|name| !name.is_empty() && name != "UTC");
+        let named = std::env::var("TZ").ok().filter(|name| !name.is_empty() && !is_utc(name));
         match (TimeZone::try_system(), named) {
             (Ok(rules), _) => Ok(Zone { rules, name: None }),
             (Err(_), None) => Ok(Zone { rules: TimeZone::UTC, name: None }),

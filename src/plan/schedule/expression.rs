@@ -43,6 +43,8 @@ pub(crate) struct Expression {
     from_end: bool,
     /// A date needs to match only one of `days` and `weekdays`, as in cron when both are restricted.
     either_day: bool,
+    /// The minutes were written as an interval, such as `*/20`.
+    has_minute_step: bool,
 }
 
 impl Expression {
@@ -77,6 +79,7 @@ impl Expression {
             weekdays: (1..=7).collect(),
             from_end: false,
             either_day: false,
+            has_minute_step: false,
         }
     }
 
@@ -89,6 +92,7 @@ impl Expression {
             months: list(month, MONTH)?,
             weekdays: sunday_last(list(weekday, WEEKDAY)?),
             either_day: !day.starts_with('*') && !weekday.starts_with('*'),
+            has_minute_step: minute.contains('/'),
             ..Expression::midnight()
         })
     }
@@ -121,7 +125,7 @@ impl Expression {
         {
             let (minute, second) = after.split_once(':').unwrap_or((after, "0"));
             parsed.hours = list(hour, HOUR)?;
-            parsed.minutes = list(minute, MINUTE)?;
+            (parsed.minutes, parsed.has_minute_step) = (list(minute, MINUTE)?, minute.contains('/'));
             parsed.seconds = list(second, SECOND)?;
             words = rest;
         }
@@ -138,7 +142,7 @@ impl Expression {
 
     /// Returns whether the expression describes a rate instead of fixed times of the day.
     pub(super) fn is_frequent(&self) -> bool {
-        self.is_hourly() || self.minutes.len() * self.seconds.len() >= 4
+        self.is_hourly() || self.has_minute_step || self.minutes.len() * self.seconds.len() >= 4
     }
 
     /// Returns the first matching local time from `from` on. Local times count seconds from 1970-01-01 00:00.

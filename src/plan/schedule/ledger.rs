@@ -129,9 +129,17 @@ impl Ledger {
         decisions
     }
 
-    /// Limits the wait of the open due time by `late` again, because it no longer waits for the previous run.
-    pub(crate) fn unqueue(&mut self) {
-        self.queued = false;
+    /// Limits the wait of the open due time by `late` again, because it now waits for `obstacle` instead of the previous run.
+    pub(crate) fn unqueue(&mut self, obstacle: &str) {
+        if std::mem::take(&mut self.queued) {
+            self.obstacle = Some(format!("it waited for the previous run, and then {obstacle}"));
+        }
+    }
+
+    /// Moves the progress by this many seconds, because all due times have moved.
+    pub(crate) fn shift(&mut self, seconds: i64) {
+        self.settled = self.settled.saturating_add(seconds);
+        self.last_run = self.last_run.map(|due| due.saturating_add(seconds));
     }
 }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 pub(crate) use calendar::{Calendar, Zone};
 
-use crate::util::values::durations;
+use crate::util::values::{durations, quantities};
 
 /// The default of `late`. It covers a restart of the daemon or of a dependency.
 pub(crate) const DEFAULT_LATE: Duration = Duration::from_secs(60);
@@ -90,6 +90,16 @@ impl Schedule {
     pub(crate) fn spread_by(&mut self, host: &str, path: &str) {
         let offset = stable_hash(&format!("{host}/{path}")).checked_rem(self.spread.as_secs());
         self.offset = offset.unwrap_or(0).cast_signed();
+    }
+
+    /// Returns by how many seconds the due times have moved, if `earlier` describes this schedule with any offset.
+    pub(crate) fn shift_from(&self, earlier: &str) -> Option<i64> {
+        let rest = earlier.strip_prefix(&Schedule { offset: 0, ..self.clone() }.to_string())?;
+        let offset = match rest {
+            "" => 0,
+            _ => quantities::duration(rest.strip_prefix(", plus ")?).ok()?.as_secs().cast_signed(),
+        };
+        self.offset.checked_sub(offset)
     }
 
     /// Formats an instant in the schedule's time zone, such as `Sun 2026-09-06 01:00:00 -03`.

@@ -148,7 +148,7 @@ pub(in crate::record) fn verified(line: &[u8]) -> Option<&[u8]> {
     (sum == crc32(fact)).then_some(fact)
 }
 
-pub(in crate::record) fn history_file(directory: &Path) -> PathBuf {
+pub(crate) fn history_file(directory: &Path) -> PathBuf {
     directory.join("history.jsonl")
 }
 

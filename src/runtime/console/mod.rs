@@ -11,6 +11,7 @@
 //! the daemon. A [`Console`] outlives the terminals, so that clients stay attached through restarts. It exists
 //! only while the service runs or a client is attached.
 
+mod input;
 mod lines;
 mod scanner;
 mod screen;
@@ -18,6 +19,7 @@ mod terminal;
 mod typed;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::broadcast;
@@ -25,6 +27,7 @@ use tokio::sync::broadcast;
 use super::operator::Operator;
 use crate::os::terminal::WindowSize;
 use crate::util::sync::Locked;
+use input::InputError;
 use screen::Screen;
 pub(crate) use screen::ShownOutput;
 pub(super) use terminal::OpenTerminal;
@@ -177,7 +180,16 @@ impl Console {
         }
         drop(state);
         operator.record(0, "console_attached", &text);
-        (Attachment { console: self, number, operator: Arc::new(operator) }, screen, events)
+        (
+            Attachment {
+                console: self,
+                number,
+                operator: Arc::new(operator),
+                is_mid_line: AtomicBool::new(false),
+            },
+            screen,
+            events,
+        )
     }
 
     fn connect(&self, terminal: &Arc<Terminal>) {
@@ -203,6 +215,8 @@ pub(crate) struct Attachment {
     console: Arc<Console>,
     number: u64,
     operator: Arc<Operator>,
+    /// Whether this client has begun a line and not entered it.
+    is_mid_line: AtomicBool,
 }
 
 impl Attachment {
@@ -232,8 +246,22 @@ impl Attachment {
         state.apply_size();
     }
 
-    /// Types keys into the service. The error is the reason why they were not typed.
-    pub async fn type_keys(&self, keys: &[u8]) -> Result<(), String> {
+    /// Types keys into the service. `is_batch` means that they come from a paste or a script. The error is the reason why
+    /// not all of them were typed.
+    pub async fn type_keys(&self, keys: &[u8], is_batch: bool) -> Result<(), String> {
+        let typed = self.try_to_type(keys, is_batch).await;
+        if typed.is_err() && is_batch {
+            // This client's next batch must not continue the line either.
+            self.is_mid_line.store(false, Ordering::Relaxed);
+            let terminal = self.console.state.locked().terminal.upgrade();
+            if let Some(terminal) = terminal {
+                terminal.text.locked().author.take_if(|author| *author == self.number);
+            }
+        }
+        typed
+    }
+
+    async fn try_to_type(&self, keys: &[u8], is_batch: bool) -> Result<(), String> {
         let terminal = {
             let state = self.console.state.locked();
             if state.clients.iter().any(|client| client.number == self.number && !client.may_type) {
@@ -244,8 +272,8 @@ impl Attachment {
             }
             state.terminal.upgrade()
         };
-        let not_running = || "the service is not running".to_owned();
-        terminal.ok_or_else(not_running)?.type_keys(keys, &self.operator).await.map_err(|_| not_running())
+        let terminal = terminal.ok_or_else(|| InputError::NotRunning.to_string())?;
+        terminal.type_keys(keys, is_batch, self).await.map_err(|error| error.to_string())
     }
 }
 

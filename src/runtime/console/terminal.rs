@@ -6,10 +6,11 @@ use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::spawn;
 
 use super::lines::Lines;
-use super::scanner::Scanner;
+use super::scanner::{Scanner, Token};
 use super::typed::{Typed, TypedLine};
 use super::{Console, ConsoleEvent, Operator};
 use crate::os::terminal::{Nonblocking, Pty};
@@ -26,26 +27,30 @@ const LAST_PIECES: usize = 8;
 const IDLE: Duration = Duration::from_millis(100);
 /// How long a program has to echo a typed line. After that, the line is recorded without its text.
 const ECHO_TIMEOUT: Duration = Duration::from_secs(5);
-/// The key that erases the line being typed, which is Ctrl-U.
-const ERASE_LINE: u8 = 0x15;
 
 /// An open terminal, as the console and its clients see it.
 pub(super) struct Terminal {
     console: Arc<Console>,
     pub pty: Pty,
     generation: u64,
+    /// Held while a piece of input is typed, so that the keys of two clients never mix.
+    pub(super) keyboard: tokio::sync::Mutex<()>,
+    /// Changes whenever the program erases text or rings the bell, which is how a line editor responds to Ctrl-U.
+    pub(super) erasures: watch::Sender<()>,
     /// The service's log pipe, if its output is captured.
     log: Option<Nonblocking>,
-    text: Mutex<Text>,
+    pub(super) text: Mutex<Text>,
     /// Becomes true when the terminal is closed.
-    closed: tokio::sync::watch::Sender<bool>,
+    pub(super) closed: watch::Sender<bool>,
 }
 
 #[derive(Default)]
-struct Text {
+pub(super) struct Text {
     scanner: Scanner,
     lines: Lines,
-    typed: Typed<Arc<Operator>>,
+    pub(super) typed: Typed<Arc<Operator>>,
+    /// The number of the client that typed last.
+    pub(super) author: Option<u64>,
 }
 
 /// The worker's handle on its terminal. Dropping it stops the task that reads the output.
@@ -63,8 +68,13 @@ impl OpenTerminal {
         log: Option<&OwnedFd>,
     ) -> io::Result<OpenTerminal> {
         let log = log.map(Nonblocking::reopen).transpose()?;
-        let (text, closed) = (Mutex::default(), tokio::sync::watch::Sender::new(false));
-        let terminal = Arc::new(Terminal { console, pty, generation, log, text, closed });
+        let mut text = Text::default();
+        if pty.has_unfinished_line() {
+            text.typed.assume_unfinished();
+        }
+        let (text, closed) = (Mutex::new(text), watch::Sender::new(false));
+        let (keyboard, erasures) = (tokio::sync::Mutex::new(()), watch::Sender::new(()));
+        let terminal = Arc::new(Terminal { console, pty, generation, keyboard, erasures, log, text, closed });
         terminal.console.connect(&terminal);
         let pump = Task(spawn(terminal.clone().pump()).abort_handle());
         Ok(OpenTerminal { terminal, _pump: pump })
@@ -78,8 +88,8 @@ impl OpenTerminal {
     /// Types the text of `stop.input`, after erasing what an operator has begun to type. Returns whether the
     /// terminal has taken all of it.
     pub fn type_stop_input(&self, input: &[u8]) -> bool {
-        let erase = self.terminal.text.locked().typed.has_unfinished().then_some(ERASE_LINE);
-        let keys: Vec<u8> = erase.into_iter().chain(input.iter().copied()).collect();
+        let keys = [self.terminal.erasing_keys(), input].concat();
+        self.terminal.forget_line();
         self.terminal.pty.master.try_write(&keys).is_ok_and(|written| written == keys.len())
     }
 
@@ -114,40 +124,19 @@ impl Drop for OpenTerminal {
 }
 
 impl Terminal {
-    /// Types keys for an operator, and records the lines that they complete. This waits while the service
-    /// does not read, and fails if the service exits in the meantime.
-    pub async fn type_keys(
-        self: &Arc<Terminal>,
-        mut keys: &[u8],
-        operator: &Arc<Operator>,
-    ) -> io::Result<()> {
-        let (master, mut closed) = (&self.pty.master, self.closed.subscribe());
-        while !keys.is_empty() {
-            let attempt = || {
-                let echo = self.pty.echo();
-                let written = master.try_write(keys)?;
-                self.note_keys(&keys[..written], echo, operator);
-                Ok(written)
-            };
-            let written = tokio::select! {
-                biased;
-                _ = closed.wait_for(|closed| *closed) => return Err(io::ErrorKind::BrokenPipe.into()),
-                written = master.when_writable(attempt) => written?,
-            };
-            keys = &keys[written..];
-        }
-        Ok(())
-    }
-
-    fn note_keys(
+    /// Records the lines that written keys complete.
+    pub(super) fn note_keys(
         self: &Arc<Terminal>,
         keys: &[u8],
         echo: crate::os::terminal::Echo,
         operator: &Arc<Operator>,
     ) {
         let mut text = self.text.locked();
-        let before = text.typed.count;
+        let (before, was_unfinished) = (text.typed.count, text.typed.has_unfinished());
         let done = text.typed.push(keys, echo, operator);
+        if text.typed.has_unfinished() != was_unfinished {
+            self.pty.mark_unfinished_line(!was_unfinished);
+        }
         let count = text.typed.count;
         drop(text);
         self.record(done);
@@ -201,12 +190,16 @@ impl Terminal {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let (bytes, columns) = (&piece[..length], usize::from(self.pty.size().columns));
-        let mut confirmed = Vec::new();
+        let (mut confirmed, mut erases) = (Vec::new(), false);
         {
             let (mut text, mut console) = (self.text.locked(), self.console.state.locked());
-            let Text { scanner, lines, typed } = &mut *text;
+            let Text { scanner, lines, typed, .. } = &mut *text;
             scanner.scan(bytes, |token| {
                 console.screen.push(token);
+                erases |= matches!(token, Token::Byte(0x07 | 0x08) | Token::Control(_, b'J' | b'K' | b'P'));
+                if let Token::Byte(byte) = token {
+                    typed.observe(byte);
+                }
                 if let Some(line) = lines.push(token, columns) {
                     confirmed.extend(typed.confirm(&line));
                 }
@@ -216,6 +209,9 @@ impl Terminal {
             }
         }
         self.record(confirmed);
+        if erases {
+            self.erasures.send_replace(());
+        }
         Ok(())
     }
 

@@ -2,7 +2,8 @@
 //!
 //! The text of a line is recorded only if it was visible on the terminal. A terminal's settings alone cannot
 //! tell that, because line editors such as readline turn the kernel's echo off and echo the text themselves.
-//! In that mode a line is therefore held back until it appears in the output.
+//! In that mode a line is therefore held back until it appears in the output, in one piece or with the program's own
+//! messages in between.
 
 use std::collections::VecDeque;
 
@@ -12,6 +13,37 @@ use crate::os::terminal::Echo;
 const MAX_LINE: usize = 1024;
 /// The number of lines that can wait for their echo.
 const MAX_WAITING: usize = 256;
+
+/// The number of other lines of output that may come between a key and its echo. With more, the output of a talkative
+/// program could spell a password by chance.
+const MAX_INTERRUPTIONS: u8 = 1;
+
+/// Follows the echo of a line key by key.
+#[derive(Default)]
+struct EchoProgress {
+    /// The number of bytes that have been echoed.
+    shown: usize,
+    /// Whether the rest of the current line of output is a message of the program.
+    is_in_message: bool,
+    /// The number of lines of output since the next key was due to be echoed.
+    interruptions: u8,
+}
+
+impl EchoProgress {
+    fn observe(&mut self, line: &[u8], byte: u8) {
+        let Some(&next) = line.get(self.shown).filter(|_| self.interruptions <= MAX_INTERRUPTIONS) else {
+            return;
+        };
+        match byte {
+            b'\n' => (self.is_in_message, self.interruptions) = (false, self.interruptions + 1),
+            ..0x20 => {}
+            _ if byte == next && !self.is_in_message => {
+                (self.shown, self.interruptions) = (self.shown + 1, 0)
+            }
+            _ => self.is_in_message = true,
+        }
+    }
+}
 
 /// A line to record, with the value that identifies its typist.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,12 +59,16 @@ struct Waiting<T> {
     typist: T,
     /// The text, or `None` if the program's line editor has changed it, for example by completion.
     text: Option<Vec<u8>>,
+    progress: EchoProgress,
 }
 
 /// The line that is being typed, and the lines that wait for their echo.
 pub(super) struct Typed<T> {
     line: Vec<u8>,
+    /// The number of bytes in the line, including those that are not recorded.
+    length: usize,
     is_edited: bool,
+    progress: EchoProgress,
     /// The least revealing mode in which a key of this line was typed.
     echo: Echo,
     waiting: VecDeque<Waiting<T>>,
@@ -42,7 +78,15 @@ pub(super) struct Typed<T> {
 
 impl<T> Default for Typed<T> {
     fn default() -> Typed<T> {
-        Typed { line: Vec::new(), is_edited: false, echo: Echo::Kernel, waiting: VecDeque::new(), count: 0 }
+        Typed {
+            line: Vec::new(),
+            length: 0,
+            is_edited: false,
+            progress: EchoProgress::default(),
+            echo: Echo::Kernel,
+            waiting: VecDeque::new(),
+            count: 0,
+        }
     }
 }
 
@@ -54,10 +98,16 @@ impl<T: Clone> Typed<T> {
             self.echo = self.echo.max(echo);
             match key {
                 b'\r' | b'\n' => done.extend(self.enter(typist)),
-                0x08 | 0x7f => while self.line.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {},
-                0x15 => self.line.clear(),
-                _ if self.line.len() >= MAX_LINE => self.is_edited = true,
+                0x08 | 0x7f => {
+                    let before = self.line.len();
+                    while self.line.pop().is_some_and(|byte| byte & 0xc0 == 0x80) {}
+                    self.length = self.length.saturating_sub(before - self.line.len());
+                    self.progress.shown = self.progress.shown.min(self.line.len());
+                }
+                0x15 => (self.line, self.length, self.progress) = Default::default(),
+                _ if self.line.len() >= MAX_LINE => (self.is_edited, self.length) = (true, self.length + 1),
                 _ => {
+                    self.length += 1;
                     self.is_edited |= key < 0x20;
                     self.line.push(key);
                 }
@@ -71,11 +121,51 @@ impl<T: Clone> Typed<T> {
         self.is_edited || !self.line.is_empty()
     }
 
+    /// Returns whether the unfinished line has keys that may have moved the cursor.
+    pub fn is_edited(&self) -> bool {
+        self.is_edited
+    }
+
+    /// Returns whether the program has echoed some of the unfinished line.
+    pub fn is_shown(&self) -> bool {
+        self.progress.shown > 0
+    }
+
+    /// Returns the length of the longest line that `keys` would continue or begin.
+    pub fn longest_line(&self, keys: &[u8]) -> usize {
+        let mut lengths = keys.split(|key| matches!(key, b'\r' | b'\n' | 0x15)).map(<[u8]>::len);
+        let first = self.length + lengths.next().unwrap_or(0);
+        lengths.fold(first, usize::max)
+    }
+
+    /// Notes that the terminal has an unfinished line whose text is unknown.
+    pub fn assume_unfinished(&mut self) {
+        self.is_edited = true;
+    }
+
+    /// Forgets the unfinished line, which has been erased.
+    pub fn forget_line(&mut self) {
+        (self.line, self.length, self.is_edited, self.progress, self.echo) = Default::default();
+    }
+
+    /// Takes a byte of output, which may be the echo of a key.
+    pub fn observe(&mut self, byte: u8) {
+        match self.waiting.front_mut() {
+            Some(Waiting { text, progress, .. }) => {
+                progress.observe(text.as_deref().unwrap_or_default(), byte)
+            }
+            None => self.progress.observe(&self.line, byte),
+        }
+    }
+
     /// Takes a line of output, and returns the waiting line that it echoes. An edited line is recorded as it
     /// is displayed, including its prompt.
     pub fn confirm(&mut self, displayed: &[u8]) -> Vec<TypedLine<T>> {
         let is_echo = |(at, waiting): (usize, &Waiting<T>)| match &waiting.text {
-            Some(text) => displayed.trim_ascii_end().ends_with(text.trim_ascii_end()),
+            Some(text) => {
+                waiting.progress.shown == text.len()
+                    || displayed.trim_ascii_end().ends_with(text.trim_ascii_end())
+            }
             None => at == 0,
         };
         let Some(at) = self.waiting.iter().enumerate().position(is_echo) else { return Vec::new() };
@@ -99,7 +189,8 @@ impl<T: Clone> Typed<T> {
 
     fn enter(&mut self, typist: &T) -> Vec<TypedLine<T>> {
         let (line, is_edited) = (std::mem::take(&mut self.line), std::mem::take(&mut self.is_edited));
-        let typist = typist.clone();
+        let (typist, progress) = (typist.clone(), std::mem::take(&mut self.progress));
+        self.length = 0;
         match std::mem::take(&mut self.echo) {
             _ if line.trim_ascii().is_empty() && !is_edited => Vec::new(),
             Echo::Kernel => vec![TypedLine { typist, text: Some(line) }],
@@ -110,6 +201,7 @@ impl<T: Clone> Typed<T> {
                     number: self.count,
                     typist,
                     text: (!is_edited).then_some(line),
+                    progress,
                 });
                 self.expire(self.count.saturating_sub(MAX_WAITING as u64))
             }

@@ -47,6 +47,7 @@ impl Dispatcher {
         let reason = match ending {
             _ if details.evidence.has_run || worker.pid().is_none() => return false,
             _ if details.health_failure.is_some() => "health",
+            _ if self.engine.has_exceeded_runtime_max(generation) => "runtime_max",
             Ending::Kill if worker.is_asked_to_stop() => "stop_timeout",
             _ => return false,
         };

@@ -143,7 +143,7 @@ impl SharedProgress {
                 }
             }
             Err(why) => {
-                ledger.unqueue();
+                ledger.unqueue(&why);
                 self.failure = Some((why, now));
             }
         }

@@ -18,7 +18,7 @@ use super::compact_view::CompactRow;
 use super::groups::{Groups, root};
 use super::inbox::Inbox;
 use super::running_plan::RunningPlan;
-use super::view::{JOB_FAILED, JOB_MISSED, JOB_SCHEDULE, State};
+use super::view::{JOB_FAILED, JOB_MISSED, JOB_SCHEDULE, JOB_SKIPPED, State};
 use crate::plan::schedule::Schedule;
 use crate::plan::schedule::ledger::{Availability, Decision, Ledger};
 use crate::record::Record;
@@ -148,7 +148,11 @@ impl Jobs {
                 match decision {
                     Decision::Missed { .. } => job.saved.miss = Some(job.describe(path, decision, now).text),
                     Decision::Run(_) => job.saved.miss = None,
-                    Decision::Replace(_) | Decision::Skipped { .. } => {}
+                    Decision::Skipped { .. } => {
+                        (job.saved.skip, job.saved.is_overrunning) =
+                            (Some(job.describe(path, decision, now).text), true);
+                    }
+                    Decision::Replace(_) => {}
                 }
             }
             let next = job.saved.ledger.next(&job.schedule);
@@ -207,6 +211,9 @@ impl Jobs {
             FactLine::note(line.at, line.incident, &line.path, line.generation, "job_failed", text)
         });
         job.saved.miss = None;
+        if !std::mem::take(&mut job.saved.is_overrunning) {
+            job.saved.skip = None;
+        }
         (job.saved.result, job.is_unsaved, self.quiet) = (Some(result), true, 0..0);
         failure
     }
@@ -218,6 +225,7 @@ impl Jobs {
         let has_failed = job.saved.result.as_ref().is_some_and(|result| result.starts_with(JOB_FAILED));
         row.reason = match row.state {
             State::Done if job.saved.miss.is_some() && !has_failed => job.saved.miss.clone(),
+            State::Done | State::Up if job.saved.skip.is_some() && !has_failed => job.saved.skip.clone(),
             State::Done => Some(job.saved.result.clone().unwrap_or_else(|| "has not run yet".to_owned())),
             // A job that keeps failing stays failed until a run has succeeded.
             State::Up => job.saved.result.clone(),
@@ -237,9 +245,8 @@ impl Job {
         let saved = saved.unwrap_or_else(|| SavedJob {
             schedule: schedule.to_string(),
             ledger: Ledger::starting_at(now),
-            result: None,
-            miss: None,
             is_new: true,
+            ..SavedJob::default()
         });
         Job {
             schedule: schedule.clone(),
@@ -251,12 +258,18 @@ impl Job {
         }
     }
 
-    /// Makes a changed schedule count from `now`, because its earlier due times were never promised.
+    /// Makes a changed schedule count from `now`, because its earlier due times were never promised. An offset that has
+    /// changed with the host's name leaves the due times the same, so their progress moves with it.
     fn set_schedule(&mut self, schedule: &Arc<Schedule>, now: i64) {
-        self.schedule = schedule.clone();
+        let is_applied = std::mem::replace(&mut self.schedule, schedule.clone()).offset != schedule.offset;
         let text = schedule.to_string();
-        if self.saved.schedule != text {
-            (self.saved.schedule, self.saved.is_new) = (text, false);
+        if self.saved.schedule == text {
+            return;
+        }
+        let shift = schedule.shift_from(&self.saved.schedule);
+        self.saved.ledger.shift(shift.unwrap_or(0));
+        (self.saved.schedule, self.saved.is_new, self.is_unsaved) = (text, false, true);
+        if is_applied || shift.is_none() {
             self.skip_to(now);
         }
     }
@@ -296,8 +309,8 @@ impl Job {
             }
         };
         let ledger = &mut self.saved.ledger;
-        if matches!(availability, Availability::Blocked(_)) {
-            ledger.unqueue();
+        if let Availability::Blocked(why) = &availability {
+            ledger.unqueue(why);
         }
         if let Some(shared) = &mut self.shared {
             if !(context.is_active)(root(path)) {
@@ -339,7 +352,7 @@ impl Job {
             Decision::Skipped { first, last } => (
                 "job_skipped",
                 last,
-                format!("skipped {}: the previous run was still going", runs(*first, *last)),
+                format!("{JOB_SKIPPED}{}: the previous run was still going", runs(*first, *last)),
             ),
             Decision::Missed { first, last, why } => {
                 ("job_missed", last, format!("{JOB_MISSED}{}: {why}", runs(*first, *last)))

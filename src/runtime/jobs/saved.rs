@@ -35,6 +35,10 @@ pub(super) struct SavedJob {
     pub(super) result: Option<String>,
     /// The latest miss since the last run, as `status` shows it.
     pub(super) miss: Option<String>,
+    /// The latest skip, as `status` shows it. It stays until a run has finished without causing another one.
+    pub(super) skip: Option<String>,
+    /// Whether the current run has caused a skip.
+    pub(super) is_overrunning: bool,
     /// Whether this node has no earlier knowledge of the job, so that `ledger` is only a guess.
     #[serde(skip)]
     pub(super) is_new: bool,

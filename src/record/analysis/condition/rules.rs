@@ -96,7 +96,9 @@ impl<'a> Forest<'a> {
     fn own_verdict(&self, at: usize) -> Verdict {
         let row = &*self.nodes[at].row;
         match row.state {
-            State::Done if row.job_miss().is_some() => Verdict::new(Degraded, format!("It {}.", reason(row))),
+            State::Done | State::Up if row.job_miss().or(row.job_skip()).is_some() => {
+                Verdict::new(Degraded, format!("It {}.", reason(row)))
+            }
             State::Done | State::Up if row.schedule().is_some() => match row.job_failure() {
                 Some(cause) => Verdict::new(Failed, sentence("Its last run failed", cause)),
                 None if row.state == State::Up => RUNNING.clone(),

@@ -19,6 +19,9 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
         if let Some(miss) = row.job_miss() {
             return format!("{path} is a scheduled job, and it missed {miss}");
         }
+        if let Some(skip) = row.job_skip() {
+            return format!("{path} is a scheduled job, and it skipped {skip}");
+        }
         if row.schedule().is_some() {
             return match (
                 row.state,
