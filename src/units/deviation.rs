@@ -32,7 +32,7 @@ pub enum Deviation {
     TimePerCommand,
     /// A service that is allowed to send `WATCHDOG=1` can also send `READY=1`.
     ReadyByItsOwnWord,
-    /// `ExecStop=` is not executed for a service that hangs.
+    /// `ExecStop=` is not executed for a service that hangs, and `woodward ready` cannot always take its place.
     NoStopCommandWhenSick,
     /// A unit has no woodward process from which to inherit standard input and output.
     Inherit,
@@ -52,7 +52,7 @@ pub enum Deviation {
     SocketOrder,
     /// A socket unit starts its service even after a manual stop.
     SocketStarts,
-    /// In systemd, environment files override `Environment=`.
+    /// No unit has this deviation. The name is kept so that `--accept` and existing programs keep working.
     FileWins,
     /// systemd sets some variables for each service, regardless of `pass_environment`.
     OwnVariables,
@@ -216,7 +216,7 @@ impl Deviation {
                 "A service with a watchdog becomes ready on READY=1, regardless of its readiness probe."
             }
             Deviation::NoStopCommandWhenSick => {
-                "An unhealthy service receives the stop signal without its stop command being run."
+                "An unhealthy service with `health.watchdog` or `stop.kill = \"group\"` receives the stop signal without its stop command being run."
             }
             Deviation::Inherit => {
                 "Standard input and output cannot be inherited. /dev/null and the journal are used instead."
@@ -242,7 +242,7 @@ impl Deviation {
                 "The sockets of a manually stopped service stay open, and a connection starts the service."
             }
             Deviation::FileWins => {
-                "An environment file that was missing at generation time overrides `environment`."
+                "No unit has this deviation: `environment` always overrides environment files. `--accept` allows the name."
             }
             Deviation::OwnVariables => {
                 "systemd sets a few environment variables of its own for each service."
@@ -304,7 +304,6 @@ impl Deviation {
                 | Deviation::LogFile
                 | Deviation::SecretInUnit
                 | Deviation::UserManager
-                | Deviation::FileWins
                 | Deviation::OneArgument
                 | Deviation::BackgroundLives
                 | Deviation::NoConsole

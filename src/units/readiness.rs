@@ -14,8 +14,8 @@
 //! it starts.
 //!
 //! `within` becomes `TimeoutStartSec=`. When `woodward ready` polls, it enforces `within` itself so that it
-//! can report why the probe failed, and systemd's timeout is one second longer. A hung process receives the
-//! stop signal, and is killed after `health.shutdown`.
+//! can report why the probe failed, and systemd's timeout is one second longer. A hung process gets its stop
+//! command and the stop signal, and is killed after `health.shutdown`.
 //!
 //! The `ExecStartPost=` lines run in this order: readiness probe, `after_ready`, health check.
 
@@ -23,9 +23,9 @@ use std::time::Duration;
 
 use woodward_engine::spec::{self, Kind, Shutdown};
 
-use super::{Deviates, Deviation, Options, Section, Unit, escape, probe_options};
+use super::{Deviates, Deviation, Options, Section, Unit, escape, probe_options, service};
 use crate::plan::probe_options::{HttpOptions, ProbeOptions};
-use crate::plan::{Check, Health, Probe, WorkerPlan};
+use crate::plan::{Check, Health, KillMode, Probe, WorkerPlan};
 use crate::tree::{self, units};
 
 /// The margin added to `within`, so that `woodward ready` can report a failed probe before systemd times out.
@@ -61,7 +61,7 @@ pub fn lines(
         return;
     }
     let watchdog = matches!(&plan.health, Some(Health { check: Check::Watchdog(_), .. }));
-    let form = Detection::of(plan);
+    let form = Detection::of(plan, worker);
     match (form, &plan.ready) {
         (Detection::Wrapped, _) => {
             let rule = "the `woodward ready` helper notifies systemd when the readiness probe succeeds";
@@ -124,6 +124,12 @@ pub fn lines(
 /// The environment variable that tells the health check which units the worker relies on.
 pub const RELIES_ON: &str = "WOODWARD_RELIES_ON";
 
+/// The environment variable with the shell script that stops an unhealthy service: its stop command, and then its stop signal.
+pub(crate) const STOP_SCRIPT: &str = "WOODWARD_STOP_SCRIPT";
+
+/// The option of `woodward ready` that marks the unit of an external child.
+pub(super) const EXTERNAL: &str = "--external";
+
 /// Adds the space-separated `units` that a worker relies on, if it has a polling health check. The check is
 /// paused while one of them is not up.
 pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
@@ -138,11 +144,12 @@ pub fn relies(unit: &mut Unit, plan: &WorkerPlan, units: &str) {
 /// the process's descriptors, or the state before it starts.
 pub fn wrap(plan: &WorkerPlan, child: &spec::Child, options: &Options, command: &[String]) -> Vec<String> {
     let Kind::Worker(worker) = &child.kind else { return command.to_vec() };
-    let form = Detection::of(plan);
+    let form = Detection::of(plan, worker);
     if worker.oneshot || form != Detection::Wrapped {
         return command.to_vec();
     }
     let mut words = ready_command(options);
+    words.extend(worker.is_external().then(|| EXTERNAL.to_owned()));
     words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe, &plan.probing().ready)));
     words.extend(settle_args(worker));
     if plan.after_ready.is_empty() {
@@ -170,8 +177,10 @@ enum Detection {
 }
 
 impl Detection {
-    fn of(plan: &WorkerPlan) -> Detection {
+    fn of(plan: &WorkerPlan, worker: &spec::Worker) -> Detection {
         match plan.ready {
+            // An external child may wait for ever, and stopping a unit during `ExecStartPost=` would mark it as failed.
+            _ if worker.is_external() => Detection::Wrapped,
             None | Some(Probe::Notify) => Detection::BySystemd,
             Some(Probe::Fd(_) | Probe::Log(_) | Probe::File { .. }) => Detection::Wrapped,
             Some(
@@ -295,15 +304,40 @@ fn add_health_check(
         let rule = "runs the health checks, and reports a failure through systemd's watchdog";
         unit.set(Section::Service, "ExecStartPost", escape::command("", &words), "health", rule);
     }
-    let (signal, shutdown) = match worker.shutdown_if_sick.unwrap_or(child.shutdown) {
+    let when_unhealthy = worker.shutdown_if_sick.unwrap_or(child.shutdown);
+    let (signal, shutdown) = match when_unhealthy {
         Shutdown::BrutalKill => (libc::SIGKILL, Some(Duration::from_secs(1))),
         Shutdown::Time(time) => (plan.stop.signal, Some(time)),
         Shutdown::Infinity => (plan.stop.signal, None),
     };
-    let rule = "an unhealthy service receives the normal stop signal";
-    let name = units::signal_names().find(|name| units::signal(name) == Ok(signal));
-    let name = name.map_or(signal.to_string(), str::to_owned);
-    unit.set(Section::Service, "WatchdogSignal", name, "stop.signal", rule);
+    let stop_command = plan.stop.command.as_ref().filter(|_| when_unhealthy != Shutdown::BrutalKill);
+    // The helper does not notice when systemd's own watchdog fires, and it can signal only the main process.
+    let helper_can_stop = polled_health_check(plan).is_some() && plan.stop.kill != KillMode::Group;
+    if let Some(command) = stop_command.filter(|_| helper_can_stop) {
+        let script = format!("({}); kill -{signal} $MAINPID", service::exec_statement(plan, command));
+        let rule =
+            "the `woodward ready` helper stops an unhealthy service, because systemd skips ExecStop= then";
+        unit.set(
+            Section::Service,
+            "Environment",
+            escape::word(&format!("{STOP_SCRIPT}={script}")),
+            "stop.command",
+            rule,
+        );
+        let rule = "a harmless signal, so that the service is still running for its stop command";
+        unit.set(Section::Service, "WatchdogSignal", "SIGCONT", "stop.command", rule);
+    } else {
+        let rule = "an unhealthy service receives the normal stop signal";
+        let name = units::signal_names().find(|name| units::signal(name) == Ok(signal));
+        let name = name.map_or(signal.to_string(), str::to_owned);
+        unit.set(Section::Service, "WatchdogSignal", name, "stop.signal", rule);
+        if stop_command.is_some() {
+            deviate(
+                Deviation::NoStopCommandWhenSick,
+                "an unhealthy service receives the stop signal at once",
+            );
+        }
+    }
     set_timeout(
         unit,
         "TimeoutAbortSec",
@@ -311,9 +345,6 @@ fn add_health_check(
         "health.shutdown",
         "an unhealthy service is killed after this timeout",
     );
-    if plan.stop.command.is_some() {
-        deviate(Deviation::NoStopCommandWhenSick, "an unhealthy service receives the stop signal at once");
-    }
 }
 
 /// Adds a timeout line. `None` becomes `infinity`.
@@ -572,6 +603,7 @@ mod tests {
             ["ready-by-its-own-word"]
         );
         let asked = "health = { tcp = \"h:1\" }\nstop.command = [\"s\"]";
-        assert_eq!(deviations(asked), ["no-stop-command-when-sick"]);
+        assert_eq!(deviations(asked), [""; 0]);
+        assert_eq!(deviations(&format!("{asked}\nstop.kill = \"group\"")), ["no-stop-command-when-sick"]);
     }
 }

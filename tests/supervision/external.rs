@@ -143,7 +143,8 @@ fn plan_simulate_and_units_know_external_children() {
 
     let native = bed.client(&["units", "generate", "t.toml", "--mode", "native"]);
     assert!(
-        !native.status.success() && String::from_utf8_lossy(&native.stderr).contains("t/db: it is external")
+        !native.status.success()
+            && String::from_utf8_lossy(&native.stderr).contains("t/db: it has `ready.service`")
     );
     let auto = bed.client_ok(&["units", "generate", "t.toml"]);
     assert!(auto.lines().any(|line| line.starts_with("ExecStart=") && line.contains(" run ")), "{auto}");

@@ -160,6 +160,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
         identity: whole.identity,
         working_directory: whole.working_directory,
         environment: whole.environment,
+        environment_files: whole.environment_files,
         secret_names: whole.secret_names,
         passes: whole.passes,
         ..plan

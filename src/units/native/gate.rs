@@ -106,10 +106,11 @@ pub fn verb(verb: &str, supervisor: &Node<'_>, words: &str, options: &Options) -
 fn terms(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor) -> Terms {
     let place = &layout.nodes[at];
     let counts = place.limit().is_none() && !place.has_restart_type(Restart::Temporary);
+    let is_external = matches!(place.kind, NodeKind::Worker(worker) if worker.is_external());
     Terms {
         intensity: counts.then_some((supervisor.intensity, supervisor.period)),
         backoff: backoff(place).filter(|_| !layout.is_template(at)).cloned(),
-        limit: place.limit().cloned(),
+        limit: place.limit().filter(|_| !is_external).cloned(),
         retries: matches!(place.kind, NodeKind::Supervisor(below) if below.initial_start == InitialStart::Retry),
     }
 }

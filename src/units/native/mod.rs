@@ -11,6 +11,7 @@
 //! first_start ExecStopPost=      initial_start
 //! supervisor  the anchor         one run of a supervisor
 //! worker      Restart=           restart types and exit statuses
+//! external    ready --external   a child that runs elsewhere
 //! log_files   ….log.service      output.file
 //! timer       ….timer            schedule
 //! ```
@@ -23,6 +24,7 @@
 mod common;
 mod deviations;
 mod exits;
+mod external;
 mod first_start;
 pub mod gate;
 mod layout;
@@ -46,13 +48,7 @@ use layout::{Layout, NodeIndex, NodeKind};
 /// Renders a tree as native units.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     let layout = Layout::new(plan, options);
-    // In `auto` mode, this makes a daemon run the child's supervisor, which preserves its behaviour exactly.
-    let is_external = |kind: &NodeKind<'_>| matches!(kind, NodeKind::Worker(worker) if worker.is_external());
-    if let Some(node) = layout.nodes.iter().find(|node| is_external(&node.kind)) {
-        let text = "it is external, and systemd cannot watch another host; the modes auto and supervised can"
-            .to_owned();
-        return Err(Error::Impossible { path: node.path.clone(), text });
-    }
+    external::refuse_providers(plan)?;
     let has_min_uptime = |kind: &NodeKind<'_>| match kind {
         NodeKind::Worker(worker) | NodeKind::Template(worker) => {
             worker.limit.as_ref().is_some_and(|limit| limit.min_uptime.is_some())
@@ -90,7 +86,9 @@ fn render_node(
             else {
                 return;
             };
+            let described = &*external::with_placeholder(described);
             let described = &*super::service::with_pipes(described, options);
+            let described = &*super::service::with_variables_in_probes(described);
             if let Some(schedule) = &described.schedule {
                 return timer::render(layout, at, (worker, described, schedule), options, rendering);
             }

@@ -10,6 +10,8 @@ use super::layout::{Layout, NodeIndex};
 use super::{common, gate, worker};
 use crate::units::{Options, Scope, Section, Unit, slices};
 
+/// The command of a unit that has nothing to run.
+pub const PLACEHOLDER: &str = "/usr/bin/sleep infinity";
 /// The system calls that `sleep` needs.
 const SLEEP_SYSCALLS: &str = "@default @basic-io @file-system @signal @io-event madvise mprotect mremap";
 
@@ -45,7 +47,7 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
     unit.set(
         Section::Service,
         "ExecStart",
-        "/usr/bin/sleep infinity",
+        PLACEHOLDER,
         "",
         "a placeholder process that represents the supervisor",
     );

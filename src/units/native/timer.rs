@@ -11,7 +11,7 @@ use super::layout::{Layout, NodeIndex};
 use super::{common, log_files, order, worker};
 use crate::plan::WorkerPlan;
 use crate::plan::schedule::{DEFAULT_LATE, Overlap, Schedule, Times};
-use crate::units::{self, Deviates, Deviation, Options, Rendering, Section, Unit, escape};
+use crate::units::{self, Deviates, Deviation, Options, Rendering, Scope, Section, Unit, escape};
 
 /// The first release of systemd that can skip a due time while the service runs.
 const DEFERS_SINCE: u32 = 257;
@@ -36,21 +36,24 @@ pub fn render(
     units::readiness::lines(&mut service, plan, child, options, &mut rendering.deviations);
     units::template::fill(&mut service);
     order::add_lines(layout, at, &mut service);
-    let rule = "the job runs only while its supervisor does";
-    service.set(Section::Unit, "Requisite", layout.nodes[parent].unit.clone(), "", rule);
+    // `Requisite=` and `PartOf=` also propagate restarts, which would run the job twice for one due time.
+    let above = layout.unit_names(place.ancestors.iter().copied());
+    service.set(
+        Section::Unit,
+        "StopPropagatedFrom",
+        above.clone(),
+        "",
+        "a run stops with every supervisor above it",
+    );
+    require_active(&mut service, &layout.nodes[parent].unit, "", options);
     let is_needed = |other: &NodeIndex| {
         let other = &layout.nodes[*other];
         !other.lazy && other.child.is_some_and(|other| child.after.contains(&other.id))
     };
-    let needed = layout.unit_names(layout.predecessors(at).into_iter().filter(is_needed));
-    if supervisor.order == Order::Dependencies && !needed.is_empty() {
-        service.set(
-            Section::Unit,
-            "Requisite",
-            needed,
-            "after",
-            "the job does not run while a dependency is down",
-        );
+    if supervisor.order == Order::Dependencies {
+        for needed in layout.predecessors(at).into_iter().filter(is_needed) {
+            require_active(&mut service, &layout.nodes[needed].unit, "after", options);
+        }
     }
     service.set(
         Section::Unit,
@@ -62,7 +65,6 @@ pub fn render(
 
     let mut timer = Unit::new(place.wanted_unit(), place.path.clone());
     common::add_description(&mut timer, &format!("{}: {schedule}", place.path), options);
-    let above = layout.unit_names(place.ancestors.iter().copied());
     timer.set(
         Section::Unit,
         "PartOf",
@@ -76,6 +78,20 @@ pub fn render(
     add_timer_lines(schedule, options, &mut timer, &mut deviates);
     let log_files = log_files::unit(&mut service, plan, options);
     rendering.units.extend([service, timer].into_iter().chain(log_files));
+}
+
+/// Makes systemd skip a run while `other` is down.
+fn require_active(service: &mut Unit, other: &str, tree_key: &'static str, options: &Options) {
+    let (prefix, scope) = if options.scope == Scope::User { ("", "--user") } else { ("+", "--system") };
+    let command =
+        escape::command(prefix, &["/usr/bin/systemctl", scope, "is-active", "--quiet", "--", other]);
+    service.set(
+        Section::Service,
+        "ExecCondition",
+        command,
+        tree_key,
+        "the job does not run while this unit is down",
+    );
 }
 
 fn add_timer_lines(

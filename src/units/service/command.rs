@@ -8,7 +8,7 @@
 //! | `stdin = "open"` | `exec <>PIPE`: opened read-write, so it never reaches EOF |
 //! | `command_on_restart` | `[ -e MARKER ] && exec RESTART_COMMAND` |
 //! | a log file in the service's `directories` | `exec >>FILE 2>&1`: systemd would open it before the directory exists |
-//! | a variable that `Environment=` rejects (`a.b=1`) | `exec env -- a.b=1 COMMAND` |
+//! | a variable that `Environment=` rejects (`a.b=1`), or that a file may override | `exec env -- a.b=1 COMMAND` |
 //! | a program that systemd rejects (`./run`, quotes in its name) | `exec COMMAND` |
 //!
 //! The marker file for `command_on_restart` is created when the process exits, in the root anchor's runtime
@@ -20,17 +20,18 @@ use std::time::Duration;
 use woodward_engine::spec::{Kind, Shutdown};
 
 use super::Writer;
+use super::environment::variables_needing_env;
 use super::streams::redirection;
 use super::without_pipe;
 use crate::plan::container::TIDYING;
-use crate::plan::{KillMode, Probe, Reload, Stdin, background};
+use crate::plan::{KillMode, Probe, Reload, Stdin, WorkerPlan, background};
 use crate::units::{Deviation, Scope, escape, names, readiness};
 use crate::util::values::quantities::{SIGRTMIN, signal_name};
 
 /// The `PATH` for woodward's own scripts, which must work regardless of the service's `PATH`.
 pub(super) const SCRIPT_PATH: &str = "PATH=/usr/sbin:/usr/bin:/sbin:/bin";
 /// The shell, at the path that every system has.
-const SHELL: &str = "/bin/sh";
+pub(super) const SHELL: &str = "/bin/sh";
 
 impl Writer<'_> {
     pub(super) fn add_commands(&mut self) {
@@ -231,11 +232,11 @@ impl Writer<'_> {
     /// Formats a hook's command line. It goes through a shell if systemd cannot express its program or its
     /// environment.
     fn hook_command_line(&mut self, prefix: &str, command: &[String]) -> String {
-        let odd = self.variables_needing_env();
+        let odd = variables_needing_env(self.plan);
         match self.without_shell(command) {
             Some(command) if odd.is_empty() => prefix.to_owned() + &self.escape_command(&command),
             _ => {
-                let script = self.exec_statement(command);
+                let script = exec_statement(self.plan, command);
                 prefix.to_owned() + &self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script])
             }
         }
@@ -275,33 +276,18 @@ impl Writer<'_> {
             steps.push(format!(
                 "[ -e {} ] && {}",
                 self.started_marker(),
-                self.exec_statement(&self.with_stop_timeout(again))
+                exec_statement(self.plan, &self.with_stop_timeout(again))
             ));
             key = "command_on_restart";
         }
         if steps.is_empty()
-            && self.variables_needing_env().is_empty()
+            && variables_needing_env(self.plan).is_empty()
             && self.without_shell(&plan.command).is_some()
         {
             return None;
         }
-        steps.push(self.exec_statement(&self.with_stop_timeout(&plan.command)));
+        steps.push(exec_statement(self.plan, &self.with_stop_timeout(&plan.command)));
         Some((steps.join("; "), key))
-    }
-
-    /// Returns the `exec` statement with which a shell replaces itself by the command.
-    fn exec_statement(&self, command: &[String]) -> String {
-        let odd = self.variables_needing_env();
-        let program = command.first().map_or("", String::as_str);
-        // Not every shell's `exec` accepts `--`.
-        if odd.is_empty() && !program.starts_with('-') {
-            return format!("exec {}", escape::shell_words(command));
-        }
-        let variable = |(name, value): &(&str, &str)| escape::shell(&format!("{name}={value}")) + " ";
-        let variables: String = odd.iter().map(variable).collect();
-        // `env` would mistake a program with `=` in its name for a variable, so start it through `nice`.
-        let behind = if program.contains('=') { "/usr/bin/nice -n 0 -- " } else { "" };
-        format!("exec /usr/bin/env -- {variables}{behind}{}", escape::shell_words(command))
     }
 
     /// Adds the command that creates `directories` before each start. The `+` prefix runs it with full
@@ -370,6 +356,21 @@ impl Writer<'_> {
             Scope::User => format!("\"$XDG_RUNTIME_DIR\"{}", escape::shell(file)),
         }
     }
+}
+
+/// Returns the `exec` statement with which a shell replaces itself by the command.
+pub(in crate::units) fn exec_statement(plan: &WorkerPlan, command: &[String]) -> String {
+    let odd = variables_needing_env(plan);
+    let program = command.first().map_or("", String::as_str);
+    // Not every shell's `exec` accepts `--`.
+    if odd.is_empty() && !program.starts_with('-') {
+        return format!("exec {}", escape::shell_words(command));
+    }
+    let variable = |(name, value): &(&str, &str)| escape::shell(&format!("{name}={value}")) + " ";
+    let variables: String = odd.iter().map(variable).collect();
+    // `env` would mistake a program with `=` in its name for a variable, so start it through `nice`.
+    let behind = if program.contains('=') { "/usr/bin/nice -n 0 -- " } else { "" };
+    format!("exec /usr/bin/env -- {variables}{behind}{}", escape::shell_words(command))
 }
 
 /// Returns whether `path` is inside, or above, one of the directories that are created before each start.

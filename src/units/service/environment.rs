@@ -4,11 +4,15 @@
 //! over D-Bus. So the values stay in their file, which systemd reads at each start (`EnvironmentFile=`).
 //!
 //! In systemd, files override `Environment=`, so variables that the tree overrides are set with `env` in
-//! front of the command. If systemd would parse a file differently (escapes, `env -0`), its values are copied
+//! front of the command. If a file does not exist yet, it may set any variable, so all of the tree's variables are set that way.
+//! If systemd would parse a file differently (escapes, `env -0`), its values are copied
 //! into the unit after all, which is a deviation.
 
+use std::borrow::Cow;
+
 use super::Writer;
-use crate::plan::{Passes, WorkerPlan};
+use super::command::{SHELL, exec_statement};
+use crate::plan::{Check, EnvironmentFile, Passes, Probe, WorkerPlan};
 use crate::units::{Deviation, Unit, escape};
 
 /// Returns whether the unit contains values from an `environment_file`. Only root should be able to read such
@@ -39,11 +43,6 @@ impl Writer<'_> {
                 let may_miss = if file.may_miss { "-" } else { "" };
                 let rule = "The values stay in the file, because every user can read a unit.";
                 self.set("EnvironmentFile", format!("{may_miss}{path}"), "environment_file", rule);
-            }
-            let table = plan.environment.iter().any(|(name, _)| !plan.secret_names.contains(name));
-            for file in plan.environment_files.iter().filter(|file| !file.there && table) {
-                let text = format!("values in {} will override `environment`", file.path.display());
-                self.add_deviation(Deviation::FileWins, text);
             }
         } else if !plan.secret_names.is_empty() {
             let names = plan.secret_names.join(", ");
@@ -104,19 +103,40 @@ impl Writer<'_> {
         systemd_reads_files(plan)
             && (secret || (!known && plan.environment_files.iter().any(|file| !file.there)))
     }
+}
 
-    /// Returns the variables that must be set with `env`, because systemd rejects them or would let a file
-    /// override them.
-    pub(super) fn variables_needing_env(&self) -> Vec<(&str, &str)> {
-        let plan = self.plan;
-        let files = systemd_reads_files(plan);
-        let odd = |(name, value): &(&str, &str)| {
-            let lost =
-                |name: &str| plan.environment_files.iter().any(|f| f.overridden.iter().any(|o| o == name));
-            !escape::is_variable(name, value) || (files && lost(name))
-        };
-        plan.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).filter(odd).collect()
+/// Returns the variables that must be set with `env`, because systemd rejects them or would let a file
+/// override them.
+pub(super) fn variables_needing_env(plan: &WorkerPlan) -> Vec<(&str, &str)> {
+    let may_be_overridden = |name: &String| {
+        let is_in = |file: &EnvironmentFile| !file.there || file.overridden.contains(name);
+        systemd_reads_files(plan)
+            && !plan.secret_names.contains(name)
+            && plan.environment_files.iter().any(is_in)
+    };
+    let needing = plan
+        .environment
+        .iter()
+        .filter(|(name, value)| !escape::is_variable(name, value) || may_be_overridden(name));
+    needing.map(|(name, value)| (name.as_str(), value.as_str())).collect()
+}
+
+/// Returns the plan with its probe commands wrapped, if they need variables that must be set with `env`.
+pub(in crate::units) fn with_variables_in_probes(plan: &WorkerPlan) -> Cow<'_, WorkerPlan> {
+    if variables_needing_env(plan).is_empty() {
+        return Cow::Borrowed(plan);
     }
+    let mut wrapped = plan.clone();
+    let checked = wrapped.health.as_mut().and_then(|health| match &mut health.check {
+        Check::Probe(probe) => Some(probe),
+        Check::Fresh { .. } | Check::Watchdog(_) => None,
+    });
+    for probe in wrapped.ready.iter_mut().chain(checked) {
+        if let Probe::Exec(command) = probe {
+            *command = vec![SHELL.to_owned(), "-c".to_owned(), exec_statement(plan, command)];
+        }
+    }
+    Cow::Owned(wrapped)
 }
 
 /// Returns whether the service has environment files and systemd can read all of them correctly.

@@ -34,6 +34,8 @@ use woodward_engine::spec;
 
 use super::{Deviates, Deviation, Options, Scope, Section, Unit, escape, slices};
 use crate::plan::WorkerPlan;
+pub(super) use command::exec_statement;
+pub(super) use environment::with_variables_in_probes;
 pub(super) use reopening::{with_pipes, without_pipe};
 pub(super) use streams::{NO_RATE_LIMIT, files_opened_by_systemd};
 

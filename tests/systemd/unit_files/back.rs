@@ -180,6 +180,23 @@ fn the_example_trees_survive_a_round_trip_through_units() {
 }
 
 #[test]
+fn an_external_child_survives_a_round_trip_through_units() {
+    let plan = plan(&repository("tests/config/acs-cdb/sample/expected/dome01/acs.toml"));
+    assert_eq!(differences("dome01", &plan), None);
+}
+
+#[test]
+fn acs_trees_become_one_unit_for_each_service_by_default() {
+    let imported =
+        ["gas01", "dome01"].map(|host| format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"));
+    for file in imported.iter().map(String::as_str).chain(["supervisors/acs-real.toml"]) {
+        let options = Options { mode: Mode::Auto, ..options() };
+        let choices = units::generate(&plan(&repository(file)), &options).expect("units").choices;
+        assert!(choices.iter().all(|choice| choice.mode == Mode::Native), "{file}: {choices:?}");
+    }
+}
+
+#[test]
 fn importing_only_the_root_unit_gives_the_whole_tree() {
     let worker = |id: &str| format!("[[child.child]]\nid = {id:?}\ncommand = \"/bin/sleep 1\"\n");
     let plan = plan_of(&format!("id = \"t\"\n[[child]]\nid = \"s\"\n{}{}", worker("a"), worker("b")));

@@ -283,17 +283,68 @@ fn deviation_secret_in_unit() {
     assert!(bed.sh("systemctl show -P Environment t-a").contains("SECRET=hush"));
 }
 
+/// Starts the units of the tree `t`, after checking that the deviation is not reported.
+fn start_without_deviation(deviation: Deviation, tree: &str, preparation: &str) -> Bed {
+    let rendering = super::render(&super::plan("t", tree));
+    assert!(
+        rendering.deviations.iter().all(|found| found.deviation != deviation),
+        "{:?}",
+        rendering.deviations
+    );
+    let units: Vec<_> = rendering.units.iter().map(|unit| (unit.name.clone(), unit.to_string())).collect();
+    let mut bed = Bed::up();
+    bed.load(&units);
+    bed.sh(&format!("{preparation}; systemctl start t.service"));
+    bed
+}
+
 #[test]
 fn deviation_file_wins() {
-    let tree = script(
-        "echo \"COLOUR is $COLOUR\"; exec sleep infinity",
-        "environment_file = \"-/run/late.env\"\nenvironment = { COLOUR = \"red\" }",
+    let keys = r#"environment_file = "-/run/late.env"
+environment  = { COLOUR = "red" }
+before_start = ["sh", "-c", "test $COLOUR = red"]
+ready.exec   = ["sh", "-c", "test $COLOUR = red"]"#;
+    let tree = script("echo \"$COLOUR and $SHAPE\"; exec sleep infinity", keys);
+    let mut bed = start_without_deviation(
+        Deviation::FileWins,
+        &tree,
+        "printf 'COLOUR=blue\\nSHAPE=round\\n' >/run/late.env",
     );
-    let mut bed = Bed::up();
-    bed.sh("echo COLOUR=blue >/run/late.env");
-    bed.load(&render_with_deviation(Deviation::FileWins, "t/a", &tree, super::options()));
-    bed.sh("systemctl start t");
-    bed.wait("journalctl -o cat -u t-a | grep -qx 'COLOUR is blue'");
+    bed.wait(&format!("{RUNS} && journalctl -o cat -u t-a | grep -qx 'red and round'"));
+}
+
+#[test]
+fn an_unhealthy_service_gets_its_stop_command_before_its_stop_signal_and_restarts() {
+    let keys = r#"restart  = "transient"
+shutdown = "5m"
+health   = { exec = "test ! -e /run/hung", every = "200ms", timeout = "1m", misses = 1 }
+stop     = { command = ["sh", "-c", "kill -0 $MAINPID && rm /run/hung && echo command >>/run/log"], signal = "SIGUSR2" }"#;
+    let service =
+        "trap 'echo signal >>/run/log; exit 0' USR2; echo start >>/run/log; while :; do sleep 0.05; done";
+    let mut bed = start_without_deviation(Deviation::NoStopCommandWhenSick, &script(service, keys), ":");
+    bed.wait("grep -q start /run/log");
+    bed.sh("touch /run/hung");
+    bed.wait("[ $(wc -l </run/log) -ge 4 ]");
+    assert_eq!(bed.sh("cat /run/log"), "start\ncommand\nsignal\nstart");
+}
+
+#[test]
+fn a_running_job_is_not_repeated_when_its_dependency_or_its_supervisor_restarts() {
+    let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\nafter = [\"a\"]\nschedule = \"2099-01-01 00:00\"\n\
+               command = [\"sh\", \"-c\", \"echo >>/run/runs; exec sleep infinity\"]";
+    let tree = format!("id = \"t\"\norder = \"dependencies\"\n{}{job}", sleeper("a", ""));
+    let mut bed = start_with_deviation(Deviation::TimerRules, "t/job", &tree);
+    bed.wait(RUNS);
+    bed.sh("systemctl start --no-block t-job");
+    bed.wait("[ -s /run/runs ]");
+    let pid = "systemctl show -P MainPID t-job";
+    let before = bed.sh(pid);
+    bed.sh("systemctl restart t-a");
+    assert_eq!(bed.sh(pid), before);
+    bed.sh("systemctl kill -s KILL t.service");
+    bed.wait(&format!("[ $({pid}) = 0 ] && {RUNS} && [ -z \"$(systemctl list-jobs --no-legend)\" ]"));
+    // A run is skipped while the dependency is down.
+    assert_eq!(bed.sh("systemctl stop t-a; systemctl start t-job; wc -l </run/runs"), "1");
 }
 
 #[test]

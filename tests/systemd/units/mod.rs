@@ -13,6 +13,7 @@ mod containers;
 mod deviations;
 mod equal;
 mod escaping;
+mod external;
 mod field;
 mod incident;
 mod output;

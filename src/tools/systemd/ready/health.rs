@@ -10,6 +10,7 @@
 //! * When the service does not respond, its dependencies (`$WOODWARD_RELIES_ON`) are queried. Checks are
 //!   paused while one of them is not up. The verdict is postponed while the status text of one shows that it
 //!   is failing its own checks.
+//! * systemd skips `ExecStop=` after a watchdog failure, so this process runs the stop command (`$WOODWARD_STOP_SCRIPT`).
 //! * The unit needs no `WatchdogSec=`, so the service gets no `WATCHDOG_USEC` that it could mistake for its
 //!   own.
 //! * The watchdog is not triggered while the unit is stopping, because a service that is shutting down need
@@ -27,7 +28,7 @@ use crate::plan::{Check, Health};
 use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
 use crate::runtime::health::{LATE_AFTER, describe_failure};
 use crate::runtime::readiness::{LastObservation, NotReady, still_fresh};
-use crate::units::readiness::RELIES_ON;
+use crate::units::readiness::{RELIES_ON, STOP_SCRIPT};
 use crate::util::report::print_stderr;
 use crate::util::secrets::hide;
 
@@ -150,8 +151,26 @@ async fn trigger_watchdog(prober: &Prober, why: &str, misses: u32) -> ControlFlo
     if !is_being_stopped {
         print_stderr(format_args!("<3>unhealthy: {why}, {misses} times in a row"));
         prober.notify("WATCHDOG=trigger");
+        run_stop_script(prober).await;
     }
     ControlFlow::Continue(())
+}
+
+/// Runs the stop command of an unhealthy service, if it has one. systemd kills the command and the service after `TimeoutAbortSec=`.
+async fn run_stop_script(prober: &Prober) {
+    let (Ok(script), Some(main)) = (std::env::var(STOP_SCRIPT), &prober.main) else { return };
+    // systemd must have recorded the failure before the service exits, or it would take the exit for a clean one.
+    prober.wait_for_delivery();
+    let command = ["/bin/sh".to_owned(), "-c".to_owned(), format!("export MAINPID={}; {script}", main.pid())];
+    tokio::select! {
+        biased;
+        () = prober.main_exited() => {}
+        result = sidecar::run(&command) => {
+            if let Err(why) = result {
+                print_stderr(format_args!("cannot stop the service: {why}"));
+            }
+        }
+    }
 }
 
 /// Arms systemd's watchdog after `start_after`, for a service that sends its own watchdog pings.

@@ -71,6 +71,11 @@ pub struct Args {
     /// Variables whose names look like secrets are always hidden.
     #[arg(long, value_name = "NAME")]
     secret: Vec<String>,
+    /// The service runs elsewhere, and the command is only a placeholder
+    ///
+    /// A --file then only has to exist.
+    #[arg(long, requires = "command")]
+    external: bool,
     /// Execute this command and notify systemd when it is ready
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -261,7 +266,7 @@ pub fn run(args: Args) -> ExitCode {
         sidecar::drained(DRAIN_TIMEOUT);
         return Code::Done.into();
     }
-    let Args { condition, within, settle, checks, command, secret, .. } = args;
+    let Args { condition, within, settle, checks, command, secret, external, .. } = args;
     let options = match probe_options(&condition, &checks) {
         Ok(options) => options,
         Err(failure) => return crate::util::report::end(Err(failure)),
@@ -269,41 +274,31 @@ pub fn run(args: Args) -> ExitCode {
     let (probe, health) = (condition.probe(), checks.health());
     let secrets = secrets::collect(probe.as_ref(), health.as_ref(), &secret);
     let settle = settle.unwrap_or_default();
+    let file_before_start = match &probe {
+        Some(Probe::File { .. }) if external => Some(FileStamp::MISSING),
+        Some(Probe::File { path, .. }) if !command.is_empty() => Some(FileStamp::read_blocking(path)),
+        _ => None,
+    };
+    let manager = Manager::find();
+    let prober = Prober { probe, options, file_before_start, within, settle, main: None, manager, secrets };
     let outcome = if command.is_empty() {
-        run_after_start(probe, options, within, settle, health, secrets)
+        run_after_start(prober, health)
     } else {
-        run_command(probe, options, within, settle, health, secrets, &command)
+        run_command(prober, health, &command)
     };
     crate::util::report::end(outcome.map(|()| Code::Done))
 }
 
 /// Waits for readiness from `ExecStartPost=`. With a health check, leaves a sidecar process behind that runs
 /// it.
-fn run_after_start(
-    probe: Option<Probe>,
-    options: ProbeOptions,
-    within: Option<Duration>,
-    settle: Duration,
-    health: Option<Health>,
-    secrets: Vec<String>,
-) -> Result<(), Failure> {
-    if probe.is_none() && health.is_none() && settle.is_zero() {
+fn run_after_start(mut prober: Prober, health: Option<Health>) -> Result<(), Failure> {
+    if prober.probe.is_none() && health.is_none() && prober.settle.is_zero() {
         let failure = Failure::usage("cannot wait: no condition was given");
         return Err(failure.hint(
             "give a condition such as --tcp HOST:PORT or --log TEXT -- COMMAND; see woodward ready --help",
         ));
     }
-    let main = probe::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
-    let prober = Prober {
-        probe,
-        options,
-        file_before_start: None,
-        within,
-        settle,
-        main,
-        manager: Manager::find(),
-        secrets,
-    };
+    prober.main = probe::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
     let Some(health) = health else {
         return runtime()?.block_on(prober.until_ready(None)).map_err(|why| Failure::new(Code::Failed, why));
     };
@@ -342,23 +337,8 @@ fn run_after_start(
 }
 
 /// Forks a sidecar and executes `command`, for `ExecStart=`. Returns only on an error.
-fn run_command(
-    probe: Option<Probe>,
-    options: ProbeOptions,
-    within: Option<Duration>,
-    settle: Duration,
-    health: Option<Health>,
-    secrets: Vec<String>,
-    command: &[OsString],
-) -> Result<(), Failure> {
-    let file_before_start = match &probe {
-        Some(Probe::File { path, .. }) => Some(FileStamp::read_blocking(path)),
-        _ => None,
-    };
-    let main = Process::own().map_err(|error| cannot("inspect its own process", &error))?;
-    let manager = Manager::find();
-    let prober =
-        Prober { probe, options, file_before_start, within, settle, main: Some(main), manager, secrets };
+fn run_command(mut prober: Prober, health: Option<Health>, command: &[OsString]) -> Result<(), Failure> {
+    prober.main = Some(Process::own().map_err(|error| cannot("inspect its own process", &error))?);
     let taps =
         ProbePipes::for_probe(prober.probe.as_ref()).map_err(|error| cannot("create a pipe", &error))?;
     let meeting = taps.forwards_output(&prober).then(sidecar::meet).flatten();

@@ -198,7 +198,32 @@ pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<Str
     let (_, both) = script.strip_prefix("[ -e ")?.split_once(" ] && exec ")?;
     let (again, rest) = shell_words(both)?;
     let (first, _) = shell_words(rest.strip_prefix(" exec ")?)?;
-    Some((first, again))
+    Some((without_variables(first), without_variables(again)))
+}
+
+/// Removes the shell that generated units use to set variables that a file may override. `Environment=` has them too.
+pub fn strip_variables(argv: &[String]) -> Vec<String> {
+    let script = argv.get(2).filter(|_| argv.len() == 3 && argv[0] == "/bin/sh" && argv[1] == "-c");
+    let parsed = script.and_then(|script| shell_words(script.strip_prefix("exec ")?));
+    let words =
+        parsed.filter(|(_, rest)| rest.is_empty()).map(|(words, _)| (words.len(), without_variables(words)));
+    words
+        .filter(|(length, command)| command.len() < *length)
+        .map_or_else(|| argv.to_vec(), |(_, command)| command)
+}
+
+/// Removes `/usr/bin/env -- NAME=VALUE...` from a command, unless it sets a variable that `Environment=` cannot.
+fn without_variables(mut words: Vec<String>) -> Vec<String> {
+    let [env, dashes, rest @ ..] = &words[..] else { return words };
+    let pairs: Vec<(&str, &str)> = rest.iter().map_while(|word| word.split_once('=')).collect();
+    if env == "/usr/bin/env"
+        && dashes == "--"
+        && pairs.iter().all(|(name, value)| crate::units::escape::is_variable(name, value))
+    {
+        let count = 2 + pairs.len();
+        words.drain(..count);
+    }
+    words
 }
 
 /// Parses a simple `sh` command with single quotes. Returns its words and the text after its `;`.
@@ -245,7 +270,10 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     let health = |keys: &[(String, String)]| keys.iter().any(|(key, _)| key.starts_with("health."));
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {
         at += 1;
-        let Some(option) = word.strip_prefix("--") else { continue };
+        let Some(option) = word.strip_prefix("--").filter(|_| word != crate::units::readiness::EXTERNAL)
+        else {
+            continue;
+        };
         if option.ends_with("insecure-skip-verify") && !option.contains('=') {
             let table = if option.starts_with("health-") { "health" } else { "ready" };
             keys.push((format!("{table}.insecure_skip_verify"), "true".to_owned()));

@@ -15,6 +15,7 @@ use super::worker::ServiceImporter;
 use super::{Found, Imported};
 use crate::tree::write::{Node, string, table};
 use crate::units::native::UP;
+use crate::units::readiness::EXTERNAL;
 use crate::util::values::durations::show;
 
 /// Returns a unit's path in its tree, or `None` if woodward did not generate it.
@@ -84,12 +85,8 @@ impl Tree<'_> {
         // A job takes no part in the order or the strategy.
         let services: Vec<usize> =
             members.iter().copied().filter(|at| !super::timer::is_job(graph, *at)).collect();
-        let has_needs = |at: &usize| {
-            !services.contains(at)
-                && graph
-                    .edges_from(*at, &["Requisite"])
-                    .any(|edge| edge.to.is_some_and(|to| services.contains(&to)))
-        };
+        let has_needs =
+            |at: &usize| !services.contains(at) && services.iter().any(|to| self.job_needs(*at, *to));
         let listed = is_listed(&services, &after) && !members.iter().any(has_needs);
         let strategy = self.strategy(&services);
         node.set("strategy", string(strategy));
@@ -164,8 +161,21 @@ impl Tree<'_> {
         if let Some(limit) = self.limit(at) {
             node.set("limit", limit);
         }
+        if self.argv(at).get(2).is_some_and(|word| word == EXTERNAL) {
+            node.lines.retain(|(key, _)| applies_to_external_child(key));
+            node.set("kind", "\"external\"");
+        }
         imported.add(self.graph.name(at), reader.ledger);
         node
+    }
+
+    /// Returns whether a job runs only while another unit is up. Units from earlier versions use `Requisite=` for that.
+    fn job_needs(&self, job: usize, other: usize) -> bool {
+        let conditions = self.graph.units[job].loaded.commands("Service", "ExecCondition");
+        conditions
+            .iter()
+            .any(|(_, command)| command.argv.last().is_some_and(|word| word.text == self.graph.name(other)))
+            || self.graph.edges_from(job, &["Requisite"]).any(|edge| edge.to == Some(other))
     }
 
     /// Finds a unit's helper of the given kind, such as `meter` or `retry`.
@@ -265,6 +275,23 @@ impl Tree<'_> {
             |at: usize| lasting.iter().copied().filter(|other| *other != at).collect::<BTreeSet<_>>();
         if parts.iter().all(|(at, part)| *part == others(*at)) { "one_for_all" } else { "rest_for_one" }
     }
+}
+
+/// Returns whether an imported key describes the external child, and not the placeholder process of its unit.
+fn applies_to_external_child(key: &str) -> bool {
+    let table = key.split('.').next().unwrap_or(key);
+    [
+        "description",
+        "ready",
+        "health",
+        "user",
+        "group",
+        "supplementary_groups",
+        "working_directory",
+        "environment",
+    ]
+    .contains(&table)
+        && !["ready.within", "ready.notify", "health.shutdown"].contains(&key)
 }
 
 /// Returns whether each child starts after all earlier ones, as with `order = "listed"`.

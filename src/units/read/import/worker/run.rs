@@ -163,7 +163,8 @@ impl<'s> ServiceImporter<'s> {
             match command::import(&self.graph.host, &self.unit().loaded, &line, &self.variables) {
                 Ok(mut command) => {
                     if self.generated {
-                        command.argv = without_pipe(command::strip_env_lookup(&command.argv)).to_vec();
+                        let argv = command::strip_variables(&command.argv);
+                        command.argv = without_pipe(command::strip_env_lookup(&argv)).to_vec();
                     }
                     if let Some(why) = &command.privileges {
                         self.skip_line(assignment, why.clone());
@@ -200,7 +201,9 @@ impl<'s> ServiceImporter<'s> {
             None if written > 0 => self.set("command", UNWRITTEN),
             Some(start) => {
                 let (argv, ready) = command::strip_ready_wrapper(&start.argv);
-                let argv = if self.generated { without_pipe(command::strip_env_lookup(argv)) } else { argv };
+                let plain = command::strip_variables(argv);
+                let argv =
+                    if self.generated { without_pipe(command::strip_env_lookup(&plain)) } else { argv };
                 match command::split_command_on_restart(argv).filter(|_| self.generated) {
                     Some((first, again)) => {
                         self.set("command", list(first));
