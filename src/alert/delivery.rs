@@ -8,6 +8,7 @@ use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::InFlightCount;
+use super::health::Health;
 use super::notification::Notification;
 use super::transport::{DeliveryError, Transport};
 
@@ -27,7 +28,7 @@ const RETRY_AT: [Duration; 6] = [
 /// the others.
 const MAX_DELAY_WITH_BACKLOG: Duration = Duration::from_secs(60);
 /// The longest pause that a receiver can ask for.
-const MAX_PAUSE: Duration = Duration::from_secs(3600);
+pub(super) const MAX_PAUSE: Duration = Duration::from_secs(3600);
 
 /// A message that has not been delivered yet.
 struct Pending {
@@ -44,6 +45,7 @@ pub(super) async fn deliver(
     mut notifications: Receiver<Notification>,
     lost: Arc<AtomicU64>,
     underway: InFlightCount,
+    health: Health,
 ) {
     let mut reported_losses = 0;
     let mut waiting: Vec<Pending> = Vec::new();
@@ -67,7 +69,9 @@ pub(super) async fn deliver(
             }
             let losses = lost.load(Ordering::Relaxed);
             message.notification.lost = losses - reported_losses;
-            let error = match transport.send(&message.notification, &mut message.delivered_to).await {
+            let result = transport.send(&message.notification, &mut message.delivered_to).await;
+            health.note(result.as_ref().err());
+            let error = match result {
                 Ok(_) => {
                     reported_losses = losses;
                     underway.send_modify(|count| *count -= 1);
@@ -83,13 +87,13 @@ pub(super) async fn deliver(
             let why = error.to_string();
             let (way, subject) = (transport.name(), &message.notification.subject);
             tracing::warn!(way, subject, why, "cannot deliver a message");
-            // A message that fails during shutdown stays in flight, so that the next daemon sends it again.
             if is_last {
                 continue;
             }
             if message.retry_at().is_none() {
                 underway.send_modify(|count| *count -= 1);
                 lost.fetch_add(1, Ordering::Relaxed);
+                health.count_lost(1);
                 tracing::warn!(way, subject, "dropping an alert: the last delivery attempt failed");
             } else {
                 waiting.push(message);
@@ -110,7 +114,7 @@ pub(super) async fn deliver(
             }
             match timeout_at(until, notifications.recv()).await {
                 Ok(Some(another)) => waiting.push(Pending::new(another)),
-                // The daemon is shutting down and waits for this task, so make only one more attempt.
+                // The sender is gone, so make only one more attempt.
                 Ok(None) => {
                     is_last = true;
                     sleep(RETRY_AT[0]).await;
@@ -168,6 +172,7 @@ mod tests {
             notifications,
             lost.clone(),
             Arc::new(watch::Sender::new(QUEUE_CAPACITY)),
+            Health::default(),
         ));
         queue.send(Notification::default()).await.expect("it is taken");
         (delivery, queue, lost, silent)
@@ -243,7 +248,13 @@ mod tests {
         let (webhook, taken) = webhook_rejecting_bad("500 Internal Server Error");
         let (queue, notifications) = channel(QUEUE_CAPACITY);
         let underway = Arc::new(watch::Sender::new(3));
-        let delivery = tokio::spawn(deliver(webhook, notifications, Arc::default(), underway.clone()));
+        let delivery = tokio::spawn(deliver(
+            webhook,
+            notifications,
+            Arc::default(),
+            underway.clone(),
+            Health::default(),
+        ));
         for subject in ["bad", "good", "better"] {
             queue.send(with_subject(subject)).await.expect("it is taken");
         }
@@ -262,7 +273,13 @@ mod tests {
             queue.send(with_subject(subject)).await.expect("it is taken");
         }
         let start = Instant::now();
-        let delivery = tokio::spawn(deliver(webhook, notifications, Arc::default(), underway.clone()));
+        let delivery = tokio::spawn(deliver(
+            webhook,
+            notifications,
+            Arc::default(),
+            underway.clone(),
+            Health::default(),
+        ));
         underway.subscribe().wait_for(|count| *count == 1).await.expect("it goes on");
         assert!(start.elapsed() >= Duration::from_secs(3));
         delivery.abort();

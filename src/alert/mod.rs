@@ -1,17 +1,18 @@
 //! Sends alerts to operators: by email (`sendmail -t` or SMTP), by webhook and through a site's own command.
 //!
-//! Sending never blocks. [`Alerter::send`] puts a message into one short queue per channel, and each channel
-//! delivers and retries on its own. Messages that do not fit or cannot be delivered are counted, and the next
-//! delivered message reports that count.
-//!
-//! * [`host`] decides which events on a single host cause an alert. Alerts about a cluster are in
-//!   `cluster::mail`.
-//! * `notification` is a message, and `problems` tracks which of the reported problems still last.
-//! * `delivery` retries, and `transport` makes one attempt. `smtp` and `webhook` use the network.
+//! * [`host`] follows the problems of this host, and tells each channel about them until it has accepted the news.
+//! * Alerts about a cluster are single events, which `cluster::mail` passes to [`Alerter::send`]. That never blocks:
+//!   each channel has a short queue, which `delivery` works off with retries. Messages that do not fit or cannot be
+//!   delivered are counted, and the next delivered message reports that count.
+//! * `notification` is a message, and `problems` is what it reports.
+//! * `transport` makes one attempt, and `health` keeps its result. `smtp` and `webhook` use the network.
+//! * `dead_man` calls a URL for as long as the daemon lives.
 
 mod address;
+mod dead_man;
 mod delivery;
-pub mod host;
+mod health;
+pub(crate) mod host;
 pub(crate) mod notification;
 pub(crate) mod problems;
 #[cfg(feature = "smtp")]
@@ -26,18 +27,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, spawn, spawn_blocking};
-use tokio::time::{Instant, timeout};
+use tokio::task::{spawn, spawn_blocking};
+use tokio::time::Instant;
 
 use crate::os::{Os, clock};
 use crate::settings::WebhookFormat;
 use crate::util::sync::Locked;
+pub(crate) use dead_man::DeadMan;
 use delivery::{QUEUE_CAPACITY, deliver};
+pub(crate) use health::ChannelStatus;
+use health::Health;
 use notification::Notification;
-use problems::Problem;
 use transport::{Receipt, Transport};
 use webhook::Webhook;
 
@@ -81,18 +83,20 @@ pub struct Alerter {
     channels: Arc<Vec<Channel>>,
     sent: Arc<Mutex<BTreeMap<String, Instant>>>,
     in_flight: InFlightCount,
+    /// Whether a cluster also sends through these channels, and reports the failover groups that give up.
+    pub(crate) is_in_cluster: bool,
 }
 
 /// The number of messages, on all channels, that have been neither delivered nor given up.
 type InFlightCount = Arc<watch::Sender<usize>>;
 
-/// A transport with its queue and its delivery task.
+/// A transport with the queue of its delivery task.
 #[derive(Debug)]
 struct Channel {
     transport: Transport,
     queue: Sender<Notification>,
     lost: Arc<AtomicU64>,
-    delivery: Mutex<Option<JoinHandle<()>>>,
+    health: Health,
 }
 
 /// The result of sending a test alert through one channel.
@@ -106,27 +110,36 @@ pub(crate) struct TestResult {
     pub answer: String,
 }
 
-/// Sends test alerts through the channels of a daemon.
+/// Sends test alerts through the channels of a daemon, and reports which channels are failing.
 #[derive(Clone, Debug, Default)]
 pub struct Tester {
     node: String,
-    transports: Vec<Transport>,
-    /// The channels whose settings are invalid.
-    disabled: Vec<TestResult>,
+    transports: Vec<(Transport, Health)>,
+    /// Why alert settings are invalid.
+    invalid: Vec<String>,
+    /// When the daemon read its settings, in milliseconds since 1970.
+    started: u64,
 }
 
 impl Tester {
     /// Makes one delivery attempt on every channel at the same time, bypassing the queues.
     pub(crate) async fn run(&self, operator: &str) -> Vec<TestResult> {
         let notification = Notification::test(&self.node, operator, clock::wall());
-        let start = |transport: &Transport| {
+        let start = |(transport, _): &(Transport, Health)| {
             let (transport, notification) = (transport.clone(), notification.clone());
             spawn(async move { transport.send(&notification, &mut Vec::new()).await })
         };
         let attempts: Vec<_> = self.transports.iter().map(start).collect();
-        let mut results = self.disabled.clone();
-        for (transport, attempt) in self.transports.iter().zip(attempts) {
-            let (accepted, answer) = match attempt.await {
+        let failed = |why: &String| TestResult {
+            channel: "settings".to_owned(),
+            accepted: false,
+            answer: why.clone(),
+        };
+        let mut results: Vec<TestResult> = self.invalid.iter().map(failed).collect();
+        for ((transport, health), attempt) in self.transports.iter().zip(attempts) {
+            let result = attempt.await;
+            result.iter().for_each(|result| health.note(result.as_ref().err()));
+            let (accepted, answer) = match result {
                 Ok(Ok(Receipt::Accepted(answer))) => (true, answer),
                 #[cfg(feature = "smtp")]
                 Ok(Ok(Receipt::Partial(answer))) => (false, answer),
@@ -136,6 +149,18 @@ impl Tester {
             results.push(TestResult { channel: transport.name().to_owned(), accepted, answer });
         }
         results
+    }
+
+    /// Returns the state of each channel. The invalid settings together count as one failing channel.
+    pub(crate) fn channels(&self) -> Vec<ChannelStatus> {
+        let invalid = (!self.invalid.is_empty()).then(|| ChannelStatus {
+            channel: "settings".to_owned(),
+            failing_since: Some(self.started),
+            error: Some(self.invalid.join("; ")),
+            lost: 0,
+        });
+        let channels = self.transports.iter().map(|(transport, health)| health.status(transport.name()));
+        invalid.into_iter().chain(channels).collect()
     }
 }
 
@@ -196,50 +221,37 @@ impl Alerter {
         let channels = transports.into_iter().map(|transport| {
             let (queue, notifications) = channel(QUEUE_CAPACITY);
             let lost = Arc::new(AtomicU64::new(0));
-            let delivery = spawn(deliver(transport.clone(), notifications, lost.clone(), in_flight.clone()));
-            Channel { transport, queue, lost, delivery: Mutex::new(Some(delivery)) }
+            let health = Health::default();
+            spawn(deliver(transport.clone(), notifications, lost.clone(), in_flight.clone(), health.clone()));
+            Channel { transport, queue, lost, health }
         });
         let channels = Arc::new(channels.collect());
-        Ok(Alerter { settings: me, channels, sent: Arc::default(), in_flight })
+        Ok(Alerter { settings: me, channels, sent: Arc::default(), in_flight, is_in_cluster: false })
     }
 
     /// Checks in the background that each channel has the files it needs, and calls `report` for each that does not. The channel
     /// stays in use, because the file may be there by the time of the first alert.
     pub(crate) fn check_files(&self, report: impl Fn(String) + Send + 'static) {
-        let transports: Vec<Transport> = self.channels.iter().map(|way| way.transport.clone()).collect();
+        let transports = self.transports();
         spawn_blocking(move || {
-            for transport in transports {
+            for (transport, health) in transports {
                 if let Err(why) = transport.check_files() {
+                    health.note(Some(&why));
                     report(format!("cannot use {}: {why}", transport.name()));
                 }
             }
         });
     }
 
-    /// Returns a tester for these channels, which also reports the `disabled` ones.
-    pub(crate) fn tester(&self, disabled: Vec<TestResult>) -> Tester {
-        let transports = self.channels.iter().map(|channel| channel.transport.clone()).collect();
-        Tester { node: self.settings.node.clone(), transports, disabled }
+    fn transports(&self) -> Vec<(Transport, Health)> {
+        self.channels.iter().map(|channel| (channel.transport.clone(), channel.health.clone())).collect()
     }
 
-    /// Returns whether a receiver needs to be reminded of problems for as long as they last.
-    pub(crate) fn needs_reminders(&self) -> bool {
-        self.channels.iter().any(|channel| channel.transport.needs_reminders())
-    }
-
-    /// Sends the current problems to the receivers that would otherwise let them expire. It makes one attempt,
-    /// because the next reminder follows soon.
-    pub(crate) fn remind(&self, problems: Vec<Problem>) {
-        let fields = json!({ "node": self.settings.node });
-        let reminder = Notification { problems, fields, ..Notification::default() };
-        for channel in self.channels.iter().filter(|channel| channel.transport.needs_reminders()) {
-            let (transport, reminder) = (channel.transport.clone(), reminder.clone());
-            spawn(async move {
-                if let Err(why) = transport.send(&reminder, &mut Vec::new()).await {
-                    tracing::warn!(way = transport.name(), %why, "cannot renew the alerts that still apply");
-                }
-            });
-        }
+    /// Returns a tester for these channels and the dead man's switch, which also reports the `invalid` settings.
+    pub(crate) fn tester(&self, dead_man: Option<&DeadMan>, invalid: Vec<String>) -> Tester {
+        let mut transports = self.transports();
+        transports.extend(dead_man.map(|switch| (switch.transport.clone(), switch.health.clone())));
+        Tester { node: self.settings.node.clone(), transports, invalid, started: clock::wall() }
     }
 
     /// Returns whether at least one channel is configured.
@@ -266,30 +278,16 @@ impl Alerter {
             self.in_flight.send_modify(|count| *count += 1);
             if way.queue.try_send(notification.clone()).is_err() {
                 way.lost.fetch_add(1, Ordering::Relaxed);
+                way.health.count_lost(1);
                 self.in_flight.send_modify(|count| *count -= 1);
             }
         }
     }
 
     /// Resolves when every queued message has been delivered or given up.
+    #[cfg(test)]
     pub(crate) async fn wait_until_idle(&self) {
         let _ = self.in_flight.subscribe().wait_for(|count| *count == 0).await;
-    }
-
-    /// Closes the queues and waits up to `within` for pending deliveries. Returns whether none is left. This
-    /// must be the last clone.
-    pub(crate) async fn finish(self, within: Duration) -> bool {
-        let Some(channels) = Arc::into_inner(self.channels) else { return false };
-        let deliveries: Vec<JoinHandle<()>> =
-            channels.into_iter().filter_map(|way| way.delivery.locked().take()).collect();
-        // Once its queue is dropped, each delivery task exits after its last message.
-        let _ = timeout(within, async {
-            for delivery in deliveries {
-                let _ = delivery.await;
-            }
-        })
-        .await;
-        *self.in_flight.borrow() == 0
     }
 }
 

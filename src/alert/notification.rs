@@ -47,7 +47,7 @@ impl Notification {
         }
     }
 
-    /// Returns the severity of the worst problem that the message reports as new.
+    /// Returns the severity of the worst problem that the message reports as open.
     pub(super) fn severity(&self) -> Severity {
         let new = self.problems.iter().filter(|problem| problem.course != Course::Over);
         new.map(|problem| problem.severity).max().unwrap_or(Severity::Info)

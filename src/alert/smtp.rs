@@ -117,6 +117,22 @@ impl Server {
         Ok(builder.build())
     }
 
+    /// Adds a remedy to the errors that come from mixing up `smtp://` and `smtps://`.
+    pub(super) fn check_scheme(&self, error: DeliveryError) -> DeliveryError {
+        let DeliveryError::Unreachable(why) = &error else { return error };
+        let remedy = match self.encryption {
+            Encryption::Implicit if why.contains("InvalidContentType") => {
+                "the server does not start with TLS on this port, so write smtp:// and ?tls=required in the smtp URL"
+            }
+            Encryption::Implicit => return error,
+            _ if self.port == 465 && !why.contains("refused") => {
+                "port 465 expects TLS from the first byte, so write smtps:// in the smtp URL"
+            }
+            _ => return error,
+        };
+        DeliveryError::Unreachable(format!("{why}; {remedy}"))
+    }
+
     /// Adds a remedy to the errors that the TLS policy causes.
     fn explain(&self, error: &lettre::transport::smtp::Error) -> String {
         let why = error.to_string();
@@ -265,6 +281,19 @@ mod tests {
                 "{url}"
             );
         }
+    }
+
+    #[test]
+    fn a_timeout_on_port_465_suggests_smtps() {
+        let explained = |url: &str| {
+            let error = DeliveryError::Unreachable("timed out after 30s".to_owned());
+            server(url).expect("a valid URL").check_scheme(error).to_string()
+        };
+        assert!(explained("smtp://mail.test:465").ends_with("write smtps:// in the smtp URL"));
+        assert_eq!(
+            [explained("smtp://mail.test"), explained("smtps://mail.test")],
+            ["timed out after 30s"; 2]
+        );
     }
 
     #[test]

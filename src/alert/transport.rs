@@ -26,6 +26,8 @@ pub(super) enum Transport {
     #[cfg(feature = "smtp")]
     Smtp(smtp::Server, Arc<Settings>),
     Webhook(Arc<Webhook>),
+    /// The URL of the dead man's switch, which is called without a message.
+    DeadMan(Arc<Webhook>),
     /// The program and the arguments of `alert_command`.
     Command(Os, Vec<String>),
 }
@@ -72,7 +74,7 @@ impl Transport {
             Transport::Sendmail(_, me) => exists(&me.sendmail, "; install a mail program or set smtp"),
             #[cfg(feature = "smtp")]
             Transport::Smtp(server, _) => server.transport().map(drop),
-            Transport::Webhook(webhook) => webhook.read_files().map(drop),
+            Transport::Webhook(webhook) | Transport::DeadMan(webhook) => webhook.read_files().map(drop),
             Transport::Command(_, command) => exists(command, ""),
         }
     }
@@ -83,6 +85,7 @@ impl Transport {
             #[cfg(feature = "smtp")]
             Transport::Smtp(..) => "smtp",
             Transport::Webhook(..) => "webhook",
+            Transport::DeadMan(..) => "dead_man_url",
             Transport::Command(..) => "alert_command",
         }
     }
@@ -108,8 +111,11 @@ impl Transport {
                 run(os, &command, &notification.to_email(&me.to, me.from.as_deref()), Vec::new()).await
             }
             #[cfg(feature = "smtp")]
-            Transport::Smtp(server, me) => in_time(smtp::send(server, me, notification, reached)).await,
+            Transport::Smtp(server, me) => in_time(smtp::send(server, me, notification, reached))
+                .await
+                .map_err(|error| server.check_scheme(error)),
             Transport::Webhook(webhook) => in_time(webhook.post(notification)).await,
+            Transport::DeadMan(webhook) => in_time(webhook.ping()).await,
             Transport::Command(os, command) => {
                 run(os, command, &format!("{}\n", notification.to_json()), variables(notification)).await
             }

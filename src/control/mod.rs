@@ -30,6 +30,7 @@
 //! | `GET /v1/usage?path=` | Each child's resource usage, restarts by reason and time to readiness |
 //! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
 //! | `POST /v1/chaos?path=&fault=&time=&pick=` | Injects one fault (requires the `chaos` setting) |
+//! | `GET /v1/alerts` | Whether each alert channel works |
 //! | `POST /v1/test-alert` | The answer of each alert channel to a test alert |
 //! | `GET /v1/cluster` | The cluster status as this node sees it |
 //! | `GET /v1/cluster/record` | This node's record of its own cluster activity |

@@ -161,6 +161,9 @@ impl<'a> ChildPlan<'a> {
     fn settings(&self, set: &[(String, Option<String>)]) -> Vec<(String, String)> {
         let mut all = Vec::new();
         let mut say = |key: &str, text: String| all.push((key.to_owned(), hide(self.secrets, &text)));
+        if let Some(link) = self.worker.and_then(|worker| worker.runbook.as_ref()) {
+            say("runbook", link.clone());
+        }
         if let Some(supervisor) = self.supervisor {
             let period = span(std::time::Duration::from_secs(supervisor.period.into()));
             say(

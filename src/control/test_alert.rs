@@ -1,4 +1,5 @@
-//! `POST /v1/test-alert`: sends a test alert through every channel of this daemon.
+//! `POST /v1/test-alert`: sends a test alert through every channel of this daemon. `GET /v1/alerts`: the state of
+//! those channels.
 
 use axum::extract::{ConnectInfo, State};
 use axum::http::StatusCode;
@@ -18,4 +19,13 @@ pub(super) async fn send<H: DaemonApi>(
     let operator = peer.name();
     params.finish()?;
     Ok(json(StatusCode::OK, &server.alert_tester.run(&operator).await))
+}
+
+/// Responds with the result of the last delivery through each channel.
+pub(super) async fn channels<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    params: Params,
+) -> Result<Response, Problem> {
+    params.finish()?;
+    Ok(json(StatusCode::OK, &server.alert_tester.channels()))
 }

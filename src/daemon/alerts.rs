@@ -1,10 +1,15 @@
 //! Sets up the daemon's alerts. An alert setting that is wrong is reported, and never keeps services from starting.
 
-use super::member::alert_settings;
-use crate::alert::{Alerter, TestResult, Tester, host::AlertWatcher};
+use std::path::Path;
+
+use tokio::task::{JoinHandle, spawn};
+
+use super::member::{Member, alert_settings};
+use crate::alert::{Alerter, DeadMan, Tester, host::AlertWatcher};
 use crate::os::{Os, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
+use crate::runtime::Handle;
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
 
@@ -24,31 +29,75 @@ pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
         settings.alert_command.clear();
         reasons.push(format!("alert_command is disabled: {why}"));
     }
+    if let Some(Err(why)) = dead_man(settings) {
+        settings.dead_man_url.0.clear();
+        reasons.push(format!("the dead man's switch is disabled: {why}"));
+    }
     reasons
 }
 
-/// Starts sending alerts about the events in `record`, if a channel is configured. The tester also reports the `invalid`
-/// alert settings, so that a test does not pass without a channel that was meant to be used.
-pub(super) fn watch(
+fn dead_man(settings: &Settings) -> Option<Result<DeadMan, String>> {
+    settings.dead_man_url.0.first().map(|url| DeadMan::new(url, &settings.webhook_proxy))
+}
+
+/// The channels of a daemon whose trees do not run yet.
+pub(super) struct Channels {
+    post: Alerter,
+    dead_man: Option<DeadMan>,
+}
+
+/// The tasks that send a daemon's alerts and call its dead man's switch.
+pub(super) struct Alerts {
+    watcher: Option<AlertWatcher>,
+    dead_man: Option<JoinHandle<()>>,
+}
+
+/// Sets up the channels, or shares those of the cluster. The tester also reports the `invalid` alert settings, so that a
+/// test does not pass without a channel that was meant to be used.
+pub(super) fn prepare(
     settings: &Settings,
     os: &Os,
     record: &Record,
-    clustered: bool,
+    member: Option<&Member>,
     invalid: Vec<String>,
-) -> Result<(Option<AlertWatcher>, Tester), Failure> {
+) -> Result<(Channels, Tester), Failure> {
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
-    let post = Alerter::start(alert_settings(settings, settings.node(&host)), os.clone())
-        .map_err(|why| Failure::new(Code::Config, format!("cannot run: {why}")))?;
-    let failed = |answer| TestResult { channel: "settings".to_owned(), accepted: false, answer };
-    let tester = post.tester(invalid.into_iter().map(failed).collect());
-    if !post.has_channels() {
-        return Ok((None, tester));
+    let post = match member {
+        Some(member) => member.alerter(),
+        None => Alerter::start(alert_settings(settings, settings.node(&host)), os.clone())
+            .map_err(|why| Failure::new(Code::Config, format!("cannot run: {why}")))?,
+    };
+    let dead_man = dead_man(settings).and_then(Result::ok);
+    let tester = post.tester(dead_man.as_ref(), invalid);
+    if post.has_channels() {
+        let events = record.clone();
+        post.check_files(move |why| {
+            let text = format!("alerts cannot be delivered: {why}");
+            events.fact(FactLine::note(clock::wall(), 0, "", 0, "settings_refused", text));
+            events.keep();
+        });
     }
-    let events = record.clone();
-    post.check_files(move |why| {
-        let text = format!("alerts cannot be delivered: {why}");
-        events.fact(FactLine::note(clock::wall(), 0, "", 0, "settings_refused", text));
-        events.keep();
-    });
-    Ok((Some(AlertWatcher::start(post, record.clone(), clustered)), tester))
+    Ok((Channels { post, dead_man }, tester))
+}
+
+impl Channels {
+    /// Starts to follow the trees of `runtime`, whose run state is in `run`.
+    pub(super) fn watch(self, settings: &Settings, runtime: &Handle, run: &Path) -> Alerts {
+        let start =
+            |post| AlertWatcher::start(post, runtime.clone(), run.to_owned(), settings.alert_flush_within.0);
+        Alerts {
+            watcher: Some(self.post).filter(Alerter::has_channels).map(start),
+            dead_man: self.dead_man.map(|switch| spawn(switch.run(settings.dead_man_every.0))),
+        }
+    }
+}
+
+impl Alerts {
+    /// Sends the remaining alerts after the last tree has terminated.
+    pub(super) async fn finish(self) {
+        self.dead_man.iter().for_each(JoinHandle::abort);
+        if let Some(watcher) = self.watcher {
+            watcher.finish().await;
+        }
+    }
 }

@@ -203,6 +203,11 @@ impl Member {
         self.prepared.groups()
     }
 
+    /// Returns the alert channels, which the cluster shares with the host.
+    pub(super) fn alerter(&self) -> crate::alert::Alerter {
+        self.mail.shared()
+    }
+
     /// Starts the cluster task.
     pub(super) fn join(self, dispatcher: Handle, record: Record) -> Joined {
         dispatcher.save_groups_in(Box::new(super::decision_store::DecisionStore(self.store.clone())));

@@ -201,14 +201,14 @@ async fn supervise(
         tasks: Tasks::default(),
     };
     #[cfg(feature = "full")]
-    let (watch, alert_tester) =
-        alerts::watch(&settings, os, &kernel_config.record, member.is_some(), checked.invalid_alerts)?;
+    let (channels, alert_tester) =
+        alerts::prepare(&settings, os, &kernel_config.record, member.as_ref(), checked.invalid_alerts)?;
     let (upgrades, upgrade_requests) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
     trees_running.set(true);
     let (handle, ended) = runtime::start_with_saved(kernel_config, plans, saved).await;
     #[cfg(feature = "full")]
-    watch.iter().for_each(|watch| watch.observe(&handle));
+    let alerts = channels.watch(&settings, &handle, &args.run);
     let mut joined = member.map(|member| member.join(handle.clone(), handle.record().clone()));
     let cluster = joined.as_ref().map(|joined| joined.handle.clone());
     #[cfg(feature = "full")]
@@ -245,8 +245,8 @@ async fn supervise(
     // Dropping the server removes its socket.
     let _ = server.await;
     #[cfg(feature = "full")]
-    if let (Some(watch), DaemonExit::Code(_)) = (watch, &end) {
-        watch.finish().await;
+    if let DaemonExit::Code(_) = end {
+        alerts.finish().await;
     }
     #[cfg(feature = "full")]
     if let (Some(directory), DaemonExit::Code(_)) = (directory, &end) {

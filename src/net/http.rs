@@ -178,9 +178,22 @@ impl Connection {
         headers: &[(&str, &str)],
         body: Bytes,
     ) -> Result<Response<Incoming>, Miss> {
+        self.request(Method::POST, place, path, headers, body).await
+    }
+
+    /// Like [`Connection::post`], with any method.
+    pub(crate) async fn request(
+        &mut self,
+        method: Method,
+        place: &Place,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: Bytes,
+    ) -> Result<Response<Incoming>, Miss> {
         let unsent = |why: String| Miss { sent: false, why };
-        let mut request = Request::post(path).header(header::HOST, place.authority());
-        if headers.iter().all(|(name, _)| *name != "content-type") {
+        let has_body = method != Method::GET;
+        let mut request = Request::builder().method(method).uri(path).header(header::HOST, place.authority());
+        if has_body && headers.iter().all(|(name, _)| *name != "content-type") {
             request = request.header(header::CONTENT_TYPE, "application/json");
         }
         for (name, value) in headers {

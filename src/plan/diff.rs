@@ -44,6 +44,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     let WorkerPlan {
         path: _,
         description,
+        runbook,
         oneshot: _,
         apply_first: _,
         schedule: _,
@@ -119,6 +120,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     keys.limits(old, new);
     keys.sandbox(sandbox, &new.sandbox);
     keys.service(*description != new.description, "description");
+    keys.service(*runbook != new.runbook, "runbook");
     keys.0
 }
 

@@ -120,6 +120,8 @@ pub struct WorkerPlan {
     pub path: String,
     /// The `description` from the tree file.
     pub description: Option<String>,
+    /// The URL of the instructions for operators.
+    pub runbook: Option<String>,
     /// Whether the service is a one-shot.
     pub oneshot: bool,
     /// Whether an apply runs this one-shot before it changes anything else.

@@ -332,18 +332,6 @@ impl Record {
         self.0.store.locked().last_incident()
     }
 
-    /// Returns the sequence number up to which this or an earlier daemon of this boot has sent alerts.
-    #[cfg(feature = "full")]
-    pub(crate) fn last_alerted_seq(&self) -> Option<u64> {
-        recent::last_alerted_seq(&self.0.places.run)
-    }
-
-    /// Stores that alerts have been sent for all events up to `seq`.
-    #[cfg(feature = "full")]
-    pub(crate) fn set_last_alerted_seq(&self, seq: u64) {
-        recent::set_last_alerted_seq(&self.0.places.run, seq);
-    }
-
     /// Returns the counters of one child since this daemon started.
     #[cfg(feature = "full")]
     pub fn counts(&self, path: &str) -> Counts {

@@ -49,6 +49,7 @@ pub(crate) mod own_unit;
 mod publish;
 pub(crate) mod readiness;
 mod rows;
+mod runbooks;
 mod running_plan;
 mod running_values;
 pub(crate) mod saved;
@@ -246,15 +247,39 @@ impl Handle {
         crate::record::condition::Conditions::compute(self.view.load().rows(), clock::wall())
     }
 
+    /// Returns the current faults and the conditions of the `wanted` paths, or `None` before the first view.
+    #[cfg(feature = "full")]
+    pub(crate) fn faults_and_conditions(
+        &self,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Option<(
+        Vec<crate::record::condition::Fault>,
+        std::collections::HashMap<String, crate::record::condition::Condition>,
+    )> {
+        use crate::record::condition::{Condition, Conditions};
+        let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
+        let mut paths = Vec::new();
+        let rows = view.rows().inspect(|row| paths.extend(wanted(&row.path).then(|| row.path.clone())));
+        let (conditions, faults) = Conditions::with_faults(rows, clock::wall());
+        let with_condition = |path: String| {
+            let condition = conditions.at(&path).map_or(Condition::Healthy, |verdict| verdict.condition);
+            (path, condition)
+        };
+        Some((faults, paths.into_iter().map(with_condition).collect()))
+    }
+
     /// Returns the rows at and below `top` with their conditions, as a JSON array.
     pub(crate) fn status_json(&self, top: &str) -> Vec<u8> {
         use crate::record::condition::{ExternalStatus, Externals, json_array};
         let external = |worker: &running_plan::WorkerRef| {
             let provider = worker.external()?.provider.clone();
-            Some((worker.path.to_string(), ExternalStatus { external: true, provider }))
+            Some((worker.path.to_string(), ExternalStatus { external: true, provider, runbook: None }))
         };
-        let externals: Externals =
+        let mut externals: Externals =
             self.plans.load().iter().flat_map(|plan| &plan.workers).filter_map(external).collect();
+        for (path, link) in self.runbooks() {
+            externals.entry(path).or_default().runbook = Some(link);
+        }
         let dropped = |path: &str| self.record().dropped(path);
         if self.clock_jump().is_some() {
             let view = self.view();

@@ -225,13 +225,31 @@ pub const KEYS: &[Key] = &[
         "webhook_proxy",
         "",
         Takes::Text("http://HOST:PORT or off"),
-        "HTTP proxy for `webhook`, or off. If empty, HTTPS_PROXY, HTTP_PROXY and NO_PROXY apply.",
+        "HTTP proxy for `webhook` and `dead_man_url`, or off. If empty, HTTPS_PROXY, HTTP_PROXY and NO_PROXY apply.",
     ),
     key(
         "alert_command",
         "",
         Takes::Text("a command with its arguments"),
         "Command that is run for each alert, with the alert as JSON on its standard input. If empty, none is run.",
+    ),
+    key(
+        "alert_flush_within",
+        "20s",
+        Takes::Time(Duration::from_secs(300)),
+        "How long an exiting daemon retries an alert about a new critical problem.",
+    ),
+    key(
+        "dead_man_url",
+        "",
+        Takes::Urls(1),
+        "URL of a dead man's switch, which is called while woodward is supervising. If empty, none is called.",
+    ),
+    key(
+        "dead_man_every",
+        "1m",
+        Takes::Time(Duration::from_secs(86_400)),
+        "Interval between the calls of `dead_man_url`.",
     ),
     key(
         "watchdog_device",
@@ -314,8 +332,8 @@ impl Key {
 
     /// Returns whether only alerts depend on this setting, so that services can run without it.
     pub(super) fn is_for_alerts(&self) -> bool {
-        matches!(self.name, "mail_to" | "mail_from" | "sendmail" | "smtp" | "alert_command")
-            || self.name.starts_with("webhook")
+        matches!(self.name, "mail_to" | "mail_from" | "sendmail" | "smtp")
+            || ["webhook", "alert_", "dead_man_"].iter().any(|start| self.name.starts_with(start))
     }
 
     /// Checks that `text` is a valid value. The error is meant to be printed after `KEY: `.

@@ -105,6 +105,12 @@ pub struct Settings {
     pub webhook_proxy: String,
     /// The command that is run for each alert. Empty for none.
     pub alert_command: String,
+    /// How long an exiting daemon retries an alert about a new critical problem.
+    pub alert_flush_within: keys::Span,
+    /// The URL of the dead man's switch. Empty for none.
+    pub dead_man_url: keys::Urls,
+    /// The interval between the calls of `dead_man_url`.
+    pub dead_man_every: keys::Span,
     /// The watchdog device that resets this host if services outlive its lease. Empty for none.
     pub watchdog_device: PathBuf,
     /// The address on which the web console listens.
@@ -235,6 +241,13 @@ impl Setting {
     pub(crate) fn masked(self) -> Setting {
         let value = match self.key.as_str() {
             "webhook" => secrets::hide_webhook(&self.value),
+            // The token in the path may be too short to be recognized.
+            "dead_man_url" => match self.value.match_indices('/').nth(2) {
+                Some((at, _)) if !self.value[at..].contains('@') => {
+                    format!("{}/{}", secrets::hide_login(&self.value[..at]), secrets::HIDDEN)
+                }
+                _ => secrets::hide_webhook(&secrets::hide_login(&self.value)),
+            },
             "webhook_headers" => headers::hide(&self.value),
             "smtp" | "webhook_proxy" => secrets::hide_login(&self.value),
             // Other settings name the file that holds a secret.

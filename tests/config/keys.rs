@@ -95,7 +95,7 @@ fn every_key_means_with_container_what_its_row_says() {
 #[test]
 fn every_text_in_a_template_gets_the_arguments_of_its_instance() {
     /// The keys that all instances share, and in which `${arg.NAME}` stays as it is written.
-    const SHARED: [&str; 3] = ["description", "listen.name", "pass_environment"];
+    const SHARED: [&str; 4] = ["description", "runbook", "listen.name", "pass_environment"];
     check_each_key(|bed, Change { key, .. }| {
         let Some((start, end)) = samples::value(*key).rsplit_once('\'') else { return Ok(()) };
         let service = samples::service(&samples::lines(*key, &format!("{start}${{arg.x}}'{end}")));

@@ -58,8 +58,9 @@ impl Servers {
         self.bed.write("received", "");
         // An alert that an earlier run could not deliver would be sent too.
         fs::remove_dir_all(self.bed.path().join("state")).ok();
-        self.bed
-            .run_with(&["tree.toml"], |command| command.env("SSL_CERT_FILE", ca).env_remove("SSL_CERT_DIR"));
+        self.bed.run_with(&["tree.toml", "--set=alert_flush_within=0s"], |command| {
+            command.env("SSL_CERT_FILE", ca).env_remove("SSL_CERT_DIR")
+        });
         assert_eq!(self.bed.wait_for_exit().code(), Some(1), "{}", self.bed.output());
         self.bed.read("received")
     }
@@ -97,6 +98,13 @@ fn starttls_is_used_when_it_is_offered() {
 fn smtps_is_encrypted_from_the_start() {
     let mut servers = Servers::start("smtps");
     assert_eq!(servers.mail("smtps://ops:word@localhost:PORT", "ca.pem"), "tls login ops word\ntls mail\n");
+}
+
+#[test]
+fn smtps_to_a_starttls_port_is_explained() {
+    let mut servers = Servers::start("plain");
+    assert_eq!(servers.mail("smtps://localhost:PORT", "ca.pem"), "");
+    assert!(servers.bed.output().contains("write smtp:// and ?tls=required"), "{}", servers.bed.output());
 }
 
 #[test]

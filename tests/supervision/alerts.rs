@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
+use serde_json::Value;
+
 use crate::support::bed::{Bed, write_program};
 use crate::support::daemon::kill_the_daemon;
 
@@ -66,7 +68,11 @@ pub(super) fn smtp_with_replies(
     heard
 }
 
-fn http(mut stream: TcpStream) -> String {
+fn http(stream: TcpStream) -> String {
+    http_with_status(stream, "200 OK")
+}
+
+fn http_with_status(mut stream: TcpStream, status: &str) -> String {
     let mut reader = BufReader::new(stream.try_clone().expect("a copy"));
     let (mut length, mut line) = (0, String::new());
     while reader.read_line(&mut line).is_ok_and(|n| n > 2) {
@@ -77,7 +83,8 @@ fn http(mut stream: TcpStream) -> String {
     }
     let mut body = vec![0; length];
     reader.read_exact(&mut body).expect("the body comes");
-    stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").expect("it listens");
+    // The daemon may have been killed.
+    let _ = write!(stream, "HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
     String::from_utf8(body).expect("JSON is UTF-8")
 }
 
@@ -260,4 +267,169 @@ fn a_temporary_service_that_fails_raises_an_alert() {
     let text = receive(&hooks, "the webhook");
     assert!(text.contains("t/a has failed") && text.contains("SIGKILL"), "{text}");
     bed.stop();
+}
+
+/// A webhook that answers 502 while `is_down` is set. It passes on the bodies that it accepts, and `null` for the others.
+struct Hook {
+    port: u16,
+    is_down: Arc<AtomicBool>,
+    bodies: Receiver<String>,
+}
+
+impl Hook {
+    fn start() -> Hook {
+        let is_down = Arc::new(AtomicBool::new(false));
+        let flag = is_down.clone();
+        let (port, bodies) = server(move |stream| match flag.load(Ordering::Relaxed) {
+            true => {
+                http_with_status(stream, "502 Bad Gateway");
+                "null".to_owned()
+            }
+            false => http(stream),
+        });
+        Hook { port, is_down, bodies }
+    }
+
+    /// Returns a bed that sends its alerts here, with further `settings`.
+    fn bed(&self, settings: &str, tree: &str) -> Bed {
+        let mut bed = Bed::new();
+        bed.settings(&format!("node = \"h\"\nwebhook = \"http://127.0.0.1:{}\"\n{settings}", self.port));
+        bed.write("tree.toml", tree);
+        bed
+    }
+
+    fn attempt(&self) -> Value {
+        serde_json::from_str(&receive(&self.bodies, "the webhook")).expect("it is JSON")
+    }
+
+    /// Waits for an accepted message whose subject contains `text`.
+    fn message(&self, text: &str) -> Value {
+        let matches = |body: &Value| body["subject"].as_str().is_some_and(|subject| subject.contains(text));
+        crate::support::wait::until_some(text, || Some(self.attempt()).filter(matches))
+    }
+}
+
+const DATABASE: &str = r#"id = "t"
+[[child]]
+id = "db"
+command = ["sh", "-c", "echo opening the data file; exec sleep 1000"]
+limit = { intensity = 0 }
+runbook = "https://wiki.test/db"
+"#;
+
+#[test]
+fn a_parked_service_is_announced_once_with_its_cause_and_then_resolved() {
+    let hook = Hook::start();
+    let mut bed = hook.bed("", DATABASE);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    bed.wait("the output", |bed| bed.client_ok(&["logs", "t/db"]).contains("opening"));
+    bed.client_ok(&["signal", "t/db", "KILL"]);
+    let alert = hook.attempt();
+    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/db is parked", "critical"]);
+    let text = alert["text"].as_str().expect("a text");
+    for part in
+        ["SIGKILL", "1 failure since", "woodward why t/db", "https://wiki.test/db", "opening the data file"]
+    {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    assert_eq!(bed.row("t/db")["runbook"], "https://wiki.test/db");
+    let status = String::from_utf8_lossy(&bed.client(&["status"]).stdout).into_owned();
+    assert!(status.contains("runbook of t/db: https://wiki.test/db\n"), "{status}");
+
+    bed.wait("the delivery to be stored", |bed| {
+        bed.read("state/t/run/alerts.json").contains("\"t/db\":{\"kind\"")
+    });
+    kill_the_daemon(&bed);
+    bed.wait("the next daemon", |bed| bed.client(&["start", "t/db"]).status.success());
+    let recovery = hook.attempt();
+    assert_eq!([&recovery["subject"], &recovery["severity"]], ["[woodward h] t/db is up again", "info"]);
+    bed.stop();
+}
+
+#[test]
+fn a_tree_that_keeps_giving_up_is_announced_once_even_after_an_outage_of_the_channel() {
+    let hook = Hook::start();
+    let mut bed = hook.bed("alert_flush_within = \"5m\"\n", TREE);
+    bed.write("bad", "");
+    hook.is_down.store(true, Ordering::Relaxed);
+    bed.run(&["tree.toml"]);
+    assert_eq!([hook.attempt(), hook.attempt()], [Value::Null, Value::Null]);
+    hook.is_down.store(false, Ordering::Relaxed);
+    hook.message("t gave up");
+    assert_eq!(bed.wait_for_exit().code(), Some(1));
+    // A reboot loses the run state.
+    std::fs::remove_dir_all(bed.path().join("state/t/run")).expect("the run state is there");
+    for _ in 0..3 {
+        bed.run(&["tree.toml"]);
+        assert_eq!(bed.wait_for_exit().code(), Some(1));
+    }
+    assert_eq!(hook.bodies.try_iter().collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn a_crash_loop_below_its_limit_is_a_warning_and_a_failing_channel_is_shown() {
+    let hook = Hook::start();
+    let tree = "id = \"t\"\nintensity = 1000\nperiod = \"1s\"\nstrategy = \"one_for_all\"\n\
+                [[child]]\nid = \"a\"\nbackoff = false\ncommand = [\"sh\", \"-c\", \"sleep 0.5; exit 9\"]\n\
+                [[child]]\nid = \"b\"\ncommand = \"sleep 1000\"\n";
+    let mut bed = hook.bed("", tree);
+    hook.is_down.store(true, Ordering::Relaxed);
+    bed.run(&["tree.toml"]);
+    let shows = |bed: &Bed, command: &str, text: &str| {
+        String::from_utf8_lossy(&bed.client(&[command]).stdout).contains(text)
+    };
+    let warning = "warning: alerts cannot be delivered through webhook: the server responded with 502";
+    bed.wait("the warning", |bed| shows(bed, "status", warning));
+    assert!(shows(&bed, "metrics", "woodward_alert_channel_up{tree=\"t\",channel=\"webhook\"} 0"));
+    hook.is_down.store(false, Ordering::Relaxed);
+    let alert = hook.message("t/a");
+    assert_eq!([&alert["subject"], &alert["severity"]], ["[woodward h] t/a keeps crashing", "warning"]);
+    assert!(alert["problems"][0]["failures"].as_u64() >= Some(3), "{alert}");
+    bed.wait("the channel to work", |bed| shows(bed, "metrics", "channel=\"webhook\"} 1"));
+    bed.stop();
+}
+
+#[test]
+fn the_dead_mans_switch_is_called_repeatedly_and_an_ignored_call_is_a_failure() {
+    let is_known = Arc::new(AtomicBool::new(true));
+    let flag = is_known.clone();
+    let (port, requests) = server(move |mut stream| {
+        let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        let body = if flag.load(Ordering::Relaxed) { "OK" } else { "OK (not found)" };
+        // The daemon may have exited.
+        let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+        head.join("\n")
+    });
+    let mut bed = Bed::new();
+    bed.settings(&format!(
+        "dead_man_url = \"http://127.0.0.1:{port}/api/push/t0ken?status=up&ping=\"\ndead_man_every = \"1s\"\n"
+    ));
+    bed.write("tree.toml", DATABASE);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    for _ in 0..2 {
+        let request = receive(&requests, "the switch");
+        assert!(request.starts_with("GET /api/push/t0ken?status=up&ping= HTTP/1.1\n"), "{request}");
+    }
+    assert!(
+        !bed.client_ok(&["status"]).contains("warning") && !bed.client_ok(&["settings"]).contains("t0ken")
+    );
+    is_known.store(false, Ordering::Relaxed);
+    bed.wait("the warning", |bed| {
+        bed.client_ok(&["status"]).contains("cannot call dead_man_url: the server ignored")
+    });
+    bed.stop();
+}
+
+#[test]
+fn a_runbook_must_be_a_web_address() {
+    let bed = Bed::new();
+    let file = bed.write("tree.toml", &DATABASE.replace("https://wiki.test/db", "wiki/db"));
+    let output = bed.command().arg("check").arg(file).output().expect("woodward runs");
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("`runbook` is not an http or https URL"),
+        "{output:?}"
+    );
 }

@@ -52,7 +52,9 @@ fn a_failed_run_shows_and_alerts_but_affects_nothing_else() {
     let sibling = bed.pid("t/a");
     bed.wait("two failed runs", |bed| runs(bed) >= 2 && bed.row("t/job")["condition"] == "failed");
     bed.wait("the result", |bed| bed.client_ok(&["status", "t/job"]).contains("last run failed: exit 3"));
-    bed.wait("the alert", |bed| bed.read("mails").contains("t/job has failed: the run failed: exit 3"));
+    bed.wait("the alert", |bed| {
+        bed.read("mails").contains("t/job has failed\nWhy:  Its last run failed: exit 3")
+    });
     assert_eq!((bed.pid("t/a"), &bed.row("t")["limit"]["used"]), (sibling, &Value::from(0)));
     bed.write("fixed", "");
     bed.wait("a good run", |bed| bed.row("t/job")["reason"] == "last run succeeded");

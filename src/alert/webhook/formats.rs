@@ -144,13 +144,22 @@ fn alertmanager(notification: &Notification, now: u64) -> Value {
         }
         let advice =
             notification.rows.iter().find(|(name, _)| *name == "Do" && problem.kind == notification.kind);
-        let known = kinds::find(&problem.kind).filter(|_| field("cluster").is_empty());
+        let known = kinds::find(&problem.kind)
+            .filter(|kind| field("cluster").is_empty() && !["restart", "sick"].contains(&kind.name));
         let advice = known
             .map(|kind| kind.text.replace("@WOODWARD_PATH@", &problem.path))
             .or(advice.map(|(_, text)| text.clone()));
+        let mut annotations =
+            json!({ "summary": problem.summary, "description": advice.unwrap_or_default() });
+        let mut listed = notification.fields["problems"].as_array().into_iter().flatten();
+        if let Some(link) =
+            listed.find(|one| one["path"] == problem.path).and_then(|one| one["runbook"].as_str())
+        {
+            annotations["runbook_url"] = link.into();
+        }
         json!({
             "labels": labels,
-            "annotations": { "summary": problem.summary, "description": advice.unwrap_or_default() },
+            "annotations": annotations,
             "startsAt": rfc3339(problem.since.min(now)),
             "endsAt": rfc3339(ends),
         })

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use base64ct::{Base64, Encoding};
 use http_body_util::BodyExt;
-use hyper::StatusCode;
 use hyper::body::Incoming;
 use hyper::header::HeaderValue;
+use hyper::{Method, StatusCode};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -117,6 +117,26 @@ impl Webhook {
         let Some(request) = formats::request(self.format, notification, clock::wall()) else {
             return Ok(Receipt::Accepted("nothing to send".to_owned()));
         };
+        self.send(Method::POST, request).await
+    }
+
+    /// Calls a dead man's switch. Older versions of Uptime Kuma accept only GET.
+    pub(super) async fn ping(self: &Arc<Self>) -> Result<Receipt, DeliveryError> {
+        match self.send(Method::GET, formats::Request { headers: Vec::new(), body: String::new() }).await? {
+            // Healthchecks answers 200 with `OK (not found)` or `OK (rate limited)` to a call that it ignores.
+            Receipt::Accepted(answer) if answer.contains(": OK (") => {
+                Err(DeliveryError::Refused(format!("the server ignored the call with {answer}")))
+            }
+            receipt => Ok(receipt),
+        }
+    }
+
+    async fn send(
+        self: &Arc<Self>,
+        method: Method,
+        request: formats::Request,
+    ) -> Result<Receipt, DeliveryError> {
+        let setting = if method == Method::GET { "dead_man_url" } else { "webhook" };
         let webhook = self.clone();
         let files = spawn_blocking(move || webhook.read_files()).await.map_err(|error| error.to_string());
         let (tls, secret) = files.and_then(|files| files).map_err(DeliveryError::Unreachable)?;
@@ -136,7 +156,8 @@ impl Webhook {
             headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
 
         let mut connection = self.connect(tls.as_ref()).await.map_err(DeliveryError::Unreachable)?;
-        let response = connection.post(&self.endpoint, &target, &headers, request.body.into()).await;
+        let response =
+            connection.request(method, &self.endpoint, &target, &headers, request.body.into()).await;
         let (head, body) = response.map_err(|miss| DeliveryError::Unreachable(miss.why))?.into_parts();
         // Some servers quote the request's URL or headers.
         let mask = |text: &str| match &secret {
@@ -159,7 +180,7 @@ impl Webhook {
             _ if status.is_success() => Ok(Receipt::Accepted(answer)),
             // A redirect is not followed, because the settings do not name its target.
             (Some(location), _) if status.is_redirection() => Err(DeliveryError::Refused(format!(
-                "the server responded with the redirect {status}; set webhook to {:?} if you trust that URL",
+                "the server responded with the redirect {status}; set {setting} to {:?} if you trust that URL",
                 hide_webhook(&mask(location))
             ))),
             (_, Some(pause)) => Err(DeliveryError::Busy(

@@ -184,6 +184,7 @@ fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
                 let lines = away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
+            pages.extend(runbooks(&report));
             pages.extend(storage_warnings(client, endpoint));
         }
     }
@@ -280,7 +281,22 @@ fn details(
     Ok(away + &detail::format_detail(&shown, &verdict, &subtree, looks) + &revision + &warnings)
 }
 
-/// Returns a line for everything that a daemon cannot read or keep. The lines are not wrapped, because they may contain a command.
+/// Returns a line for each runbook of the failed and degraded services. A link that several of them share is shown once.
+fn runbooks(report: &Report) -> Option<String> {
+    let (mut seen, mut text) = (HashSet::new(), String::new());
+    for status in report
+        .iter()
+        .filter(|status| matches!(status.verdict.condition, Condition::Failed | Condition::Degraded))
+    {
+        let link = report.externals.get(&status.row.path).and_then(|fields| fields.runbook.as_ref());
+        if let Some(link) = link.filter(|link| seen.insert(*link)) {
+            text += &format!("runbook of {}: {}\n", status.row.path, printable(link));
+        }
+    }
+    Some(text).filter(|text| !text.is_empty())
+}
+
+/// Returns a line for everything that a daemon cannot read, keep or deliver. The lines are not wrapped, because they may contain a command.
 fn storage_warnings(client: &Client, endpoint: &Endpoint) -> Option<String> {
     let line = |text: &String| format!("warning: {}\n", printable(text));
     Some(client.storage_warnings(endpoint).iter().map(line).collect::<String>())

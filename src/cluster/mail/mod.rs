@@ -49,6 +49,13 @@ impl Mail {
         Mail { post, outage: Arc::new(Mutex::new((Outage::No, None))) }
     }
 
+    /// Returns the channels, for the alerts about this host.
+    pub(crate) fn shared(&self) -> Alerter {
+        let mut post = self.post.clone();
+        post.is_in_cluster = true;
+        post
+    }
+
     /// Queues an alert if the event calls for one. Does not block.
     pub fn tell(&self, fact: &Fact) {
         match fact {

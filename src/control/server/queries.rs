@@ -73,8 +73,11 @@ pub(in crate::control) async fn about<H: DaemonApi>(
         dropped: server.dropped.load(Ordering::Relaxed),
     };
     let mut answer = serde_json::json!(answer);
-    answer["warnings"] =
-        server.daemon.runtime().map(|runtime| runtime.storage_warnings()).unwrap_or_default().into();
+    let warnings = server.daemon.runtime().map(|runtime| runtime.storage_warnings()).unwrap_or_default();
+    #[cfg(feature = "full")]
+    let warnings =
+        [warnings, server.alert_tester.channels().iter().filter_map(|one| one.warning()).collect()].concat();
+    answer["warnings"] = warnings.into();
     Ok(json(StatusCode::OK, &answer))
 }
 

@@ -71,6 +71,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/exec", post(stream::routes::upgrade::<H>))
         .route("/v1/shutdown", post(shutdown::shut_down::<H>))
         .route("/v1/chaos", get(chaos::processes::<H>).post(chaos::inject::<H>))
+        .route("/v1/alerts", get(test_alert::channels::<H>))
         .route("/v1/test-alert", post(test_alert::send::<H>))
         .route("/v1/cluster", get(cluster::show::<H>))
         .route("/v1/cluster/record", get(cluster::record::<H>))

@@ -15,8 +15,6 @@ use super::fact::FactLine;
 use super::history;
 use crate::os::clock;
 use crate::record::files::rotate::RotatingFile;
-#[cfg(feature = "full")]
-use crate::util::atomic_file;
 
 /// The file of recent events in the run state.
 #[derive(Debug)]
@@ -81,38 +79,11 @@ pub fn read(run: &Path) -> Vec<FactLine> {
     facts
 }
 
-/// Returns the sequence number up to which alerts have been sent, or `None` if none is stored.
-#[cfg(feature = "full")]
-pub(in crate::record) fn last_alerted_seq(run: &Path) -> Option<u64> {
-    std::fs::read_to_string(alerted_file(run)).ok()?.parse().ok()
-}
-
-/// Stores the sequence number up to which alerts have been sent. If that fails, the next daemon repeats them.
-#[cfg(feature = "full")]
-pub(in crate::record) fn set_last_alerted_seq(run: &Path, seq: u64) {
-    // Replace the file atomically, so that the previous value survives if the daemon dies here.
-    let (file, new) = (alerted_file(run), run.join("facts.told.new"));
-    let _ = atomic_file::replace_unsynced_via(&new, &file, seq.to_string().as_bytes(), atomic_file::ORDINARY);
-}
-
+/// Returns the file in which earlier releases store up to which event they have sent alerts.
 fn alerted_file(run: &Path) -> PathBuf {
     run.join("facts.told")
 }
 
 pub(in crate::record) fn events_file(run: &Path) -> PathBuf {
     run.join("facts")
-}
-
-#[cfg(all(test, feature = "full"))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_alert_position_survives_a_failed_update() {
-        let dir = tempfile::tempdir().expect("a directory");
-        set_last_alerted_seq(dir.path(), 7);
-        std::fs::create_dir(dir.path().join("facts.told.new")).expect("an obstacle to the update");
-        set_last_alerted_seq(dir.path(), 8);
-        assert_eq!(last_alerted_seq(dir.path()), Some(7));
-    }
 }

@@ -189,6 +189,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
 const TASK_KEYS: &[&str] = &[
     "id",
     "description",
+    "runbook",
     "kind",
     "restart",
     "significant",

@@ -67,6 +67,9 @@ pub const WORKER: &[Key] = &[
     key("description", Kind::Text, "", "A description in free text.")
         .means(Apply::Now, Unit::Allowed, Container::OnHost)
         .sample("'words'"),
+    key("runbook", Kind::Text, "", "The http or https URL of the instructions for operators. Alerts, status and the web console show it.")
+        .means(Apply::Now, Unit::Allowed, Container::OnHost)
+        .sample("'https://wiki.example.org/web'"),
     key(
         "kind",
         Kind::Choice(&["service", "oneshot", "task", "external"]),

@@ -16,6 +16,7 @@ use crate::tree::syntax::value::Table;
 const KEYS: &[&str] = &[
     "id",
     "description",
+    "runbook",
     "kind",
     "after",
     "each",

@@ -117,6 +117,7 @@ pub fn worker(
         advice::worker(&mut reader.vars.report, own, &settings, &plan, mode);
         paths::advise(&mut reader.vars, own, &settings, &plan);
     }
+    plan.runbook = read_runbook(&mut reader.vars, own, &settings, &path);
     let after = read_after(&mut reader.vars, own, &context);
     let key = reader.add_worker(plan);
 
@@ -172,6 +173,20 @@ fn specification(
             pool: 0,
         }),
     }
+}
+
+/// Returns the `runbook` of a service. Pages link to it, so it must be a web address.
+fn read_runbook(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) -> Option<String> {
+    let link = settings.text("runbook").filter(|link| !link.is_empty())?;
+    let rest = link.strip_prefix("https://").or_else(|| link.strip_prefix("http://"));
+    if rest.is_none_or(|rest| rest.is_empty() || rest.contains(|c: char| c.is_whitespace() || c.is_control()))
+    {
+        let span = own.entry("runbook").map_or(own.span, |entry| entry.value.span);
+        vars.report
+            .error(span, format!("{path}: `runbook` is not an http or https URL"))
+            .hint("write it like runbook = \"https://wiki.example.org/web\", with %20 for a space");
+    }
+    Some(link)
 }
 
 /// Returns the names in a child's `after`, with their positions.
@@ -252,6 +267,7 @@ fn build_plan(
     WorkerPlan {
         path,
         description: settings.text("description"),
+        runbook: None,
         oneshot,
         apply_first: settings.boolean("apply_first"),
         schedule: None,

@@ -3,12 +3,13 @@
 use crate::tree::{self, keys::samples};
 use crate::units::{self, Mode, Options};
 
-/// The keys that do not affect how a unit runs. External children and `limit.min_uptime` are refused as native units,
+/// The keys that do not affect how a unit runs. Only woodward shows a `runbook`. External children and `limit.min_uptime` are refused as native units,
 /// the deviation of `max_size` also covers `keep`, and the other keys are resolved when the tree is planned.
 const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "each",
     "only",
     "enabled",
+    "runbook",
     "lost_timeout",
     "ready.service",
     "limit.min_uptime",

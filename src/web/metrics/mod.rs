@@ -18,6 +18,7 @@ use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::is_unsupported;
+use crate::alert::ChannelStatus;
 use crate::control::client::{self, Answers, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::{Part, Seen};
@@ -62,6 +63,7 @@ pub struct DaemonAnswer {
     usage: Vec<ChildUsage>,
     cluster: Option<ClusterReport>,
     revisions: Vec<Listed>,
+    channels: Vec<ChannelStatus>,
 }
 
 /// Queries one daemon for all data that the metrics need.
@@ -72,6 +74,7 @@ pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
         usage: query_optional(endpoint, "/v1/usage").await?.unwrap_or_default(),
         cluster: query_optional(endpoint, "/v1/cluster").await?,
         revisions: query_optional(endpoint, "/v1/revisions").await?.unwrap_or_default(),
+        channels: query_optional(endpoint, "/v1/alerts").await?.unwrap_or_default(),
     })
 }
 
@@ -147,6 +150,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
             page.sample("_total", &[("tree", tree)], reading.daemon.dropped as f64);
         }
     }
+    write_alert_channels(&mut page, all);
     write_revisions(&mut page, all);
     write_conditions(&mut page, all, absent);
     write_status(&mut page, all);
@@ -159,6 +163,20 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
 fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     let tree = path.split('/').next().unwrap_or(path);
     [("tree", tree), ("path", path)].into_iter().chain(more.iter().copied()).collect()
+}
+
+fn write_alert_channels(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
+    page.family(
+        "woodward_alert_channel_up",
+        MetricType::Gauge,
+        "0 if the last delivery through an alert channel has failed.",
+    );
+    for reading in all {
+        let Some(tree) = reading.daemon.trees.first() else { continue };
+        for ChannelStatus { channel, error, .. } in &reading.channels {
+            page.sample("", &[("tree", tree), ("channel", channel)], u8::from(error.is_none()).into());
+        }
+    }
 }
 
 fn write_revisions(page: &mut MetricsWriter, all: &[DaemonAnswer]) {

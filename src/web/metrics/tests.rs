@@ -25,6 +25,7 @@ fn responses(path: &str) -> Told {
         usage: serde_json::from_value(usage).unwrap(),
         cluster: None,
         revisions: Vec::new(),
+        channels: Vec::new(),
     };
     Told {
         all: vec![answer],

@@ -9,6 +9,7 @@
 // The small build only serves conditions. It has no command that displays them.
 #![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
 
+mod fault;
 mod report;
 mod rules;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::fact::FactLine;
 use crate::record::view::{Kind, Row, State};
+pub(crate) use fault::{CRASH_LOOP, Fault};
 pub(crate) use report::{ExternalStatus, Externals, Report, Status, json_array};
 
 /// Starts the `reason` of a supervisor that gave up. The cause follows it.
@@ -158,7 +160,16 @@ pub(crate) struct Conditions(HashMap<String, Verdict>);
 impl Conditions {
     /// Computes the verdicts. Each supervisor must precede its children. `now` is in milliseconds since 1970.
     pub(crate) fn compute<'a>(rows: impl IntoIterator<Item = Cow<'a, Row>>, now: u64) -> Conditions {
-        Conditions(rules::assess(rows, now))
+        Conditions(rules::assess(rows, now, None))
+    }
+
+    /// Like [`Conditions::compute`], and also returns the faults that cause the bad conditions.
+    pub(crate) fn with_faults<'a>(
+        rows: impl IntoIterator<Item = Cow<'a, Row>>,
+        now: u64,
+    ) -> (Conditions, Vec<Fault>) {
+        let mut faults = Vec::new();
+        (Conditions(rules::assess(rows, now, Some(&mut faults))), faults)
     }
 
     /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does not exist.

@@ -19,7 +19,7 @@ pub(crate) struct Status<'a> {
     pub verdict: &'a Verdict,
 }
 
-/// A row with the fields that only an external child has.
+/// A row with the fields that come from its plan.
 #[derive(Serialize)]
 struct WithExternal<'a> {
     #[serde(flatten)]
@@ -28,17 +28,20 @@ struct WithExternal<'a> {
     external: Option<&'a ExternalStatus>,
 }
 
-/// The additional fields in the row of an external child. Its `kind` is `service`, which earlier clients can read.
+/// The additional fields in the row of a service with a runbook or of an external child, whose `kind` is `service`, which earlier clients can read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ExternalStatus {
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub external: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runbook: Option<String>,
     /// The path of the provider, if the child is followed through etcd.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider: Option<String>,
 }
 
-/// The external children by path.
+/// The additional fields by path.
 pub(crate) type Externals = HashMap<String, ExternalStatus>;
 
 /// Returns the response of `/v1/status` for the subtree `top`.
@@ -100,7 +103,9 @@ impl From<Vec<ReceivedRow>> for Report {
         }
         let mut report = Report::default();
         for ReceivedRow { row, condition, condition_reason, services, external } in received {
-            report.externals.extend(external.external.then(|| (row.path.clone(), external)));
+            report
+                .externals
+                .extend((external != ExternalStatus::default()).then(|| (row.path.clone(), external)));
             let condition = condition.unwrap_or(Condition::Unknown);
             report.push(
                 row,

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use super::Condition::{Degraded, Failed, Healthy, Starting, Stopped};
-use super::{COMPLETED, Count, NORMAL_EXIT, RUNNING, STOPPED_BY, Verdict, give_up_cause};
+use super::{COMPLETED, Count, Fault, NORMAL_EXIT, RUNNING, STOPPED_BY, Verdict, give_up_cause};
 use crate::record::external::STATE_UNKNOWN;
 use crate::record::format::{from_rfc3339, parent, span};
 use crate::record::view::{Held, Kind, Row, State};
@@ -43,13 +43,20 @@ struct Forest<'a> {
     now: u64,
 }
 
-/// Returns the verdicts by path. Services that are plainly healthy are left out.
-pub(super) fn assess<'a>(rows: impl IntoIterator<Item = Cow<'a, Row>>, now: u64) -> HashMap<String, Verdict> {
+/// Returns the verdicts by path. Services that are plainly healthy are left out. `faults` gets the causes.
+pub(super) fn assess<'a>(
+    rows: impl IntoIterator<Item = Cow<'a, Row>>,
+    now: u64,
+    faults: Option<&mut Vec<Fault>>,
+) -> HashMap<String, Verdict> {
     let mut forest = Forest { nodes: Vec::new(), by_path: HashMap::new(), verdicts: Vec::new(), now };
     rows.into_iter().for_each(|row| forest.add(row));
     for at in 0..forest.nodes.len() {
         let verdict = forest.own_verdict(at);
         forest.verdicts.push(verdict);
+    }
+    if let Some(faults) = faults {
+        faults.extend((0..forest.nodes.len()).filter_map(|at| forest.fault(at)));
     }
     forest.degrade_unchecked();
     forest.roll_up();
@@ -259,6 +266,16 @@ impl<'a> Forest<'a> {
             Stopped | Healthy => Verdict::new(Stopped, format!("Its supervisor {path} is stopped.")),
             _ => Verdict::new(Starting, format!("It is waiting for its supervisor {path}.")),
         })
+    }
+
+    /// Returns the fault of a node after the first pass, unless a supervisor above it has failed.
+    fn fault(&self, at: usize) -> Option<Fault> {
+        let mut above = std::iter::successors(self.nodes[at].parent, |&at| self.nodes[at].parent);
+        let verdict = &self.verdicts[at];
+        if above.any(|above| self.verdicts[above].condition == Failed) {
+            return None;
+        }
+        Fault::of(&self.nodes[at].row, verdict, self.frequent_restarts(at).as_ref() == Some(verdict))
     }
 
     /// Returns the nearest hold on a node or above it.

@@ -127,3 +127,17 @@ fn suspended_checks_degrade_only_while_the_dependency_stays_down() {
         assert_eq!(conditions(&rows)[1], expected, "{state:?}, {reason}");
     }
 }
+
+#[test]
+fn one_cause_with_many_consequences_is_one_fault() {
+    let faults = |rows: &[Row]| -> Vec<String> {
+        let (_, faults) = Conditions::with_faults(rows.iter().map(Cow::Borrowed), NOW);
+        faults.iter().map(|fault| format!("{} {} {}", fault.path, fault.kind, fault.culprit)).collect()
+    };
+    let waits = Row { waits_for: Some("t/db".to_owned()), ..row("t/web", State::Waiting, "") };
+    let db = row("t/db", State::Parked, "exit 1");
+    assert_eq!(faults(&[row("t/", State::Up, ""), db.clone(), waits]), ["t/db parked t/db"]);
+    let gave_up = row("t/", State::Stopped, "gave up: t/a: exit 1");
+    assert_eq!(faults(&[gave_up, db, row("t/a", State::Stopped, "exit 1")]), ["t tree_ended t/a"]);
+    assert_eq!(faults(&[row("t/", State::Up, ""), row("t/a", State::Stopped, "stopped by ana")]), [""; 0]);
+}
