@@ -26,6 +26,7 @@
 //! | `GET /v1/stretches?path=&since=` | The intervals in which a path was up, down or down on purpose, with reasons |
 //! | `GET /v1/strips?path=&since=` | A coarse timeline for each path |
 //! | `GET /v1/incidents?path=A,B&since=&until=&n=` | The failures and commands of a time range, with their consequences |
+//! | `GET /v1/actions?path=` | The commands that apply to each child, and the commands that undo them |
 //! | `GET /v1/impact?path=` | The services that a stop or a restart would interrupt |
 //! | `GET /v1/usage?path=` | Each child's resource usage, restarts by reason and time to readiness |
 //! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
@@ -47,6 +48,8 @@
 //! | `POST /v1/shutdown` | JSON lines of events until all services and the daemon have exited |
 //! | `POST /v1/start`, `stop`, `restart`, `hold`, `release` `?path=…` | JSON lines: progress, then the outcome |
 
+#[cfg(feature = "full")]
+pub(crate) mod actions;
 mod api;
 #[cfg(feature = "full")]
 mod apply;
@@ -80,6 +83,7 @@ mod shutdown;
 mod siblings;
 #[cfg(not(feature = "full"))]
 pub mod small;
+pub(crate) mod stored_output;
 pub(crate) mod stream;
 pub(crate) mod target;
 #[cfg(feature = "full")]

@@ -145,13 +145,26 @@ pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: 
     if elsewhere && state.is_none() {
         return Vec::new();
     }
+    read_not_running(host, state, running, read_last_run)
+}
+
+/// Like [`not_running`], with all recorded events of each tree.
+#[cfg(all(feature = "full", feature = "web"))]
+pub(crate) fn not_running_in_full(host: &Host, state: Option<&Path>, running: &[String]) -> Vec<LastKnown> {
+    read_not_running(host, state, running, |kept, _| read_events(kept))
+}
+
+fn read_not_running(
+    host: &Host,
+    state: Option<&Path>,
+    running: &[String],
+    read: fn(&Kept, u64) -> Option<Vec<FactLine>>,
+) -> Vec<LastKnown> {
     let is_running = |id: &str| running.iter().any(|tree| format::is_within(tree, id));
     let kept = host.kept(state).into_iter().filter(|(id, _)| !is_running(id));
     let oldest = clock::wall().saturating_sub(MAX_TREE_AGE);
     let trees = kept
-        .filter_map(|(_, kept)| {
-            Some(LastKnown::split_by_tree(read_last_run(&kept, oldest)?, kept.run.as_deref()))
-        })
+        .filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read(&kept, oldest)?, kept.run.as_deref())))
         .flatten()
         .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
         .filter(|last| last.last_seen >= oldest);

@@ -12,6 +12,8 @@ use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use super::history::Histories;
+use crate::control::offline::LastKnown;
 use crate::os::clock;
 use crate::record::condition::{self, Condition, GAVE_UP, Report};
 use crate::record::fact::FactLine;
@@ -23,12 +25,9 @@ use crate::util::sync::Locked;
 /// The history is read again after this time, and whenever a tree comes or goes.
 const HISTORY_LIFETIME: Duration = Duration::from_secs(5);
 
-/// Takes the ids of the running trees, and returns a report for each other tree that has a recent history.
-pub(crate) type History = Arc<dyn Fn(&[String]) -> Vec<Report> + Send + Sync>;
-
 #[derive(Default)]
 pub(super) struct AbsentTrees {
-    history: Option<History>,
+    pub history: Option<Arc<Histories>>,
     memory: Mutex<Memory>,
 }
 
@@ -54,7 +53,7 @@ impl std::fmt::Debug for AbsentTrees {
 }
 
 impl AbsentTrees {
-    pub(super) fn new(history: Option<History>) -> AbsentTrees {
+    pub(super) fn new(history: Option<Arc<Histories>>) -> AbsentTrees {
         AbsentTrees { history, memory: Mutex::default() }
     }
 
@@ -118,7 +117,8 @@ impl AbsentTrees {
         all
     }
 
-    async fn read_history(&self, running: &[String]) -> Vec<Report> {
+    /// Returns the last run of each tree that is not `running` and has a recent history.
+    pub(super) async fn read_history(&self, running: &[String]) -> Vec<Report> {
         let Some(history) = self.history.clone() else { return Vec::new() };
         if let Some((at, before, reports)) = &self.memory().cached_history
             && at.elapsed() < HISTORY_LIFETIME
@@ -127,7 +127,8 @@ impl AbsentTrees {
             return reports.clone();
         }
         let ids = running.to_vec();
-        let reports = spawn_blocking(move || history(&ids)).await.unwrap_or_default();
+        let read = move || history.last_runs(&ids).iter().map(LastKnown::report).collect::<Vec<_>>();
+        let reports = spawn_blocking(read).await.unwrap_or_default();
         self.memory().cached_history = Some((Instant::now(), running.to_vec(), reports.clone()));
         reports
     }

@@ -147,6 +147,11 @@ impl Access {
         }
     }
 
+    /// Resumes the sessions in `file`, and stores all changes there.
+    pub(crate) fn keep_sessions_in(&mut self, file: std::path::PathBuf) {
+        self.sessions = Sessions::stored_in(file);
+    }
+
     /// Returns whether users log in with a name and password, as opposed to the printed link.
     pub fn has_accounts(&self) -> bool {
         matches!(self.login_mode, Entry::Accounts(_))

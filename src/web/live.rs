@@ -8,7 +8,8 @@
 //! ```
 //!
 //! One task queries the daemons for all pages, and only while a page is open. A page gets the full status
-//! when it opens (`state`), and then only changes. Browsers reconnect to the stream automatically.
+//! when it opens (`state`), and then only changes. It also gets the daemons' `warnings`, such as a failing alert
+//! channel.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -26,9 +27,10 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::sync::{Notify, broadcast, mpsc};
 use tokio::task::{JoinSet, spawn};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::absent::{AbsentTrees, History};
+use super::absent::AbsentTrees;
+use super::history::{Histories, Stored};
 use super::is_unsupported;
 use super::past::{self, Sample, UsageHistory};
 use crate::control::client::{self, Answers, Endpoint, encode};
@@ -36,7 +38,7 @@ use crate::control::message::{Dropped, Problem};
 use crate::control::places::Host;
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
-use crate::record::condition::{Report, Status};
+use crate::record::condition::{Condition, Report, Status};
 use crate::record::view::{Health, Row};
 use crate::util::report::Code;
 use crate::util::sync::Locked;
@@ -70,7 +72,11 @@ impl Live {
     }
 
     /// Like [`Live::new`], with a way to look up trees whose daemon has exited.
-    pub(crate) fn with_history(socket: Option<PathBuf>, host: Host, history: Option<History>) -> Arc<Live> {
+    pub(crate) fn with_history(
+        socket: Option<PathBuf>,
+        host: Host,
+        history: Option<Arc<Histories>>,
+    ) -> Arc<Live> {
         let daemons = Mutex::new(Err(Problem::with_code(
             Code::TryAgain,
             "cannot show the status yet: the web console has just started",
@@ -90,6 +96,28 @@ impl Live {
     /// is unknown or that were stopped are included.
     pub(super) async fn absent_trees(&self, endpoints: &[Endpoint], is_in_doubt: bool) -> Report {
         self.absent.report(&tree_ids(endpoints), is_in_doubt).await
+    }
+
+    /// Returns those of the full `paths` that only a history knows, or `None` if there are none. Without paths, it
+    /// returns the trees that the overview shows although they are not running.
+    pub(super) async fn stored(&self, answers: &Result<Answers, Problem>, paths: &[&str]) -> Option<Stored> {
+        let histories = self.absent.history.clone()?;
+        let (running, may_be_running) = match answers {
+            Ok(answers) => (tree_ids(&answers.endpoints), answers.silent.is_some()),
+            Err(problem) => (Vec::new(), problem.code != Code::NoDaemon.number()),
+        };
+        let mut reports = self.absent.read_history(&running).await;
+        // A tree without a recorded end may belong to a daemon that hangs.
+        reports.retain(|report| !may_be_running || report.condition() != Condition::Unknown);
+        let chosen: Vec<String> = if paths.is_empty() {
+            let shown =
+                reports.iter().filter(|report| running.is_empty() || report.condition() == Condition::Failed);
+            shown.filter_map(|report| report.rows.first()).map(|root| root.path.clone()).collect()
+        } else {
+            let known = reports.iter().flat_map(|report| &report.rows).map(|row| &row.path);
+            known.filter(|path| paths.contains(&path.as_str())).cloned().collect()
+        };
+        (!chosen.is_empty()).then_some(Stored { histories, running, paths: chosen })
     }
 
     /// Returns the event which tells a page that no daemon answers.
@@ -191,6 +219,7 @@ impl Live {
             });
         }
         let mut known: Option<Report> = None;
+        let mut warned: Option<Instant> = None;
         loop {
             if self.frames.receiver_count() == 0 {
                 known = None;
@@ -211,7 +240,12 @@ impl Live {
                 responses.into_iter().flatten().for_each(|report| rows.extend(report));
                 self.absent.note_rows(&rows);
                 rows.extend(self.absent_trees(endpoints, silent.is_some()).await);
+                let is_due = known.is_none() || warned.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
                 known = Some(self.broadcast_status(endpoints, silent.as_ref(), known.take(), rows));
+                if is_due {
+                    self.broadcast_json("warnings", &warnings(endpoints).await);
+                    warned = Some(Instant::now());
+                }
             }
             tokio::select! {
                 fact = facts.recv() => {
@@ -281,8 +315,10 @@ impl Live {
         known: Option<Report>,
         rows: Report,
     ) -> Report {
-        let same =
-            |known: &Report| known.rows.iter().map(|row| &row.path).eq(rows.rows.iter().map(|row| &row.path));
+        let same = |known: &Report| {
+            known.externals == rows.externals
+                && known.rows.iter().map(|row| &row.path).eq(rows.rows.iter().map(|row| &row.path))
+        };
         match known.filter(same) {
             Some(known) => {
                 let differs = |(before, now): &(Status<'_>, Status<'_>)| {
@@ -385,6 +421,16 @@ impl Live {
 
 fn tree_ids(endpoints: &[Endpoint]) -> Vec<String> {
     endpoints.iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect()
+}
+
+/// Returns the warnings that `woodward status` prints, each with the trees of its daemon.
+async fn warnings(endpoints: &[Endpoint]) -> Vec<serde_json::Value> {
+    let answers = client::ask_all::<serde_json::Value>(endpoints, "/v1").await;
+    let own = |about: serde_json::Value| {
+        let texts = about["warnings"].as_array().cloned().unwrap_or_default();
+        texts.into_iter().map(move |text| json!({ "trees": about["trees"], "text": text }))
+    };
+    answers.into_iter().flatten().flat_map(own).collect()
 }
 
 fn daemon_exited(socket: &Path) -> Problem {

@@ -16,11 +16,13 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinSet, spawn, spawn_blocking};
 
+use super::history::Stored;
 use super::live::{event_stream, sse_frame};
 use super::relay::runs_path;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
 use crate::control::message::{Dropped, Problem};
 use crate::control::{comes_after, target};
+use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::log_search::filter::{Filter, Options};
 use crate::record::log_search::search::{FoundLine, Search, StreamKey};
@@ -67,6 +69,10 @@ pub(super) struct Found {
     more: bool,
     /// Why the result may be incomplete.
     warnings: Vec<String>,
+    /// The paths whose lines come from a history, because their daemon is not running.
+    stored: Vec<String>,
+    /// Whether a daemon runs any of the paths, so that new lines can follow.
+    live: bool,
     /// The newest line of each stream at the time of the search.
     #[serde(skip)]
     newest: HashMap<StreamKey, Line>,
@@ -99,8 +105,15 @@ impl LogQuery {
         Ok(Filter { since, until, ..filter })
     }
 
-    fn sources<'a>(&self, answers: &'a Answers) -> Result<Vec<Source<'a>>, Problem> {
-        let paths: Vec<&str> = self.path.split(',').filter(|path| !path.is_empty()).collect();
+    pub(super) fn paths(&self) -> Vec<&str> {
+        self.path.split(',').filter(|path| !path.is_empty()).collect()
+    }
+
+    /// Returns the daemons to ask. The `stored` paths need none.
+    fn sources<'a>(&self, answers: &'a Answers, stored: &[String]) -> Result<Vec<Source<'a>>, Problem> {
+        let mut paths = self.paths();
+        let is_all = paths.is_empty();
+        paths.retain(|path| !stored.iter().any(|other| other == path));
         let is_unknown = |path: &&&str| !answers.endpoints.iter().any(|endpoint| runs_path(endpoint, path));
         if let Some(path) = paths.iter().find(is_unknown) {
             let unknown = || Problem::new(MISSING, format!("cannot find {path}: no daemon runs it"));
@@ -108,19 +121,20 @@ impl LogQuery {
         }
         let source = |endpoint: &'a Endpoint| {
             let own: Vec<&str> = paths.iter().copied().filter(|path| runs_path(endpoint, path)).collect();
-            (paths.is_empty() || !own.is_empty()).then(|| (endpoint, encode(&own.join(","))))
+            (is_all || !own.is_empty()).then(|| (endpoint, encode(&own.join(","))))
         };
         Ok(answers.endpoints.iter().filter_map(source).collect())
     }
 
     /// Returns the last matching lines from the daemons' memory, the log files and the journal.
-    pub(super) async fn search(&self, answers: &Answers) -> Result<Found, Problem> {
+    pub(super) async fn search(&self, answers: &Answers, stored: Option<Stored>) -> Result<Found, Problem> {
         let (filter, count) = (self.filter()?, self.n.unwrap_or(DEFAULT_LINES));
         if count > MAX_LINES {
             let error = format!("cannot return {count} lines: the limit is {MAX_LINES}");
             return Err(Problem::with_code(Code::Usage, error).hint("use `woodward logs` for more"));
         }
-        let sources = self.sources(answers)?;
+        let stored_paths = stored.as_ref().map(|stored| stored.paths.clone()).unwrap_or_default();
+        let sources = self.sources(answers, &stored_paths)?;
         let (mut memory, mut stores, mut histories) = (Vec::new(), Vec::new(), Vec::new());
         let silent = answers.silent.iter().filter(|_| self.path.is_empty());
         let mut warnings: Vec<String> = silent.map(|problem| problem.error.clone()).collect();
@@ -159,13 +173,21 @@ impl LogQuery {
         let permit = SEARCHES.acquire().await;
         let run = move || {
             let _permit = permit;
-            last_matches(&filter, &stores, memory, &histories, count)
+            let (files, lines, mut events) = stored.map(|stored| stored.output()).unwrap_or_default();
+            stores.extend(files);
+            memory.extend(lines);
+            let read_events = move || {
+                let read = |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
+                events.extend(histories.iter().map(read));
+                events
+            };
+            last_matches(&filter, &stores, memory, read_events, count)
         };
         let mut found = spawn_blocking(run)
             .await
             .map_err(|error| Problem::with_code(Code::Failed, format!("cannot search the logs: {error}")))?;
         found.warnings.extend(warnings);
-        Ok(found)
+        Ok(Found { stored: stored_paths, live: !sources.is_empty(), ..found })
     }
 
     /// Returns an event stream. It begins with the result of a search (`found`) or an error (`problem`), and
@@ -173,12 +195,13 @@ impl LogQuery {
     pub(super) fn stream(
         self,
         answers: Result<Answers, Problem>,
+        stored: Option<Stored>,
         is_let_in: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Response {
         let (page, body) = Channel::<Bytes, Infallible>::new(2);
         spawn(async move {
             // An error means that the page was closed.
-            let _ = self.serve(page, answers, &is_let_in).await;
+            let _ = self.serve(page, answers, stored, &is_let_in).await;
         });
         event_stream(body)
     }
@@ -187,12 +210,15 @@ impl LogQuery {
         &self,
         mut page: Sender<Bytes, Infallible>,
         answers: Result<Answers, Problem>,
+        stored: Option<Stored>,
         is_let_in: &(dyn Fn() -> bool + Send + Sync),
     ) -> Result<(), SendError> {
         page.send_data(Bytes::from_static(b"retry: 1000\n\n")).await?;
         let begun = async {
             let answers = answers.as_ref().map_err(Problem::clone)?;
-            Ok::<_, Problem>((self.search(answers).await?, self.filter()?, self.sources(answers)?))
+            let found = self.search(answers, stored).await?;
+            let sources = self.sources(answers, &found.stored)?;
+            Ok::<_, Problem>((found, self.filter()?, sources))
         };
         let (found, filter, sources) = match begun.await {
             Ok(begun) => begun,
@@ -214,7 +240,7 @@ impl LogQuery {
                 && (self.path.is_empty() || self.path.split(',').any(|top| is_within(&line.path, top)))
                 && filter.accepts(line.at, &line.text)
         };
-        let (mut batch, mut has_ended) = (Batch::default(), false);
+        let (mut batch, mut has_ended) = (Batch::default(), followers.is_empty());
         let mut idle = Duration::ZERO;
         while !has_ended {
             let mut due = std::pin::pin!(tokio::time::sleep(BATCH_TIME));
@@ -262,14 +288,13 @@ fn last_matches(
     filter: &Filter,
     stores: &[Store],
     mut memory: Vec<Line>,
-    histories: &[String],
+    events: impl FnOnce() -> Vec<Vec<FactLine>>,
     count: usize,
 ) -> Found {
     let newest: HashMap<StreamKey, &Line> = memory.iter().map(|line| (stream_key(line), line)).collect();
     let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
     memory.sort_by_key(|line| line.at);
-    let read = |directory: &String| history::read(Path::new(directory)).unwrap_or_default();
-    let mut search = Search::new(filter, stores, memory, || histories.iter().map(read).collect());
+    let mut search = Search::new(filter, stores, memory, events);
     if !filter.is_set() {
         search.skip_to_last(count + 1);
     }
@@ -287,7 +312,7 @@ fn last_matches(
     });
     let from = if more { last.front().map_or(u64::MAX, |first| first.sort_time + 1) } else { filter.since };
     let lines = last.into_iter().map(|entry| entry.line).collect();
-    Found { lines, more, warnings: warnings.texts(from), newest }
+    Found { lines, more, warnings: warnings.texts(from), stored: Vec::new(), live: true, newest }
 }
 
 fn stream_key(line: &Line) -> StreamKey {

@@ -146,7 +146,7 @@ impl MergedQuery<'_> {
 }
 
 /// Returns the successful results, or the first error if there are none.
-fn successes_or_first_error<T>(received: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
+pub(super) fn successes_or_first_error<T>(received: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
     let (mut all, mut refused) = (Vec::new(), None);
     for result in received {
         match result {

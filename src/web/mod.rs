@@ -6,6 +6,7 @@
 //!             (TLS)      (login,  │──► live     live status ◄── events ── daemons' sockets
 //!                         roles)  │──► relay    queries and commands ──► the right daemon
 //!                                 │──► logs     log search and live output
+//!                                 │──► history  queries about trees whose daemon has exited
 //! Prometheus ──────────────────►  └──► metrics  OpenMetrics
 //! ```
 //!
@@ -13,13 +14,15 @@
 //! name of the logged-in user. [`metrics`] also produces the output of `woodward metrics`.
 
 #[cfg(feature = "web")]
-pub(crate) mod absent;
+mod absent;
 #[cfg(feature = "web")]
 pub mod access;
 #[cfg(feature = "web")]
 pub mod accounts;
 #[cfg(feature = "web")]
 mod attempts;
+#[cfg(feature = "web")]
+pub(crate) mod history;
 #[cfg(feature = "web")]
 pub mod listen;
 #[cfg(feature = "web")]
@@ -39,6 +42,8 @@ mod relay;
 pub mod server;
 #[cfg(feature = "web")]
 mod sessions;
+#[cfg(feature = "web")]
+mod streams;
 
 use crate::control::message::Problem;
 use crate::util::report::Code;

@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::access::{Refusal, refused};
 use super::accounts::Role;
-use super::merged::MergedQuery;
+use super::merged::{MergedQuery, successes_or_first_error};
+use crate::control::actions;
 use crate::control::client::{self, Answers, Endpoint, MISSING, encode};
 use crate::control::message::{Problem, Up};
 use crate::record::format::is_within;
@@ -28,6 +29,19 @@ pub struct Route {
     params: &'static [&'static str],
     /// The role that is required.
     pub role: Role,
+}
+
+impl Route {
+    /// Refuses parameters that the route does not allow.
+    pub(super) fn check(&self, params: &[(String, String)]) -> Result<(), Problem> {
+        match params.iter().find(|(name, _)| name != "tree" && !self.params.contains(&name.as_str())) {
+            Some((name, _)) => Err(Problem::with_code(
+                Code::Usage,
+                format!("cannot handle the request: unknown `{name}=` in the query"),
+            )),
+            None => Ok(()),
+        }
+    }
 }
 
 const fn get(address: &'static str, params: &'static [&'static str]) -> Route {
@@ -63,6 +77,7 @@ const ROUTES: &[Route] = &[
     get("stretches", &["path", "since"]),
     get("strips", &["path", "since"]),
     get("incidents", &["path", "since", "until", "n"]),
+    get("actions", &["path"]),
     get("impact", &["path"]),
     get("usage", &["path"]),
     get("cluster", &[]),
@@ -111,12 +126,7 @@ pub async fn relay(
     is_let_in: impl Fn() -> bool + Send + 'static,
 ) -> Result<Response, Problem> {
     let (tree, mut params): (Vec<_>, Vec<_>) = query.into_iter().partition(|(name, _)| name == "tree");
-    if let Some((name, _)) = params.iter().find(|(name, _)| !route.params.contains(&name.as_str())) {
-        return Err(Problem::with_code(
-            Code::Usage,
-            format!("cannot handle the request: unknown `{name}=` in the query"),
-        ));
-    }
+    route.check(&params)?;
     let below = route.address.ends_with('/').then(|| &address[route.address.len()..]);
     let path = params.iter().find(|(name, _)| name == "path").map(|(_, path)| path.as_str());
     let about = below.or(path).or(tree.first().map(|(_, tree)| tree.as_str())).map(str::to_owned);
@@ -147,6 +157,13 @@ pub async fn relay(
     // the client gave up.
     let (there, away) = client::hear(&select_daemons(endpoints, about.as_deref())).await;
     let away = away.or_else(|| silent.clone());
+    if address == "actions" && !there.is_empty() {
+        let mut results = Vec::new();
+        for endpoint in &there {
+            results.push(actions::fetch(&endpoint.socket, about.as_deref().unwrap_or_default()).await);
+        }
+        return Ok(Json(successes_or_first_error(results)?.concat()).into_response());
+    }
     let of_one = there.len() == 1 && away.is_none();
     if let Some(at) = params.iter().position(|(name, _)| name == "follow") {
         let (_, asked) = params.remove(at);

@@ -9,7 +9,8 @@
 //! | `GET /logs?path=&since=&until=&grep=&n=&follow=` | a log search ([`super::logs`]) | viewers |
 //! | `GET /metrics` | OpenMetrics | viewers |
 //! | `GET /changes` | a preview of an apply | operators, because it shows errors in tree files |
-//! | `/v1/…` | the daemon's response | depends on the route |
+//! | `GET`, `DELETE /poll/ID` | the next part of a stream, or ends it ([`super::streams`]) | the user who opened it |
+//! | `/v1/…` | the response of a daemon, or of a history ([`super::history`]) | depends on the route |
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,15 +22,16 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use serde_json::json;
-use tokio::task::spawn;
+use tokio::task::{spawn, spawn_blocking};
 
 use super::access::{Access, Login, Refusal, Visitor, is_behind_tls, refused};
 use super::accounts::Role;
 use super::listen::{Connections, Peer};
 use super::live::Live;
 use super::logs::LogQuery;
-use super::{metrics, page, relay};
-use crate::control::client::MISSING;
+use super::streams::{self, POLL_HEADER, PolledStreams};
+use super::{history, metrics, page, relay};
+use crate::control::client::{Answers, MISSING};
 use crate::control::message::Problem;
 use crate::util::report::Code;
 
@@ -42,6 +44,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 struct Console {
     access: Arc<Access>,
     live: Arc<Live>,
+    polled: Arc<PolledStreams>,
 }
 
 type HandlerResult = Result<Response, Refusal>;
@@ -50,7 +53,7 @@ type HandlerResult = Result<Response, Refusal>;
 pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) -> std::io::Result<()> {
     spawn(live.clone().watch());
     spawn(live.clone().remember());
-    let console = Console { access: Arc::new(access), live };
+    let console = Console { access: Arc::new(access), live, polled: Arc::default() };
     let known = Router::new()
         .route("/session", get(session))
         .route("/live", get(live_stream))
@@ -58,6 +61,8 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
         .route("/metrics", get(serve_metrics))
         .route("/changes", get(changes))
         .route("/v1/{*address}", get(forward_to_daemon).post(forward_to_daemon))
+        .layer(middleware::from_fn_with_state(console.clone(), adapt_stream))
+        .route("/poll/{id}", get(poll).delete(end_polling))
         .layer(middleware::from_fn_with_state(console.clone(), require_login));
     let app = Router::new()
         .route("/", get(index))
@@ -126,6 +131,45 @@ async fn require_login(
     next.run(request).await
 }
 
+/// Middleware that keeps a streamed response alive, or keeps it for polling if the page asks for that.
+async fn adapt_stream(
+    State(console): State<Console>,
+    Extension(visitor): Extension<Visitor>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (method, is_polled) = (request.method().clone(), request.headers().contains_key(POLL_HEADER));
+    if is_polled && !console.polled.has_room(&visitor.name) {
+        let problem = Problem::with_code(Code::TryAgain, "cannot open another stream: too many are open");
+        return relay::error_response(problem.hint("close some windows of the console")).into_response();
+    }
+    let response = next.run(request).await;
+    match is_polled && response.status() == StatusCode::OK {
+        true => console.polled.open(visitor.name, response.into_body()),
+        false => streams::keep_alive(&method, response),
+    }
+}
+
+async fn poll(
+    State(console): State<Console>,
+    Extension(visitor): Extension<Visitor>,
+    Path(id): Path<String>,
+) -> Response {
+    match console.polled.poll(&visitor.name, &id) {
+        Some(bytes) => bytes.into_response(),
+        None => StatusCode::NO_CONTENT.into_response(),
+    }
+}
+
+async fn end_polling(
+    State(console): State<Console>,
+    Extension(visitor): Extension<Visitor>,
+    Path(id): Path<String>,
+) -> StatusCode {
+    console.polled.close(&visitor.name, &id);
+    StatusCode::NO_CONTENT
+}
+
 async fn not_found(request: Request) -> Refusal {
     let error = format!("cannot serve {}: no such endpoint", request.uri().path());
     refused(
@@ -188,10 +232,19 @@ async fn logs(
     Query(query): Query<LogQuery>,
 ) -> HandlerResult {
     let answers = console.live.answers().await;
+    let stored = console.live.stored(&answers, &query.paths()).await;
+    // A history makes up for a missing daemon.
+    let answers = match answers {
+        Err(problem) if stored.is_some() => {
+            let silent = Some(problem).filter(|problem| problem.code != Code::NoDaemon.number());
+            Ok(Answers { endpoints: Vec::new(), silent })
+        }
+        answers => answers,
+    };
     if query.follow {
-        return Ok(query.stream(answers, move || console.access.is_let_in(&visitor)));
+        return Ok(query.stream(answers, stored, move || console.access.is_let_in(&visitor)));
     }
-    let found = query.search(&answers.map_err(relay::error_response)?).await;
+    let found = query.search(&answers.map_err(relay::error_response)?, stored).await;
     Ok(Json(found.map_err(relay::error_response)?).into_response())
 }
 
@@ -240,10 +293,47 @@ async fn forward_to_daemon(
         return Err(refused(StatusCode::NOT_FOUND, problem.hint(hint)));
     };
     console.access.may(&visitor, route.role, method != Method::GET, &headers)?;
-    let answers = console.live.answers().await.map_err(relay::error_response)?;
+    route.check(&query).map_err(relay::error_response)?;
+    let answers = console.live.answers().await;
+    let recorded =
+        ask_history(&console.live, &answers, &address, &query).await.map_err(relay::error_response)?;
+    let is_about_all = query.iter().all(|(name, path)| name != "path" || path.is_empty());
+    if let Some(recorded) = recorded.as_ref().filter(|_| !is_about_all || answers.is_err()) {
+        return Ok(Json(recorded).into_response());
+    }
+    let answers = answers.map_err(relay::error_response)?;
     let (access, name) = (console.access.clone(), visitor.name.clone());
     let is_let_in = move || access.is_let_in(&visitor);
-    relay::relay(route, &address, query, &answers, &name, is_let_in).await.map_err(relay::error_response)
+    let response = relay::relay(route, &address, query, &answers, &name, is_let_in).await;
+    let response = response.map_err(relay::error_response)?;
+    let Some(recorded) = recorded else { return Ok(response) };
+    let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap_or_default();
+    let live = serde_json::from_slice(&body).map_err(|error| {
+        let message = format!("cannot read the response of the daemon: {error}");
+        relay::error_response(Problem::with_code(Code::TryAgain, message))
+    })?;
+    Ok(Json(history::merge(live, recorded)).into_response())
+}
+
+/// Returns the answer for the trees in a query that are not running, or `None` if it has no such trees.
+async fn ask_history(
+    live: &Live,
+    answers: &Result<Answers, Problem>,
+    address: &str,
+    query: &[(String, String)],
+) -> Result<Option<serde_json::Value>, Problem> {
+    let value = |wanted: &str| query.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
+    let path = value("path").filter(|path| !path.is_empty());
+    let can_merge = matches!(address, "incidents" | "availability" | "strips") && value("tree").is_none();
+    if !history::ENDPOINTS.contains(&address) || value("follow").is_some() || path.is_none() && !can_merge {
+        return Ok(None);
+    }
+    let Some(stored) = live.stored(answers, path.as_slice()).await else { return Ok(None) };
+    let (address, query) = (address.to_owned(), query.to_vec());
+    let answer = spawn_blocking(move || stored.answer(&address, &query)).await;
+    answer
+        .map_err(|error| Problem::with_code(Code::Failed, format!("cannot read the history: {error}")))?
+        .map(Some)
 }
 
 /// Returns whether only this host can connect to the address.

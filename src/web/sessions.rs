@@ -1,23 +1,30 @@
 //! Login sessions. Each has a cookie for the browser, and a CSRF token that only the page itself can read.
 //!
-//! Sessions are kept in memory. They end when the console exits, when the user logs out, or after twelve
-//! hours without a request.
+//! A session ends when the user logs out, or after twelve hours without a request. Sessions can be stored in a file, so
+//! that they survive a restart of the console. The file has only hashes of the cookies, which cannot be used to log in.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard};
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::Mutex;
 
-use woodward_engine::Time;
+use blake2::{Blake2s256, Digest};
+use serde::{Deserialize, Serialize};
 
 use crate::os::clock;
+use crate::util::atomic_file::{self, PRIVATE};
+use crate::util::report::print_stderr;
 use crate::util::sync::Locked;
 
-/// A session expires when it has not been used for this long.
-const SESSION_LIFETIME: std::time::Duration = std::time::Duration::from_secs(12 * 3600);
+/// A session expires when it has not been used for this many milliseconds.
+const SESSION_LIFETIME: u64 = 12 * 3_600_000;
+/// The time of a session's last use is only updated when it is this many milliseconds old, which limits the writes.
+const USE_PRECISION: u64 = 60_000;
 /// The maximum number of sessions. Beyond it, the least recently used one is dropped.
 const MAX_SESSIONS: usize = 1000;
 
 /// The session of a logged-in user.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Session {
     /// The user name.
     pub name: String,
@@ -25,48 +32,95 @@ pub struct Session {
     pub token: String,
     /// Identifies the password that was valid at login. The session ends when the password changes.
     pub mark: Option<String>,
-    last_used: Time,
+    /// The time of the last request, in milliseconds since 1970.
+    last_used: u64,
 }
 
-/// All sessions, by the value of their cookie.
+impl Session {
+    fn is_valid(&self, now: u64) -> bool {
+        now.saturating_sub(self.last_used) < SESSION_LIFETIME
+    }
+}
+
+/// All sessions.
 #[derive(Debug, Default)]
-pub struct Sessions(Mutex<HashMap<String, Session>>);
+pub struct Sessions {
+    /// The sessions by the hash of their cookie.
+    all: Mutex<HashMap<String, Session>>,
+    file: Option<PathBuf>,
+}
 
 impl Sessions {
+    /// Reads the sessions from `file`, where changes are stored too. If it is unreadable, users have to log in again.
+    pub fn stored_in(file: PathBuf) -> Sessions {
+        let read = std::fs::read(&file).and_then(|text| Ok(serde_json::from_slice::<HashMap<_, _>>(&text)?));
+        let all = read.unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                print_stderr(format_args!(
+                    "warning: cannot resume the logins in {}: {error}",
+                    file.display()
+                ));
+            }
+            HashMap::new()
+        });
+        Sessions { all: Mutex::new(all), file: Some(file) }
+    }
+
     /// Starts a session, and returns it with the value of its cookie.
     pub fn begin(&self, name: &str, mark: Option<String>) -> (String, Session) {
-        let (cookie, now) = (random_secret(), clock::lasting());
+        let (cookie, now) = (random_secret(), clock::wall());
         let session = Session { name: name.to_owned(), token: random_secret(), mark, last_used: now };
-        let mut all = self.lock();
-        all.retain(|_, session| now.since(session.last_used) < SESSION_LIFETIME);
+        let mut all = self.all.locked();
+        all.retain(|_, session| session.is_valid(now));
         if all.len() >= MAX_SESSIONS
             && let Some(oldest) =
                 all.iter().min_by_key(|(_, session)| session.last_used).map(|(key, _)| key.clone())
         {
             all.remove(&oldest);
         }
-        all.insert(cookie.clone(), session.clone());
+        all.insert(hash(&cookie), session.clone());
+        self.store(&all);
         (cookie, session)
     }
 
     /// Returns the session for this cookie unless it has expired, and marks it as used.
     pub fn find(&self, cookie: &str) -> Option<Session> {
-        let now = clock::lasting();
-        let mut all = self.lock();
-        let session =
-            all.get_mut(cookie).filter(|session| now.since(session.last_used) < SESSION_LIFETIME)?;
-        session.last_used = now;
-        Some(session.clone())
+        let (key, now) = (hash(cookie), clock::wall());
+        let mut all = self.all.locked();
+        let session = all.get(&key).filter(|session| session.is_valid(now))?.clone();
+        if now.abs_diff(session.last_used) >= USE_PRECISION {
+            all.insert(key, Session { last_used: now, ..session.clone() });
+            self.store(&all);
+        }
+        Some(session)
     }
 
     /// Ends the session for this cookie.
     pub fn end(&self, cookie: &str) {
-        self.lock().remove(cookie);
+        let mut all = self.all.locked();
+        if all.remove(&hash(cookie)).is_some() {
+            self.store(&all);
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Session>> {
-        self.0.locked()
+    fn store(&self, all: &HashMap<String, Session>) {
+        let Some(file) = &self.file else { return };
+        let text = serde_json::to_vec(all).unwrap_or_default();
+        let temporary = atomic_file::hidden_temporary(file);
+        if let Err(error) = atomic_file::replace_unsynced_via(&temporary, file, &text, PRIVATE) {
+            print_stderr(format_args!("warning: cannot store the logins in {}: {error}", file.display()));
+            // An outdated file would revive sessions that have ended. It may not exist.
+            let _ = std::fs::remove_file(file);
+        }
     }
+}
+
+fn hash(cookie: &str) -> String {
+    hexadecimal(&Blake2s256::digest(cookie.as_bytes()))
+}
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// Returns 32 random bytes in hexadecimal.
@@ -74,7 +128,7 @@ pub fn random_secret() -> String {
     let mut bytes = [0u8; 32];
     // Without randomness, no login may succeed. The panic fails only this request.
     assert!(getrandom::fill(&mut bytes).is_ok(), "cannot get random numbers from the kernel");
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hexadecimal(&bytes)
 }
 
 /// Compares two secrets in a time that does not depend on where they differ.

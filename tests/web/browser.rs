@@ -93,6 +93,36 @@ fn logs_are_searched_merged_paused_and_downloaded() {
     run_on_tree("logs", TALKING);
 }
 
+#[test]
+fn a_silent_connection_greys_the_page_out_until_it_has_reconnected() {
+    run_on_tree("dropped", NESTED);
+}
+
+#[test]
+fn ten_windows_follow_and_control_a_service() {
+    run_on_tree("windows", NESTED);
+}
+
+#[test]
+fn an_undo_is_only_offered_while_it_restores_the_earlier_state() {
+    run_on_tree("undo", super::actions::MIXED);
+}
+
+#[test]
+fn a_tree_that_gave_up_is_explained_with_the_command_that_starts_it() {
+    let mut bed = Bed::up(super::history::FRAGILE);
+    bed.write("broken", "");
+    bed.wait_for_exit();
+    let state = bed.path().join("state").display().to_string();
+    let console = Console::start(&bed, &["--state", &state]);
+    let out = browser("gave_up", &console, &[]).output().expect("node can be started");
+    assert!(out.status.success(), "{}", String::from_utf8_lossy(&out.stderr));
+    let (file, socket) = (bed.path().join("tree.toml"), bed.socket());
+    let expected =
+        format!("woodward run -d {} --socket {} --state {state}\n", file.display(), socket.display());
+    assert_eq!(String::from_utf8_lossy(&out.stdout), expected);
+}
+
 /// Starts a proxy that serves the console under `/trees/`, and returns the proxy's address.
 fn start_prefix_proxy(console: String) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");

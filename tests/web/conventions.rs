@@ -68,3 +68,42 @@ fn an_invalid_log_search_is_refused_with_its_reason() {
     drop(console);
     bed.stop();
 }
+
+#[test]
+fn logins_survive_a_restart_of_the_console_and_logouts_do_too() {
+    let bed = Bed::up(super::TREE);
+    let accounts = create_accounts(&bed);
+    let address = format!("127.0.0.1:{}", crate::support::bed::free_port());
+    let start = || {
+        Console::listening_on(&bed, &address, &["--set", &accounts], |command| {
+            command.env_remove("STATE_DIRECTORY")
+        })
+    };
+    let console = start();
+    let ([cookie, token], [ended, _]) = (console.log_in(LOGIN), console.log_in(LOGIN));
+    assert_eq!(console.status("POST /logout", &[&ended]), 200);
+    drop(console);
+    let console = start();
+    assert_eq!(console.status("POST /v1/hold?path=t/a", &[&cookie, &token]), 200);
+    assert_eq!(console.status("GET /session", &[&ended]), 401);
+    let stored = bed.read(&address.replace("127.0.0.1:", "web-sessions-"));
+    assert!(stored.contains("ana") && !stored.contains(cookie.rsplit('=').next().expect("a value")));
+    drop(console);
+    bed.stop();
+}
+
+#[test]
+fn a_polled_stream_belongs_to_the_user_who_opened_it() {
+    let bed = Bed::up(super::TREE);
+    let console = console_with_accounts(&bed);
+    let [cookie, _] = console.log_in(LOGIN);
+    let opened = console.request("GET /live", &[&cookie, "X-Woodward-Poll: 1"], "").json();
+    let address = format!("/poll/{}", opened["poll"].as_str().expect("the stream has an ID"));
+    let poll = format!("GET {address}");
+    assert_eq!((console.status(&poll, &[]), console.status(&poll, &[&basic_auth("vic")])), (401, 204));
+    bed.wait("the status", |_| console.request(&poll, &[&cookie], "").body.contains("event: state"));
+    assert_eq!(console.status(&format!("DELETE {address}"), &[&cookie]), 204);
+    assert_eq!(console.status(&poll, &[&cookie]), 204);
+    drop(console);
+    bed.stop();
+}

@@ -265,3 +265,17 @@ fn the_console_reports_a_tree_that_gave_up_after_its_daemon_has_exited() {
         "{text}"
     );
 }
+
+#[test]
+fn a_memory_limit_that_is_set_at_run_time_does_not_reset_the_memory_metric() {
+    let script = "import time; data = b'x' * (60 << 20); print('loaded', flush=True); time.sleep(1000)";
+    let bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"db\"\ncommand = [\"python3\", \"-c\", \"{script}\"]\nready.log = \"loaded\"\n"
+    ));
+    bed.client_ok(&["set", "t/db", "memory_max=500M"]);
+    let metrics = bed.client_ok(&["metrics"]);
+    let line = metrics.lines().find(|line| line.starts_with("woodward_child_memory_bytes{"));
+    let bytes = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+    assert!(bytes.is_some_and(|bytes| bytes > 50e6), "{line:?}");
+    bed.stop();
+}

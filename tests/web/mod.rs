@@ -1,7 +1,9 @@
 //! Tests the web console: authentication and roles over HTTP, and the page in a browser.
 
+mod actions;
 mod browser;
 mod conventions;
+mod history;
 mod metrics;
 mod proxy;
 

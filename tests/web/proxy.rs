@@ -71,16 +71,18 @@ impl Proxy {
         proxy
     }
 
-    /// Returns the status and the body of a response.
-    fn request(&self, path: &str, options: &[&str]) -> (u16, String) {
-        let port = self.port;
-        let output = Command::new("curl")
-            .args(["-sS", "--noproxy", "*", "--cacert", "certificate.pem", "-w", "\n%{http_code}"])
+    fn curl(&self, path: &str, options: &[&str]) -> Command {
+        let (port, mut curl) = (self.port, Command::new("curl"));
+        curl.args(["-sS", "--noproxy", "*", "--cacert", "certificate.pem", "-w", "\n%{http_code}"])
             .args(["--resolve", &format!("{NAME}:{port}:127.0.0.1"), &format!("https://{NAME}:{port}{path}")])
             .args(options)
-            .current_dir(self.bed.path())
-            .output()
-            .expect("curl is installed");
+            .current_dir(self.bed.path());
+        curl
+    }
+
+    /// Returns the status and the body of a response.
+    fn request(&self, path: &str, options: &[&str]) -> (u16, String) {
+        let output = self.curl(path, options).output().expect("curl is installed");
         assert!(output.status.success(), "{output:?}");
         let text = String::from_utf8_lossy(&output.stdout);
         let (body, status) = text.rsplit_once('\n').expect("curl prints the status");
@@ -130,6 +132,26 @@ fn nginx_refuses_a_wrong_password_before_it_names_the_user() {
     let options = ["-u", "carl:right", "-b", "cookies", "-H", &token, "-X", "POST"];
     let restart = proxy.request("/v1/restart?path=t/b", &options);
     assert_eq!(restart.0, 200, "{}", restart.1);
+}
+
+#[test]
+fn a_slow_command_keeps_its_connection_through_nginx_busy() {
+    let proxy = Proxy::start(0);
+    let slow = "[[child]]\nid = \"slow\"\nautostart = false\ncommand = \"sleep 1000\"\n\
+                ready = { exec = \"test -e ${dir}/ready\", within = \"10m\" }\n";
+    proxy.bed.write("tree.toml", &format!("{TREE}{slow}"));
+    proxy.bed.client_ok(&["apply"]);
+    let mut curl =
+        proxy.curl("/trees/v1/start?path=t/slow", &["-u", "ana:ana", "-X", "POST", "-N", "-o", "steps"]);
+    let mut curl = curl.stdout(std::process::Stdio::null()).spawn().expect("curl is installed");
+    let steps = || fs::read_to_string(proxy.bed.path().join("steps")).unwrap_or_default();
+    wait::until("a byte that resets the read timeout of nginx", || steps().ends_with(' '));
+    proxy.bed.write("ready", "");
+    assert!(curl.wait().expect("curl exits").success());
+    let parse = |line: &str| serde_json::from_str::<Value>(line).expect("each line is still JSON");
+    let steps: Vec<Value> = steps().trim_end().lines().map(parse).collect();
+    let last = steps.last().expect("there are steps");
+    assert!(last["what"] == "outcome" && last["problem"].is_null(), "{last}");
 }
 
 fn pages(path: &Path) -> Vec<PathBuf> {

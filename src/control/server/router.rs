@@ -57,6 +57,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/stretches", get(uptime::stretches::<H>))
         .route("/v1/strips", get(uptime::strips::<H>))
         .route("/v1/incidents", get(incidents::list::<H>))
+        .route("/v1/actions", get(crate::control::actions::list::<H>))
         .route("/v1/impact", get(impact::impact::<H>))
         .route("/v1/usage", get(usage::usage::<H>))
         .route("/v1/events", get(follow::events::<H>))

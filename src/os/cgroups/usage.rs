@@ -76,9 +76,9 @@ impl Os {
                     / v1(Controller::Cpu, "cpu.cfs_period_us")? as f64,
             )
         };
+        // The memory counter of cgroup v1 is not used, because it omits what a process had before it was given a limit.
         let group = Usage {
             cpu_max: group.cpu_max.or_else(v1_cpus),
-            memory: group.memory.or_else(|| v1(Controller::Memory, "memory.usage_in_bytes")),
             memory_max: group.memory_max.or_else(|| v1(Controller::Memory, "memory.limit_in_bytes")),
             tasks: group.tasks.or_else(|| v1(Controller::Pids, "pids.current")),
             tasks_max: group.tasks_max.or_else(|| v1(Controller::Pids, "pids.max")),

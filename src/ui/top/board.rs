@@ -172,10 +172,12 @@ impl Board {
             .flatten()
     }
 
-    /// Returns the stop or restart that awaits confirmation.
+    /// Returns the start, stop or restart that awaits confirmation.
     pub fn pending_interruption(&self) -> Option<&Action> {
         match &self.mode {
-            Mode::Confirming(action) if matches!(action.command, "stop" | "restart") => Some(action),
+            Mode::Confirming(action) if matches!(action.command, "start" | "stop" | "restart") => {
+                Some(action)
+            }
             _ => None,
         }
     }

@@ -4,6 +4,7 @@ use hyper::Method;
 
 use super::DaemonLocator;
 use super::board::Action;
+use crate::control::actions;
 use crate::control::client::encode;
 use crate::control::impact::Impact;
 use crate::control::message::{Problem, Step};
@@ -45,7 +46,22 @@ pub fn perform(place: &DaemonLocator, action: &Action, unicode: bool) -> Vec<Str
     text.unwrap_or_else(|problem| problem.error).lines().map(str::to_owned).collect()
 }
 
+/// Returns whether the daemon regards the child as a scheduled job. Fails unless the daemon offers the action.
+fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, Problem> {
+    let client = place.client()?;
+    let (endpoint, path) = client.locate(&action.path)?;
+    let offers = client.wait(actions::fetch(&endpoint.socket, &path))?;
+    let Some(offer) = offers.into_iter().find(|offer| offer.path == path) else { return Ok(false) };
+    if offer.actions.iter().any(|name| name == action.command) {
+        return Ok(offer.job);
+    }
+    let (command, others) = (action.command, offer.actions.join(", "));
+    let message = format!("cannot {command} {path}: in its present state, the commands are {others}");
+    Err(Problem::with_code(Code::Failed, message))
+}
+
 fn command(place: &DaemonLocator, action: &Action) -> Result<String, Problem> {
+    check_offered(place, action)?;
     let client = place.client()?;
     let (endpoint, path) = client.locate(&action.path)?;
     let uri = format!("/v1/{}?path={}&no_wait=true", action.command, encode(&path));
@@ -66,8 +82,17 @@ pub fn last_lines(place: &DaemonLocator, path: &str) -> Result<Vec<Line>, String
     get(place, &format!("/v1/logs?n={LOG_LINES}&"), path).map_err(|problem| problem.error)
 }
 
-/// Describes which other services a stop or a restart interrupts.
+/// Describes what a start, a stop or a restart would do, such as interrupting other services.
 pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
+    match (check_offered(place, action), action.command) {
+        (Err(problem), _) => return problem.error,
+        (Ok(true), "start") => return "runs the job now, and resumes its schedule".to_owned(),
+        (Ok(false), "start") => return "nothing is stopped".to_owned(),
+        (Ok(true), "stop") => {
+            return "suspends the schedule; a start resumes it, but also runs the job".to_owned();
+        }
+        _ => {}
+    }
     let Impact { path, stop, restart } = match get(place, "/v1/impact?", &action.path) {
         Ok(impact) => impact,
         Err(problem) => return format!("cannot tell what else would stop: {}", problem.error),

@@ -1,32 +1,27 @@
 // The commands on services. Each works on several services, and its dialog lists everything that it affects.
+// The daemon decides which commands apply and how each is undone.
 
 import { command, get, hasRole, toProblem } from "./api.js";
 import { confirm, inform, toast } from "./dialog.js";
-import { el, put } from "./dom.js";
+import { el, put, throttled } from "./dom.js";
 import { isWithin, plural, viewLink } from "./format.js";
-import { isDown, isSupervisor, status } from "./status.js";
+import { isFromHistory, isSupervisor, on, status } from "./status.js";
 import { button, problemText } from "./widgets.js";
 
-/** @typedef {import("./api.js").Row} Row */
 /** @typedef {"start" | "stop" | "restart" | "reload" | "signal" | "hold" | "release"} Action */
 /** @typedef {{ stop: { stops: string[], stays_up: string[] },
  *   restart: { siblings: string[], restarts: string[], stops: string[] } }} Impact */
+/** @typedef {{ path: string, actions: Action[], undo: Partial<Record<Action, Action>>, job: boolean }} Offer */
 
-const isRunning = (/** @type {Row} */ row) => row.state === "up";
-
-/**
- * The commands, with the rows that each applies to, its keyboard shortcut and the command that reverses it.
- *
- * @type {Record<Action, { label: string, done: string, appliesTo: (row: Row) => boolean, key?: string, inverse?: Action }>}
- */
+/** The commands, with their labels and keyboard shortcuts. @type {Record<Action, { label: string, done: string, key?: string }>} */
 const ACTIONS = {
-  start: { label: "Start", done: "Started", key: "s", appliesTo: (row) => !isRunning(row) || (isSupervisor(row) && row.condition !== "healthy") },
-  restart: { label: "Restart", done: "Restarted", key: "r", appliesTo: (row) => !isDown(row) },
-  stop: { label: "Stop", done: "Stopped", key: "x", inverse: "start", appliesTo: (row) => !isDown(row) || row.next !== null },
-  reload: { label: "Reload", done: "Reloaded", appliesTo: isRunning },
-  signal: { label: "Signal", done: "Sent the signal to", appliesTo: isRunning },
-  hold: { label: "Hold", done: "Held", key: "h", inverse: "release", appliesTo: (row) => !row.held },
-  release: { label: "Release", done: "Released", key: "h", appliesTo: (row) => Boolean(row.held) },
+  start: { label: "Start", done: "Started", key: "s" },
+  restart: { label: "Restart", done: "Restarted", key: "r" },
+  stop: { label: "Stop", done: "Stopped", key: "x" },
+  reload: { label: "Reload", done: "Reloaded" },
+  signal: { label: "Signal", done: "Sent the signal to" },
+  hold: { label: "Hold", done: "Held", key: "h" },
+  release: { label: "Release", done: "Released", key: "h" },
 };
 const NAMES = /** @type {Action[]} */ (Object.keys(ACTIONS));
 const SIGNALS = ["SIGHUP", "SIGUSR1", "SIGUSR2", "SIGINT", "SIGTERM", "SIGQUIT", "SIGABRT", "SIGKILL", "SIGSTOP", "SIGCONT"];
@@ -53,28 +48,57 @@ function runningBelow(paths) {
 }
 
 /**
- * Returns the paths to which an action is sent, in start order.
+ * Asks the daemons which commands apply to these paths and to those below them. The result is in start order.
  *
- * @param {Action} action
  * @param {string[]} paths
+ * @returns {Promise<Offer[]>}
  */
-function targetsOf(action, paths) {
-  // Only processes can be reloaded or signalled, so a supervisor stands for its services.
-  if (action === "reload" || action === "signal") return runningBelow(paths);
-  const chosen = new Set(paths.filter((path) => applies(action, path)));
-  const hasChosenAncestor = (/** @type {string} */ path) =>
-    [...path.matchAll(/\//g)].some((slash) => chosen.has(path.slice(0, slash.index)));
-  const includesChildren = action === "stop" || action === "restart";
-  return [...status.rows.keys()].filter((path) => chosen.has(path) && !(includesChildren && hasChosenAncestor(path)));
+async function offersFor(paths) {
+  const live = paths.filter((path) => !isFromHistory(path));
+  return live.length === 0 ? [] : get("/v1/actions", { path: live.length === 1 ? live[0] : "" });
 }
 
 /**
+ * Returns the children to which an action is sent, in start order.
+ *
  * @param {Action} action
- * @param {string} path
+ * @param {string[]} paths
+ * @param {Offer[]} offers
  */
-function applies(action, path) {
-  const row = status.rows.get(path);
-  return row !== undefined && ACTIONS[action].appliesTo(row);
+function targetsOf(action, paths, offers) {
+  const ancestors = (/** @type {string} */ path) => [...path.matchAll(/\//g)].map((slash) => path.slice(0, slash.index));
+  const selected = new Set(paths);
+  // Only processes receive signals, so a supervisor stands for its services.
+  const isMeant = (/** @type {string} */ path) => selected.has(path) || (action === "signal" && ancestors(path).some((above) => selected.has(above)));
+  const offered = offers.filter((offer) => offer.actions.includes(action) && isMeant(offer.path));
+  const covered = new Set(["stop", "restart", "reload"].includes(action) ? offered.map((offer) => offer.path) : []);
+  return offered.filter((offer) => !ancestors(offer.path).some((above) => covered.has(above)));
+}
+
+/** Returns a text that changes with the state of these paths or of anything below them. @param {string[]} paths */
+async function fingerprint(paths) {
+  const rows = /** @type {import("./api.js").Row[]} */ (await get("/v1/status"));
+  const own = rows.filter((row) => paths.some((path) => isWithin(row.path, path)));
+  return JSON.stringify(own.map((row) => [row.path, row.generation, row.state, row.reason, row.held]));
+}
+
+/**
+ * Returns the function that undoes an action which has just been done, or `undefined` if the daemon knows no exact way.
+ *
+ * @param {Action} action
+ * @param {Offer[]} offers the offers for the targets before the action
+ */
+async function prepareUndo(action, offers) {
+  const [inverse, paths] = [offers[0].undo[action], offers.map((offer) => offer.path)];
+  if (!inverse || offers.some((offer) => offer.undo[action] !== inverse)) return undefined;
+  const after = await fingerprint(paths).catch(() => null);
+  const check = () => fingerprint(paths).then(
+    (current) => (current === after ? null : { error: `cannot undo the ${action}: the state has changed since`, hint: "check the status, and choose a command" }),
+    toProblem);
+  return after === null ? undefined : async () => {
+    const problem = await check();
+    return problem ? inform("Undo", problemText(problem)) : perform(inverse, paths, undefined, check);
+  };
 }
 
 /**
@@ -131,11 +155,20 @@ function describeEffects(action, targets, impacts, only) {
  * @param {Action} action
  * @param {string[]} paths
  * @param {() => void} [onDone]
+ * @param {() => Promise<import("./api.js").Problem | null>} [check] is called before the first command, and may refuse it
  */
-export async function perform(action, paths, onDone) {
-  const { label, done, inverse } = ACTIONS[action];
-  const targets = targetsOf(action, paths);
+async function perform(action, paths, onDone, check) {
+  const { label, done } = ACTIONS[action];
+  /** @type {Offer[]} */
+  let offers;
+  try {
+    offers = targetsOf(action, paths, await offersFor(paths));
+  } catch (error) {
+    return inform(label, problemText(toProblem(error)));
+  }
+  const targets = offers.map((offer) => offer.path);
   if (targets.length === 0) return toast(`There is nothing to ${action}.`);
+  const jobs = offers.filter((offer) => offer.job).map((offer) => offer.path);
   const [first] = targets;
   const isTree = !first.includes("/");
   const areServices = targets.every((path) => status.rows.get(path)?.kind !== "supervisor");
@@ -164,6 +197,11 @@ export async function perform(action, paths, onDone) {
 
   /** @type {import("./dialog.js").Confirmation["run"]} */
   async function run(values, onStep) {
+    const isFirstAttempt = pending.size === targets.length;
+    const refusal = isFirstAttempt && (await check?.());
+    if (refusal) return refusal;
+    // The dialog may have been open for a long time, and an undo has to restore the state of this moment.
+    const before = isFirstAttempt && targetsOf(action, targets, await offersFor(targets).catch(() => []));
     const problems = [];
     for (const path of pending) {
       const problem = await command(action, { path, only: only.checked || undefined, ...values }, onStep);
@@ -185,7 +223,7 @@ export async function perform(action, paths, onDone) {
       if (targets.length > 1) errors.push(`Not done: ${[...pending].join(", ")}`);
       return { error: errors.join("\n"), hint: problems[0].hint };
     }
-    toast(`${done} ${subject}.`, inverse && (() => perform(inverse, targets)));
+    toast(`${done} ${subject}.`, before && before.length === targets.length ? await prepareUndo(action, before) : undefined);
     onDone?.();
     return null;
   }
@@ -193,23 +231,46 @@ export async function perform(action, paths, onDone) {
   confirm({
     title: `${label} ${subject}`, fields, run, isDestructive: action === "stop",
     button: action === "stop" && stopCount > 1 ? `Stop ${plural(stopCount, "service")}` : label,
-    details: [effects, pathList(`Skipped, because there is nothing to ${action}`, skipped),
+    details: [effects, action === "start" && pathList("Runs now, and then on its schedule", jobs, "notable"),
+      action === "stop" && pathList("Leaves its schedule until a start, which also runs it", jobs, "notable"),
+      pathList(`Skipped, because there is nothing to ${action}`, skipped),
       hasSiblings && el("label", { class: "inline" }, only, "Do not restart siblings")],
   });
 }
 
 /**
- * Returns the buttons for the actions that apply to any of these paths.
+ * Tracks which actions apply to the chosen paths, and calls `onChange` when that changes.
  *
- * @param {string[]} paths
+ * @param {() => string[]} chosen
+ * @param {() => void} onChange
+ * @param {AbortSignal} signal
  * @param {() => void} [onDone]
  */
-export function actionButtons(paths, onDone) {
-  const offered = NAMES.filter((action) => hasRole("operator") && paths.some((path) => applies(action, path)));
-  return offered.map((action) => {
-    const { label, key } = ACTIONS[action];
-    return button(label, () => perform(action, paths, onDone), { title: key && `Shortcut: ${key}`, "aria-keyshortcuts": key });
-  });
+export function trackActions(chosen, onChange, signal, onDone) {
+  /** @type {Offer[]} */
+  let offers = [];
+  let request = 0;
+  const update = throttled(async () => {
+    const own = ++request;
+    const found = signal.aborted || status.outage || !hasRole("operator") ? [] : await offersFor(chosen()).catch(() => []);
+    if (own !== request || JSON.stringify(found) === JSON.stringify(offers)) return;
+    offers = found;
+    onChange();
+  }, 100);
+  on("change", update, signal);
+  update();
+  return {
+    /** Asks again, because the choice has changed. */
+    update,
+    /** Returns the buttons for the actions that apply to any of the paths. */
+    buttons() {
+      const paths = chosen();
+      return NAMES.filter((action) => targetsOf(action, paths, offers).length > 0).map((action) => {
+        const { label, key } = ACTIONS[action];
+        return button(label, () => perform(action, paths, onDone), { title: key && `Shortcut: ${key}`, "aria-keyshortcuts": key });
+      });
+    },
+  };
 }
 
 /**
@@ -226,7 +287,8 @@ export function handleActionKey(key, paths, onDone) {
     return true;
   }
   const candidates = NAMES.filter((action) => ACTIONS[action].key === key && hasRole("operator"));
-  const action = candidates.find((name) => paths.some((path) => applies(name, path))) ?? candidates[0];
-  if (action) void perform(action, paths, onDone);
-  return action !== undefined;
+  if (candidates.length === 0) return false;
+  void offersFor(candidates.length > 1 ? paths : []).catch(() => []).then((offers) =>
+    perform(candidates.find((name) => targetsOf(name, paths, offers).length > 0) ?? candidates[0], paths, onDone));
+  return true;
 }

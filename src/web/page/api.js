@@ -1,5 +1,7 @@
 // The client for the console's HTTP API: queries, commands and event streams.
 
+import { readLines, SilenceError } from "./stream.js";
+
 /**
  * @typedef {"healthy" | "starting" | "degraded" | "failed" | "stopped" | "unknown"} Condition
  * @typedef {{ used: number, intensity: number, period: number }} Budget
@@ -10,7 +12,7 @@
  *   next: string | null, exit: string | null, strategy: string | null, order?: string, limit: Budget | null,
  *   waits_for: string | null, dropped_lines: number, status_text: string | null, manual?: boolean,
  *   condition: Condition, condition_reason: string, services?: { up: number, total: number },
- *   health: Health | null }} Row
+ *   health: Health | null, runbook?: string }} Row
  * @typedef {{ seq: number, at: number, incident: number, path: string, generation: number, kind: string,
  *   text: string, fields?: Record<string, unknown> }} TreeEvent
  * @typedef {{ seq: number, at: number, path: string, generation: number, text: string,
@@ -32,6 +34,12 @@
 
 /** Marks the page's requests, so that the server does not make the browser prompt for a password. */
 const HEADERS = { "x-requested-with": "woodward" };
+
+/** The delay before a stream is opened again, in ms. */
+const RETRY_DELAY = 1000;
+
+/** Aborts the queries in progress, which would otherwise occupy dead connections for minutes. */
+let queries = new AbortController();
 
 /** An error response from the server. */
 export class ApiError extends Error {
@@ -56,7 +64,7 @@ const TOO_OLD = /^cannot answer.*: (wrong method|no such address|unknown `\w+=` 
  * @returns {Problem}
  */
 export function toProblem(error) {
-  if (!(error instanceof ApiError)) return { error: `cannot reach the console: ${String(error)}` };
+  if (!(error instanceof ApiError)) return { error: `cannot reach the console: ${error instanceof Error ? error.message : String(error)}` };
   if (!TOO_OLD.test(error.problem.error)) return error.problem;
   return { error: "cannot complete the request: the running daemon is older than this console", hint: "run `woodward upgrade`; services keep running" };
 }
@@ -129,7 +137,7 @@ async function checked(response) {
  * @returns {Promise<any>}
  */
 export async function get(endpoint, query) {
-  return (await checked(await fetch(url(endpoint, query), { headers: HEADERS }))).json();
+  return (await checked(await fetch(url(endpoint, query), { headers: HEADERS, signal: queries.signal }))).json();
 }
 
 /**
@@ -144,6 +152,14 @@ export async function post(endpoint, body) {
 }
 
 /**
+ * @param {string} id
+ * @param {RequestInit} options
+ */
+async function poll(id, options) {
+  return checked(await fetch(url(`/poll/${id}`), { ...options, headers: HEADERS }));
+}
+
+/**
  * Sends a command and reports its steps as they happen. Returns the problem, or `null` on success.
  *
  * @param {string} name
@@ -152,48 +168,65 @@ export async function post(endpoint, body) {
  * @returns {Promise<Problem | null>}
  */
 export async function command(name, query, onStep = () => {}) {
-  const send = () =>
-    fetch(url(`/v1/${name}`, query), { method: "POST", headers: { ...HEADERS, "x-woodward-token": session?.token ?? "" } });
+  /** @type {Parameters<typeof readLines>[0]} */
+  const open = async (headers, signal) => {
+    const send = () =>
+      fetch(url(`/v1/${name}`, query), { method: "POST", signal, headers: { ...HEADERS, ...headers, "x-woodward-token": session?.token ?? "" } });
+    const response = await send();
+    // When a session has ended, its token is invalid, but a user behind a proxy is still logged in.
+    return checked(response.status === 403 && (await renewSession()) ? await send() : response);
+  };
   /** @type {Problem | null} */
   let problem = null;
   // Cluster commands and previews need not end with an outcome.
   let isComplete = name.startsWith("cluster/") || Boolean(query.dry_run);
   try {
-    let response = await send();
-    // After a restart of the console, the old token is invalid, but a user behind a proxy is still logged in.
-    if (response.status === 403 && (await renewSession())) response = await send();
-    const reader = (await checked(response)).body?.pipeThrough(new TextDecoderStream()).getReader();
-    let partial = "";
-    for (let chunk = await reader?.read(); chunk && !chunk.done; chunk = await reader?.read()) {
-      const lines = (partial + chunk.value).split("\n");
-      partial = lines.pop() ?? "";
-      for (const line of lines.filter((text) => text !== "" && text !== "null")) {
-        const step = /** @type {Step} */ (JSON.parse(line));
-        if (step.what === "outcome") [problem, isComplete] = [step.problem ?? problem, true];
-        onStep(step);
-      }
-    }
+    await readLines(open, poll, (line) => {
+      const step = /** @type {Step | null} */ (JSON.parse(line.trim() || "null"));
+      if (step?.what === "outcome") [problem, isComplete] = [step.problem ?? problem, true];
+      if (step) onStep(step);
+    });
   } catch (error) {
-    return toProblem(error);
+    const isRefused = error instanceof ApiError && error.status < 500;
+    return { ...(!isRefused && { hint: "the command may still take effect; check the status before you try again" }), ...toProblem(error) };
   }
   if (isComplete) return problem;
   return { error: `cannot confirm the ${name}: the connection closed early`, hint: "check the status before you try again" };
 }
 
 /**
- * Subscribes to a stream of server-sent events, and returns a function that unsubscribes. The browser
- * reconnects by itself, unless the server refuses the request.
+ * Subscribes to a stream of server-sent events, and returns a function that unsubscribes. The stream is
+ * opened again when it ends, fails or goes silent, unless the user is no longer logged in.
  *
  * @param {string} endpoint
  * @param {Query} query
  * @param {Record<string, (data: any) => void>} handlers
- * @param {(isRefused: boolean) => void} onError
+ * @param {(isRefused: boolean, lastHeard: number) => void} onError
  */
 export function subscribe(endpoint, query, handlers, onError) {
-  const source = new EventSource(url(endpoint, query));
-  for (const [event, handle] of Object.entries(handlers)) {
-    source.addEventListener(event, (message) => handle(JSON.parse(message.data)));
-  }
-  source.addEventListener("error", () => onError(source.readyState === EventSource.CLOSED));
-  return () => source.close();
+  const lifetime = new AbortController();
+  let [event, lastHeard] = ["", Date.now()];
+  /** @type {Parameters<typeof readLines>[0]} */
+  const open = async (headers, signal) =>
+    checked(await fetch(url(endpoint, query), { signal, cache: "no-store", headers: { ...HEADERS, ...headers } }));
+  const onLine = (/** @type {string} */ line) => {
+    lastHeard = Date.now();
+    if (line.startsWith("event: ")) event = line.slice("event: ".length);
+    else if (line.startsWith("data: ")) handlers[event]?.(JSON.parse(line.slice("data: ".length)));
+  };
+  void (async () => {
+    while (!lifetime.signal.aborted) {
+      const error = await readLines(open, poll, onLine, lifetime.signal).catch((/** @type {unknown} */ failure) => failure);
+      if (lifetime.signal.aborted) return;
+      if (error instanceof SilenceError) {
+        queries.abort(error);
+        queries = new AbortController();
+      }
+      const isRefused = error instanceof ApiError && [401, 403].includes(error.status);
+      onError(isRefused, lastHeard);
+      if (isRefused) return;
+      await new Promise((resolve) => window.setTimeout(resolve, RETRY_DELAY));
+    }
+  })();
+  return () => lifetime.abort();
 }

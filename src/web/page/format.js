@@ -64,6 +64,21 @@ export function dateTime(at) {
   return isToday ? time(at) : `${date(at)} ${time(at)}`;
 }
 
+/** Returns the name of the browser's time zone, such as CET or GMT+2. */
+export function zoneName() {
+  return new Intl.DateTimeFormat([], { timeZoneName: "short" }).formatToParts().find((part) => part.type === "timeZoneName")?.value ?? "";
+}
+
+/** Rewrites the RFC 3339 timestamps in a text from the daemon as local times. @param {string} text */
+export function localTimes(text) {
+  return text.replace(/\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)/g, (stamp) => (Date.parse(stamp) ? dateTime(Date.parse(stamp)) : stamp));
+}
+
+/** Joins the words of a command so that a shell would split them in the same way. @param {string[]} words */
+export function shellQuote(words) {
+  return words.map((word) => (/^[\w./:=@,+%-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(" ");
+}
+
 /** Returns the last component of a path. @param {string} path */
 export function basename(path) {
   return path.slice(path.lastIndexOf("/") + 1);

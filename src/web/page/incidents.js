@@ -3,7 +3,7 @@
 import { get, toProblem } from "./api.js";
 import { el, poll, put, reconcile, redraw, setText, styled, throttled } from "./dom.js";
 import { date, dateTime, DAY, duration, HOUR, MINUTE, plural, time, viewLink } from "./format.js";
-import { now, on } from "./status.js";
+import { now, on, status } from "./status.js";
 import { conditionPill, outputLines, problemText, segmented, serviceLink } from "./widgets.js";
 
 /**
@@ -30,11 +30,19 @@ const severity = (incident) => (incident.kind === "operator" ? "planned" : incid
 /** @param {Incident} incident */
 const headline = (incident) => `${incident.path || "Host"}: ${incident.cause}`;
 
+/**
+ * Returns whether an incident has ended although its service has a problem, as between two crashes of a loop.
+ *
+ * @param {Incident} incident
+ */
+const isUnstable = ({ outcome, path }) => outcome === "recovered" && ["degraded", "failed"].includes(status.rows.get(path)?.condition ?? "");
+
 /** @param {Incident} incident */
 function renderSummary(incident) {
   const { began, kind, outcome, failures, affected_count: affected } = incident;
   const notes = [failures > 1 && plural(failures, "failure"), affected > 0 && `affected ${plural(affected, "other")}`].filter(Boolean);
   const pill = kind === "operator" ? conditionPill("planned", "manual")
+    : isUnstable(incident) ? conditionPill("degraded", "unstable")
     : conditionPill(outcome === "open" ? "failed" : outcome === "recovered" ? "healthy" : "stopped", outcome.replaceAll("_", " "));
   return el("summary", {}, el("time", {}, dateTime(began)), el("span", { class: "outcome" }, pill),
     el("span", { class: "cause" }, el("strong", {}, incident.path || "Host"), `: ${incident.cause}`),
@@ -72,7 +80,7 @@ function incidentList() {
       items = new Map(incidents.toReversed().map((incident) => {
         const key = incident.id + incident.path;
         const item = items.get(key) ?? { element: el("details", { class: "incident" }), rendered: "" };
-        const rendered = JSON.stringify({ ...incident, duration_ms: 0 });
+        const rendered = JSON.stringify({ ...incident, duration_ms: 0, isUnstable: isUnstable(incident) });
         if (item.rendered !== rendered) redraw(item.element, () => put(item.element, renderSummary(incident), renderDetails(incident)));
         else if (incident.ended === null) setText(item.element.querySelector(".lasted") ?? el("i"), duration(incident.duration_ms));
         return [key, { element: item.element, rendered }];

@@ -8,12 +8,12 @@ import { get, subscribe, toProblem } from "./api.js";
 import { toast } from "./dialog.js";
 import { el, put, setText } from "./dom.js";
 import { date, DAY, HOUR, isWithin, MINUTE, plural, time } from "./format.js";
-import { now, on } from "./status.js";
+import { isFromHistory, now, on } from "./status.js";
 import { button, problemText } from "./widgets.js";
 
 /** @typedef {import("./api.js").Line} Line */
 /** @typedef {import("./api.js").TreeEvent} TreeEvent */
-/** @typedef {{ lines: Line[], more: boolean, warnings: string[] }} SearchResult */
+/** @typedef {{ lines: Line[], more: boolean, warnings: string[], stored: string[], live: boolean }} SearchResult */
 /** @typedef {{ grep?: string, since?: number, until?: number }} LogFilter */
 /**
  * A line, and what is noted above it: skipped lines, a new day or a new run.
@@ -63,6 +63,9 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
   let request = 0;
   let unsubscribe = () => {};
   let searchTimer = 0;
+  /** The paths whose lines come from the history, and whether no daemon runs any of the others. */
+  let [stored, isHistory] = [/** @type {string[]} */ ([]), false];
+  let isConnected = true;
   /** @type {RegExp | null} */
   let highlight = null;
   /** The newest entry of each stream. @type {Map<string, Entry>} */
@@ -119,6 +122,7 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
     if (!isLive()) return void fetchLines({ n: FIRST_LINES }, own, showEnd, showFailedSearch);
     unsubscribe = subscribe("/logs", { ...query(), n: FIRST_LINES, follow: true }, {
       found(/** @type {SearchResult} */ result) {
+        if (!result.live) unsubscribe();
         replace(result);
         showEnd();
       },
@@ -132,7 +136,10 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
           put(error, problemText(problem));
         }
       },
-    }, () => showState("Not connected"));
+    }, () => {
+      isConnected = false;
+      showState();
+    });
   }
 
   /**
@@ -158,7 +165,7 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
    * @param {import("./api.js").Problem} problem
    */
   function showFailedSearch(problem) {
-    replace({ lines: [], more: false, warnings: [] });
+    replace({ lines: [], more: false, warnings: [], stored: [], live: true });
     put(warnings);
     put(error, problemText(problem));
     hasFailed = true;
@@ -186,7 +193,7 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
 
   /** @param {SearchResult} result */
   function replace(result) {
-    [hasEarlier, hasFailed] = [result.more, false];
+    [hasEarlier, hasFailed, stored, isHistory, isConnected] = [result.more, false, result.stored, !result.live, true];
     highlight = highlightFor(filter.grep ?? "");
     put(error);
     put(warnings, result.warnings.map((text) => el("p", {}, text)), result.lines.length === 0 && el("p", { class: "no-lines" }, "No lines."));
@@ -302,11 +309,11 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
 
   /** @param {string} [text] */
   function showState(text) {
-    const mode = !isLive() ? "" : isPaused ? "Paused · " : "Live · ";
+    const mode = isHistory ? "History · " : !isLive() ? "" : isPaused ? "Paused · " : isConnected ? "Live · " : "Not connected · ";
     setText(state, text || (hasFailed ? "Search failed" : `${mode}${plural(entries.length, "line")}`));
     setText(pause, isPaused ? "Resume" : "Pause");
     from.hidden = to.hidden = range.value !== "custom";
-    pause.hidden = !isLive();
+    pause.hidden = !isLive() || isHistory;
     jump.hidden = isAtEnd;
     top.hidden = first > 0;
     earlier.hidden = !hasEarlier;
@@ -345,6 +352,12 @@ export function logPanel(paths, signal, initial = {}, onFilterChange = () => {})
     unsubscribe();
   });
   on("event", noteEvent, signal);
+  on("change", () => {
+    if (stored.every(isFromHistory)) return;
+    // A tree has been started again.
+    stored = [];
+    load();
+  }, signal);
   showState("Searching …");
   void get("/v1/events", { path: paths.length === 1 ? paths[0] : "", n: 2000 })
     .then((/** @type {TreeEvent[]} */ events) => events.forEach(noteEvent), () => {})

@@ -8,12 +8,12 @@ import { affectedPaths, changesView } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { inform, isDialogOpen } from "./dialog.js";
 import { byId, el, poll, put, setText } from "./dom.js";
-import { MINUTE, time } from "./format.js";
+import { dateTime, MINUTE, zoneName } from "./format.js";
 import { incidentsView } from "./incidents.js";
 import { logsView } from "./logs.js";
 import { overviewView } from "./overview.js";
 import { serviceView } from "./service.js";
-import { countedRows, follow, on, PROBLEMS, status } from "./status.js";
+import { countedRows, follow, isStale, on, PROBLEMS, status } from "./status.js";
 import { usageView } from "./usage.js";
 import { problemText } from "./widgets.js";
 
@@ -55,6 +55,7 @@ const main = byId("main");
 let view = null;
 let viewLifetime = new AbortController();
 let bannerText = "";
+let warningsText = "";
 
 /** Shows the view that the URL fragment selects. */
 function route() {
@@ -79,7 +80,9 @@ function showLoggedOut(element) {
   viewLifetime.abort();
   view = null;
   byId("header").hidden = byId("banner").hidden = true;
-  bannerText = "";
+  bannerText = warningsText = "";
+  put(byId("warnings"));
+  document.body.classList.remove("stale");
   showInTab("woodward", "icon");
   put(main, element);
 }
@@ -106,23 +109,31 @@ function renderFrame() {
   const services = countedRows();
   const counts = PROBLEMS.map((condition) => ({ condition, count: services.filter((row) => row.condition === condition).length }))
     .filter(({ count }) => count > 0);
-  const isStale = outage !== null && !outage.haveEnded;
-  const problems = isStale ? ["no answer"]
-    : [...counts.map(({ condition, count }) => `${count} ${condition}`), outage && "not running", silent && "incomplete"].filter(Boolean);
-  const icon = isStale || counts[0]?.condition === "failed" ? "icon-failed" : problems.length > 0 ? "icon-degraded" : "icon";
+  const problems = isStale() ? ["no answer"]
+    : [...counts.map(({ condition, count }) => `${count} ${condition}`), outage && "not running", silent && "incomplete",
+      status.warnings.length > 0 && "warning"].filter(Boolean);
+  const icon = isStale() || counts[0]?.condition === "failed" ? "icon-failed" : problems.length > 0 ? "icon-degraded" : "icon";
   const prefix = problems.length > 0 ? `(${problems.join(", ")}) ` : "";
   showInTab(prefix + [view.title, host, "woodward"].filter(Boolean).join(" · "), icon);
 
   const explain = (/** @type {import("./api.js").Problem} */ problem) => [problem.error, problem.hint].filter(Boolean).join(" — ");
   const roots = [...status.rows.values()].filter((row) => !row.path.includes("/"));
-  const [title, text] = isStale ? ["The daemon does not answer.", `The condition of the services has been unknown since ${time(outage.since)}. ${explain(outage.problem)}`]
+  const [title, text] = outage && !outage.problem
+    ? ["The web console does not answer.", `This page shows the state of ${dateTime(outage.since)}, and keeps trying to reconnect.`]
+    : outage?.problem && isStale()
+      ? ["The daemon does not answer.", `The condition of the services has been unknown since ${dateTime(outage.since)}. ${explain(outage.problem)}`]
     : outage ? ["woodward is not running.", roots.map((root) => `${root.path}: ${root.condition}. ${root.condition_reason}`).join(" ")]
     : silent ? ["Not all trees are shown.", explain(silent)] : ["", ""];
-  document.body.classList.toggle("stale", isStale);
+  document.body.classList.toggle("stale", isStale());
   // Screen readers announce the banner whenever it is replaced.
   if (bannerText !== title + text) put(byId("banner"), el("strong", {}, title), " ", text);
   bannerText = title + text;
   byId("banner").hidden = title === "";
+
+  const warnings = status.warnings.map((warning) => (daemons.length > 1 ? `${warning.trees.join(", ")}: ` : "") + warning.text);
+  if (warningsText !== warnings.join()) put(byId("warnings"), warnings.map((warning) => el("p", {}, el("strong", {}, "Warning: "), warning)));
+  warningsText = warnings.join();
+  setText(byId("zone"), `Times in ${zoneName()}`);
 }
 
 /** Updates the badge that counts the paths affected by changed tree files. @param {import("./changes.js").Preview[]} previews */

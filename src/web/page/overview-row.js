@@ -3,8 +3,8 @@
 import { hostOf } from "./api.js";
 import { el, put, setText, styled } from "./dom.js";
 import { availability, basename, percent, plural, size, viewLink } from "./format.js";
-import { describe } from "./status.js";
-import { budgetGauge, conditionPill, healthLabel } from "./widgets.js";
+import { describe, PROBLEMS } from "./status.js";
+import { budgetGauge, conditionPill, healthLabel, runbookLink } from "./widgets.js";
 
 /** @typedef {{ path: string, slots: string, ratio: number | null, interruptions: number }} Strip */
 /** @typedef {{ cpu: number | null, memory: number | null }} Load */
@@ -44,9 +44,9 @@ export function createRow(path) {
   const isHost = path.startsWith("*");
   const checkbox = el("input", { type: "checkbox", tabindex: -1, "aria-label": `Select ${isHost ? path.slice(1) : path}` });
   const link = el("a", { href: isHost ? viewLink("overview", { host: path.slice(1) }) : `#/${path}`, tabindex: -1, title: !isHost && path });
-  const [pill, summary] = [el("span", { class: "pill-slot" }), el("span", { class: "summary" })];
+  const [pill, summary, runbook] = [el("span", { class: "pill-slot" }), el("span", { class: "summary" }), el("span")];
   const cells = Object.fromEntries(COLUMNS.map(([name]) => [name, el("td", { class: name })]));
-  put(cells.name, el("div", {}, el("span", { class: "fold", "aria-hidden": true }), link, el("span", { class: "tag" })));
+  put(cells.name, el("div", {}, el("span", { class: "fold", "aria-hidden": true }), link, runbook, el("span", { class: "tag" })));
   put(cells.condition, el("div", {}, pill, summary));
   const element = el("tr", { "data-path": path, tabindex: -1 }, el("td", { class: "select" }, checkbox), Object.values(cells));
   /** The value from which each part was last rendered. @type {Map<Element, string>} */
@@ -83,6 +83,7 @@ export function createRow(path) {
       update(cells.strategy, row.strategy, (name) => el("code", {
         title: name === "rest_for_one" && row.order ? "A crash restarts that child and the children that depend on it." : STRATEGIES[name],
       }, name));
+      update(runbook, PROBLEMS.includes(row.condition) ? row.runbook : null, runbookLink);
       update(cells.limit, row.limit, budgetGauge);
       update(cells.checks, row.health, healthLabel);
       update(cells.history, strip, renderStrip);

@@ -3,14 +3,15 @@
 // A change of condition never moves a row. Which rows are visible is decided when the view opens or the filter
 // changes. Under a filter, rows that stop matching stay, and new matches are added at the end.
 
-import { actionButtons, handleActionKey, impactOf } from "./actions.js";
+import { handleActionKey, impactOf, trackActions } from "./actions.js";
 import { get, hostOf } from "./api.js";
 import { el, poll, put, reconcile, redraw, setText, styled, throttled } from "./dom.js";
 import { isWithin, MINUTE, plural, viewLink } from "./format.js";
 import { recentIncidents } from "./incidents.js";
 import { COLUMNS, createRow } from "./overview-row.js";
-import { countedRows, isSupervisor, on, PROBLEMS, status } from "./status.js";
+import { countedRows, isStale, isSupervisor, on, PROBLEMS, status } from "./status.js";
 import { watchUsage } from "./usage.js";
+import { treesThatGaveUp } from "./why.js";
 import { button } from "./widgets.js";
 
 /** @typedef {import("./api.js").Row} Row */
@@ -81,7 +82,7 @@ function mergeStrips(a, b) {
 /** Summarizes the services in one sentence. @param {Row[]} services */
 function headline(services) {
   if (!status.isLoaded) return "Loading …";
-  if (status.outage && !status.outage.haveEnded) return "The current condition is unknown";
+  if (isStale()) return "The current condition is unknown";
   if (status.rows.size === 0) return "No tree is running";
   const problems = services.filter((row) => PROBLEMS.includes(row.condition)).length;
   const healthy = services.filter((row) => row.condition === "healthy").length;
@@ -120,6 +121,7 @@ export function overviewView(signal, parameters) {
   /** @type {Map<string, Strip>} */
   let strips = new Map();
   let pointedAt = "";
+  const actions = trackActions(() => withoutHosts(selection), renderToolbar, signal, clearSelection);
 
   const title = el("h1", { "aria-live": "polite" });
   const search = el("input", {
@@ -140,6 +142,7 @@ export function overviewView(signal, parameters) {
     host && el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/" }, "All hosts"), " / ", host),
     el("div", { class: "heading" }, title, search),
     el("div", { class: "totals", role: "group", "aria-label": "Filter by condition" }, totals.map((total) => total.element)),
+    treesThatGaveUp(signal, (row) => !host || hostOf(row.path) === host),
     el("div", { class: "card" },
       el("table", { class: "services", role: "treegrid", "aria-label": "Services", "aria-multiselectable": true },
         el("thead", {}, el("tr", {}, el("td", { class: "select" }, selectAll), COLUMNS.map(([name, text]) => el("th", { scope: "col", class: name }, text)))),
@@ -247,7 +250,7 @@ export function overviewView(signal, parameters) {
     const paths = withoutHosts(selection);
     toolbar.hidden = selection.size === 0;
     selectAll.checked &&= selection.size > 0;
-    redraw(toolbar, () => put(toolbar, el("strong", {}, `${selection.size} selected`), actionButtons(paths, clearSelection),
+    redraw(toolbar, () => put(toolbar, el("strong", {}, `${selection.size} selected`), actions.buttons(),
       button("Logs", () => handleActionKey("l", paths)), button("Clear", clearSelection, { class: "quiet" })));
   }
 
@@ -260,12 +263,14 @@ export function overviewView(signal, parameters) {
     const listed = [...nodes.values()].filter(({ row }) => row.kind !== "host" && !isSupervisor(row) && (!isFiltered() || matches.has(row.path)));
     selection.clear();
     if (selectAll.checked) listed.forEach(({ row }) => selection.add(row.path));
+    actions.update();
     render();
   }
 
   /** @param {string} path */
   function toggleSelected(path) {
     if (!selection.delete(path)) selection.add(path);
+    actions.update();
     render();
   }
 
@@ -379,6 +384,7 @@ export function overviewView(signal, parameters) {
   void poll(loadStrips, 5 * MINUTE, signal);
   // The daemon reads its whole history for the strips, so a crash loop must not reload them constantly.
   on("event", throttled(loadStrips, 15_000), signal);
+  on("resync", throttled(() => document.hidden || loadStrips(), 15_000), signal);
   on("change", render, signal);
   render();
   return { element, title: host, onKey };

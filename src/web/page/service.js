@@ -1,20 +1,18 @@
 // The view of one service or supervisor: its last incident, output, availability, resource usage and commands.
 
-import { actionButtons, handleActionKey } from "./actions.js";
+import { handleActionKey, trackActions } from "./actions.js";
 import { command, get, hasRole, toProblem } from "./api.js";
 import { availabilityBar, resourceCharts } from "./charts.js";
 import { confirm } from "./dialog.js";
 import { el, put, redraw, throttled } from "./dom.js";
-import { availability, basename, dateTime, DAY, duration, HOUR, isWithin, plural, time, viewLink } from "./format.js";
+import { availability, basename, dateTime, DAY, duration, HOUR, isWithin, localTimes, plural, shellQuote, time, viewLink } from "./format.js";
 import { logPanel } from "./log-panel.js";
 import { describe, now, on, status } from "./status.js";
-import { budgetGauge, button, conditionPill, healthLabel, outputLines, problemText, segmented, serviceLink } from "./widgets.js";
+import { askWhy, howToStart } from "./why.js";
+import { budgetGauge, button, conditionPill, healthLabel, outputLines, problemText, runbookLink, segmented, serviceLink } from "./widgets.js";
 
 /** @typedef {{ description: string | null, command: string[], settings: [string, string][], goes_along?: string[],
  *   runs: { generation: number, started: number, ended: number | null, how: string | null }[] }} Details */
-/** @typedef {{ after: number, who: string, text: string, fact: import("./api.js").TreeEvent }} WhyStep */
-/** @typedef {{ answer: string, facts: WhyStep[], left_out: number, next: string | null,
- *   lines: import("./api.js").Line[] }} Why */
 
 /** @type {[string, number][]} */
 const PERIODS = [["Hour", HOUR], ["Day", DAY], ["Week", 7 * DAY], ["Month", 30 * DAY]];
@@ -28,14 +26,14 @@ const LIMITS = [
 ];
 
 /**
- * @param {WhyStep} step
+ * @param {import("./why.js").WhyStep} step
  * @param {number} index
  */
 function renderStep(step, index) {
   const comment = step.fact.fields?.text;
   return el("tr", {}, el("td", { class: "offset" }, index === 0 ? time(step.fact.at) : `+${duration(step.after)}`),
     el("td", { title: step.who }, basename(step.who)),
-    el("td", {}, step.text, typeof comment === "string" && !step.text.includes(comment) && ` “${comment}”`));
+    el("td", {}, localTimes(step.text), typeof comment === "string" && !step.text.includes(comment) && ` “${comment}”`));
 }
 
 /**
@@ -54,13 +52,14 @@ export function serviceView(signal, path) {
   const buttons = el("div", { class: "actions" });
   const description = el("p", { class: "description" });
   const facts = el("dl", { class: "facts" });
-  const answer = el("div");
+  const [answer, restart] = [el("div"), el("div")];
   const [stepsTitle, steps] = [el("summary"), el("div")];
   const stepsBox = el("details", { open: isWide, hidden: true }, stepsTitle, steps);
   const uptime = el("div");
   const configuration = el("section", { class: "card padded configuration" });
   const charts = resourceCharts(signal);
   const log = logPanel([path], signal);
+  const actions = trackActions(() => [path], renderStatus, signal, loadDetails);
   const parts = path.split("/");
   const crumbs = parts.slice(0, -1).flatMap((part, index) => [" / ", serviceLink(parts.slice(0, index + 1).join("/"), part)]);
   const periods = segmented("Period", PERIODS, period, (value) => {
@@ -73,7 +72,7 @@ export function serviceView(signal, path) {
     el("div", { class: "columns" },
       el("div", {},
         el("section", { class: "card padded why" },
-          el("div", { class: "card-title" }, el("h2", {}, "Why"), el("a", { href: viewLink("incidents", { path }) }, "Incidents")), answer, stepsBox),
+          el("div", { class: "card-title" }, el("h2", {}, "Why"), el("a", { href: viewLink("incidents", { path }) }, "Incidents")), answer, stepsBox, restart),
         log.element),
       el("div", {},
         el("section", { class: "card padded", "aria-label": "Status" }, facts),
@@ -95,9 +94,10 @@ export function serviceView(signal, path) {
 
   function renderStatus() {
     const row = status.rows.get(path);
-    redraw(buttons, () => put(buttons, actionButtons([path], loadDetails)));
+    redraw(buttons, () => put(buttons, actions.buttons()));
+    element.dataset.condition = row?.condition;
     if (!row) return put(state, status.isLoaded && "This path is not running. Its daemon has exited, or it was removed from the tree file.");
-    put(state, conditionPill(row.condition), " ", describe(row));
+    redraw(state, () => put(state, conditionPill(row.condition), " ", describe(row), " ", runbookLink(row.runbook)));
     const fact = (/** @type {string} */ name, /** @type {import("./dom.js").Child} */ value) =>
       (value === 0 || value ? el("div", {}, el("dt", {}, name), el("dd", {}, value)) : null);
     const parent = status.rows.get(parts.slice(0, -1).join("/"));
@@ -114,26 +114,29 @@ export function serviceView(signal, path) {
   async function loadDetails() {
     if (signal.aborted) return;
     try {
-      const zone = -new Date().getTimezoneOffset() * 60;
-      const [found, why] = await Promise.all([get(`/v1/show/${parts.map(encodeURIComponent).join("/")}`), get("/v1/why", { path, zone })]);
+      const show = get(`/v1/show/${parts.map(encodeURIComponent).join("/")}`).catch(() => null);
+      const [found, why] = await Promise.all([show, askWhy(path)]);
       details = found;
       renderWhy(why);
-      renderConfiguration(found);
+      // The history has no configuration.
+      configuration.hidden = found === null;
+      if (found) renderConfiguration(found);
       renderStatus();
     } catch (error) {
       put(answer, problemText(toProblem(error)));
     }
   }
 
-  /** @param {Why} why */
+  /** @param {import("./why.js").Why} why */
   function renderWhy(why) {
-    put(answer, el("p", { class: "answer" }, why.answer));
+    put(answer, el("p", { class: "answer" }, localTimes(why.answer)));
+    put(restart, howToStart(why));
     stepsBox.hidden = why.facts.length === 0 && why.lines.length === 0 && !why.next;
     put(stepsTitle, why.facts.length > 0 ? `${plural(why.facts.length + why.left_out, "step")}, ${dateTime(why.facts[0].fact.at)}` : "Details");
     put(steps, el("table", {}, why.facts.map(renderStep)),
       why.left_out > 0 && el("p", { class: "muted" }, `${plural(why.left_out, "step")} in the middle are not listed.`),
       why.lines.length > 0 ? [el("h3", {}, `Last output of ${why.lines[0].path}`), outputLines(why.lines)] : [],
-      why.next && el("p", {}, el("strong", {}, "Next: "), why.next));
+      why.next && el("p", {}, el("strong", {}, "Next: "), localTimes(why.next)));
   }
 
   /** @param {Details} found */
@@ -144,7 +147,7 @@ export function serviceView(signal, path) {
     redraw(configuration, () => put(configuration,
       el("div", { class: "card-title" }, el("h2", {}, "Configuration"),
         hasRole("operator") && found.command.length > 0 && button("Change limits …", editLimits, { class: "small" })),
-      found.command.length > 0 && el("pre", { class: "command" }, found.command.join(" ")),
+      found.command.length > 0 && el("pre", { class: "command" }, shellQuote(found.command)),
       el("table", {}, found.settings.map(([key, text]) => el("tr", {}, el("th", { scope: "row" }, key), el("td", {}, text)))),
       runs.length > 0 ? [el("h3", {}, "Last runs"), el("table", {}, runs)] : []));
   }

@@ -2,7 +2,7 @@
 
 import { subscribe } from "./api.js";
 import { throttled } from "./dom.js";
-import { duration } from "./format.js";
+import { duration, isWithin, localTimes } from "./format.js";
 
 /** @typedef {import("./api.js").Row} Row */
 /** @typedef {import("./api.js").Problem} Problem */
@@ -28,11 +28,14 @@ export const status = {
   /** Why the trees of some daemons are missing. @type {Problem | null} */
   silent: null,
   /**
-   * Since when and why no daemon answers. `haveEnded` means that the trees are known to have stopped.
+   * Since when and why there is no current status. `problem` is `null` if the console itself does not answer.
+   * `haveEnded` means that the trees are known to have stopped.
    *
-   * @type {{ since: number, problem: Problem, haveEnded: boolean } | null}
+   * @type {{ since: number, problem: Problem | null, haveEnded: boolean } | null}
    */
   outage: null,
+  /** The problems of the daemons themselves, such as a failing alert channel. @type {{ trees: string[], text: string }[]} */
+  warnings: [],
 };
 
 const notifications = new EventTarget();
@@ -79,8 +82,8 @@ export function follow(path) {
 }
 
 /**
- * Opens the stream. Browsers allow only six connections per host, so a hidden tab closes it again as soon as
- * it has the status.
+ * Opens the stream. A hidden tab closes it again as soon as it has the status, which leaves the connection to
+ * visible windows.
  */
 function connect() {
   unsubscribe();
@@ -101,14 +104,18 @@ function connect() {
       else if (isReplaced && followed) connect();
     },
     rows(/** @type {Row[]} */ rows) {
-      for (const row of rows) status.rows.set(row.path, row);
+      for (const row of rows) status.rows.set(row.path, { runbook: status.rows.get(row.path)?.runbook, ...row });
+      notifyChange();
+    },
+    warnings(warnings) {
+      status.warnings = warnings;
       notifyChange();
     },
     fact: (event) => notify("event", event),
     samples: (samples) => notify("samples", samples),
-    away: (problem) => reportOutage(problem, problem.rows),
-  }, (isRefused) => {
-    reportOutage({ error: "The web console is not responding. Retrying." });
+    away: (problem) => reportOutage(problem, Date.now(), problem.rows),
+  }, (isRefused, lastHeard) => {
+    reportOutage(null, lastHeard);
     if (isRefused) notify("refused");
   });
 }
@@ -117,18 +124,22 @@ function connect() {
 const byPath = (rows) => new Map(rows.map((row) => [row.path, row]));
 
 /**
- * @param {Problem} problem
+ * @param {Problem | null} problem
+ * @param {number} since
  * @param {Row[]} [rows] what the console knows about the trees without their daemon
  */
-function reportOutage(problem, rows = []) {
+function reportOutage(problem, since, rows = []) {
   if (document.hidden) unsubscribe();
   const report = () => {
     const roots = rows.filter((row) => !row.path.includes("/"));
     const haveEnded = roots.length > 0 && roots.every((root) => root.condition !== "unknown");
-    status.outage = { since: status.outage?.since ?? Date.now(), problem, haveEnded };
+    const isNews = problem !== null && (!status.outage?.problem || status.outage.haveEnded !== haveEnded);
+    status.outage = { since: status.outage && !status.outage.haveEnded ? status.outage.since : since, problem, haveEnded };
+    if (problem) status.warnings = [];
     status.isLoaded = true;
     if (rows.length > 0) status.rows = byPath(rows);
     notifyChange();
+    if (isNews) notify("resync");
   };
   if (status.outage) report();
   else outageTimer ||= window.setTimeout(report, OUTAGE_DELAY);
@@ -149,6 +160,17 @@ export function isDown(row) {
   return ["stopped", "parked", "done"].includes(row.state);
 }
 
+/** Returns whether the rows are old, because the console or the daemon does not answer. */
+export function isStale() {
+  return status.outage !== null && !status.outage.haveEnded;
+}
+
+/** Returns whether no daemon runs a path, so that only its history is known. @param {string} path */
+export function isFromHistory(path) {
+  const runs = (/** @type {string} */ tree) => isWithin(path, tree) || isWithin(tree, path);
+  return Boolean(status.outage?.problem) || !status.daemons.some((daemon) => daemon.trees.some(runs));
+}
+
 /**
  * Returns the rows that the totals count: all services, and each supervisor that has a problem but no children
  * to show it.
@@ -161,7 +183,9 @@ export function countedRows() {
 
 /** Describes the state of a row in one clause, to be shown beside its condition. @param {Row} row */
 export function describe(row) {
-  const remaining = row.next ? duration(Date.parse(row.next) - now()) : "";
+  // Durations stand still while the rows are old.
+  const at = status.outage && isStale() ? status.outage.since + clockOffset : now();
+  const remaining = row.next ? duration(Date.parse(row.next) - at) : "";
   const isJob = Boolean(row.waits_for?.startsWith("schedule: "));
   const parts = [];
   if (row.held) parts.push(`held by ${row.held.by}${row.held.text ? `: ${row.held.text}` : ""}`);
@@ -169,8 +193,8 @@ export function describe(row) {
   else if (row.condition !== "healthy") parts.push(row.condition_reason.replace(/^It is |^It /, "").replace(/^Its /, "its ").replace(/\.$/, ""));
   else if (isJob) parts.push(row.state === "up" ? "running" : row.reason);
   else if (row.state === "done") parts.push("completed");
-  else parts.push(`up ${duration(Math.round((now() - Date.parse(row.since)) / 1000) * 1000 || 1000)}`, row.status_text);
+  else parts.push(`up ${duration(Math.round((at - Date.parse(row.since)) / 1000) * 1000 || 1000)}`, row.status_text);
   if (remaining && isJob) parts.push(`next run in ${remaining}`);
   if (remaining && ["backoff", "parked"].includes(row.state)) parts.push(`next start in ${remaining}`);
-  return parts.filter(Boolean).join(" · ");
+  return localTimes(parts.filter(Boolean).join(" · "));
 }

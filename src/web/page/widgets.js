@@ -29,6 +29,11 @@ export function serviceLink(path, text = path) {
   return el("a", { href: `#/${path}` }, text);
 }
 
+/** Renders the link to a runbook, unless it is not a web address. @param {string | undefined} href */
+export function runbookLink(href) {
+  return /^https?:\/\//i.test(href ?? "") && el("a", { href, class: "runbook", target: "_blank", rel: "noreferrer" }, "Runbook");
+}
+
 /** Renders how much of a restart limit is used. @param {import("./api.js").Budget} budget */
 export function budgetGauge({ used, intensity, period }) {
   const fraction = intensity === 0 ? Math.min(used, 1) : Math.min(1, used / intensity);

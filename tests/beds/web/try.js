@@ -10,10 +10,13 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { readFileSync, writeFileSync } from "node:fs";
+import { connect, createServer } from "node:net";
+import { Transform } from "node:stream";
 import { accessibilityViolations, open, usePageFromCheckout } from "./browser.js";
 
 /** @typedef {import("playwright-core").Page} Page */
 
+const timeout = Number(process.env.PAGE_TIMEOUT_MS ?? 120_000);
 const woodward = (...args) => execFileSync(process.env.PROGRAM, args, { encoding: "utf8" });
 const statusOf = (path) => JSON.parse(woodward("status", "--json", path))[0];
 const row = (page, path, condition) => page.locator(`tr[data-path="${path}"]${condition ? `[data-condition=${condition}]` : ""}`);
@@ -43,6 +46,23 @@ async function logIn(page, name, password) {
   await page.getByLabel("Name").fill(name);
   await page.getByLabel("Password").fill(password);
   await button(page, "Log in").click();
+}
+
+/** Starts a relay to the console. While `isCut` is set, it drops all bytes without closing a connection. */
+async function startRelay(link) {
+  const relay = { isCut: false, link: new URL(link) };
+  const { port, hostname } = relay.link;
+  const server = createServer((browser) => {
+    const upstream = connect(Number(port), hostname);
+    let isDead = false;
+    for (const [from, to] of [[browser, upstream], [upstream, browser]]) {
+      from.pipe(new Transform({ transform: (data, _, done) => done(null, (isDead ||= relay.isCut) ? undefined : data) })).pipe(to, { end: false });
+      from.on("error", () => {}).on("close", () => isDead || to.end()).unref();
+    }
+  }).unref();
+  await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
+  relay.link.port = server.address().port;
+  return relay;
 }
 
 /** @type {Record<string, (page: Page, ...args: string[]) => Promise<void>>} */
@@ -319,6 +339,84 @@ const scenarios = {
     await page.getByText(/All \d+ services are healthy/).waitFor();
   },
 
+  /** Loses the connection without a close. The page's clock only moves when the test moves it. The tree is `NESTED`. */
+  async dropped(page) {
+    const relay = await startRelay(process.argv[3]);
+    if (process.env.PAGE_FROM_CHECKOUT) await usePageFromCheckout(page, relay.link.href);
+    await page.clock.install();
+    await page.goto(relay.link.href);
+    await page.getByRole("heading", { name: "All 4 services are healthy" }).waitFor();
+    relay.isCut = true;
+    woodward("signal", "t/fragile", "KILL");
+    await page.clock.pauseAt(await page.evaluate(() => Date.now() + 2000)).catch(() => {});
+    for (let second = 2; second < 15; second += 1) await page.clock.runFor(1000);
+    assert.match(await page.locator("#banner").innerText(), /^The web console does not answer/);
+    assert.match(await page.title(), /^\(no answer\)/);
+    assert.match(await page.locator("main").evaluate((main) => getComputedStyle(main).filter), /grayscale/);
+    relay.isCut = false;
+    for (let step = 0; step < 1000 && !(await row(page, "t/fragile", "failed").isVisible()); step += 1) {
+      await page.clock.runFor(1000);
+      await new Promise((resolve) => setTimeout(resolve, 100));
+    }
+    await page.clock.resume();
+    await row(page, "t/fragile", "failed").waitFor();
+    await page.locator("#banner").waitFor({ state: "hidden" });
+  },
+
+  /** Opens a service in ten windows, which all follow its output, and stops it from the last. The tree is `NESTED`. */
+  async windows(page) {
+    await row(page, "t/fragile").waitFor();
+    const windows = [page];
+    while (windows.length < 10) windows.push(await page.context().newPage());
+    for (const one of windows) {
+      one.setDefaultTimeout(timeout);
+      if (process.env.PAGE_FROM_CHECKOUT) await usePageFromCheckout(one, page.url());
+      await one.goto(new URL("#/t/fragile", page.url()).href);
+      await one.locator(".output").getByText("last words").waitFor();
+      assert.equal(await one.evaluate(() => document.visibilityState), "visible");
+    }
+    await button(windows[9], "Restart").click();
+    await confirmDialog(windows[9]);
+    for (const one of windows) await one.locator(".output").getByText("last words").nth(1).waitFor();
+    await button(windows[9], "Stop").click();
+    await confirmDialog(windows[9]);
+    for (const one of windows) await one.locator(".state").getByText("stopped by").waitFor();
+  },
+
+  /** Checks that only applicable commands and exact undos are offered. The tree is `MIXED` in browser.rs. */
+  async undo(page) {
+    const stop = async (path) => {
+      await page.goto(new URL(`#/${path}`, page.url()).href);
+      await page.getByRole("article", { name: path }).getByRole("button", { name: "Stop" }).click();
+      assert.equal(await button(page, "Reload").count(), 0, "a service without `reload` is offered a reload");
+      await confirmDialog(page);
+      await page.getByText(`Stopped ${path}.`).waitFor();
+    };
+    await row(page, "t/job").waitFor();
+    await stop("t/job");
+    assert.equal(await button(page, "Undo").count(), 0, "a start would run the job");
+    await stop("t/group/plain");
+    await page.locator(".command").getByText("sh -c 'exec sleep 1000'").waitFor();
+    woodward("start", "t/group/plain");
+    woodward("stop", "t/group/plain", "-m", "another reason");
+    await button(page, "Undo").click();
+    await dialog(page).getByText("the state has changed since").waitFor();
+  },
+
+  /** Follows a tree that gave up through the views, and prints the command that starts it again. */
+  async gave_up(page) {
+    const card = page.locator(".gave-up");
+    await card.getByText("cannot open the data file").waitFor();
+    await page.locator(".incident", { hasText: "exit 37" }).first().waitFor();
+    await row(page, "t/db", "failed").getByRole("img").waitFor();
+    await assertAccessible(page);
+    await openService(page, "t/db");
+    await page.locator(".why .answer").getByText("37").waitFor();
+    await page.locator(".output").getByText("cannot open the data file").first().waitFor();
+    await page.getByText(/% up, \d+ outage/).waitFor();
+    console.log(await page.locator(".how-to-start .command").innerText());
+  },
+
   /** Previews the failure of a node, and then moves a failover group. */
   async move(page, group, from, to) {
     await page.getByRole("link", { name: "Cluster" }).click();
@@ -362,7 +460,7 @@ const scenarios = {
 
 const [scenario, link, ...parameters] = process.argv.slice(2);
 const { browser, page, complaints } = await open();
-page.setDefaultTimeout(Number(process.env.PAGE_TIMEOUT_MS ?? 120_000));
+page.setDefaultTimeout(timeout);
 try {
   if (process.env.PAGE_FROM_CHECKOUT) await usePageFromCheckout(page, link);
   await page.goto(link);

@@ -3,9 +3,8 @@
 pub(in crate::cli) mod paths;
 pub(in crate::cli) mod printer;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::collections::{HashMap, VecDeque};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use http::Method;
@@ -16,13 +15,13 @@ use crate::control::client::{Client, encode};
 use crate::control::comes_after;
 use crate::control::message::Dropped;
 use crate::control::offline::LastKnown;
+use crate::control::stored_output;
 use crate::control::target::{Target, invalid_response, query_each};
-use crate::record::kinds::FactKind;
+use crate::record::Line;
 use crate::record::log_search::filter;
 use crate::record::log_search::filter::Filter;
 use crate::record::log_search::search::{FoundLine, Search, StreamKey};
-use crate::record::stores::{Store, StoredFile};
-use crate::record::{JOURNAL, Line};
+use crate::record::stores::Store;
 use crate::util::report::{self, Code, Failure, print_stderr};
 use paths::{Query, ResolvedScope, Scope};
 use printer::Printer;
@@ -158,52 +157,10 @@ fn path_list(paths: &[String]) -> Option<String> {
     Some(encode(&paths.join(","))).filter(|list| list.len() <= MAX_PATH_LIST_BYTES)
 }
 
-/// Shows stored output without a daemon. The `started` events name the log files, and crash events have their last lines.
+/// Shows stored output without a daemon.
 fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[String]) {
-    let owner = args.state.as_ref().and_then(|state| state.metadata().ok()).map(|state| state.uid());
-    let journal_uid =
-        Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
-    let facts = || known.iter().flat_map(|last| &last.all_events);
-    let starts = facts().filter(|fact| fact.is(FactKind::Started) && fact.number("pid").is_some());
-    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
-    let mut writers: HashMap<&str, usize> = HashMap::new();
-    last_starts
-        .values()
-        .filter_map(|fact| fact.word("log_file"))
-        .for_each(|name| *writers.entry(name).or_default() += 1);
-    let selected = last_starts.values().filter(|fact| paths::contains(paths, &fact.path));
-    let histories = crate::control::target::host().kept(args.state.as_deref());
-    let stores = selected.map(|fact| {
-        let history = fact.path.split('/').next().and_then(|tree| histories.get(tree)?.history.as_ref());
-        // The file is from an earlier run if the last one was in the foreground.
-        let is_current = |log: &PathBuf| {
-            log.metadata().is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)
-        };
-        let detached_log = history.map(|dir| dir.join(crate::record::console::LOG)).filter(is_current);
-        let file = fact.word("log_file").map(|name| StoredFile {
-            name: name.into(),
-            stamp: fact.word("log_stamp").unwrap_or_default().to_owned(),
-            writers: writers[name],
-            ..StoredFile::default()
-        });
-        Store {
-            path: fact.path.clone(),
-            file,
-            journal_uid,
-            detached_log,
-            opened: u64::MAX,
-            ..Store::default()
-        }
-    });
-    let stores: Vec<Store> = stores.collect();
-    let crashes = facts().filter(|fact| paths::contains(paths, &fact.path));
-    // A failed start stores the same lines in two events, so only one event per generation counts.
-    let by_generation = crashes.map(|fact| fact.last_lines());
-    let by_generation: BTreeMap<_, _> = by_generation
-        .filter_map(|lines| Some(((lines.first()?.path.clone(), lines[0].generation), lines)))
-        .collect();
-    let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
-    lines.sort_by_key(|line| line.at);
+    let host = crate::control::target::host();
+    let (stores, lines) = stored_output::find(&host, args.state.as_deref(), &known, paths);
     let search =
         Search::new(filter, &stores, lines, || known.into_iter().map(|last| last.all_events).collect());
     print(args, filter, search, &mut Printer::new(args.json, paths), false);

@@ -9,16 +9,15 @@ use std::sync::Arc;
 use axum::http::HeaderName;
 use sd_notify::NotifyState;
 
-use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::net::renewed::Reloadable;
 use crate::settings::{self, Flag, Settings};
 use crate::util::report::{self, Code, Failure, print_stderr};
-use crate::web::absent::History;
 use crate::web::access::{Access, Entry, Proxy, new_key};
 use crate::web::accounts::{self, Accounts, Role};
+use crate::web::history::Histories;
 use crate::web::listen::{Certificate, Connections};
 use crate::web::live::Live;
 use crate::web::server::{self, is_loopback};
@@ -82,12 +81,13 @@ fn web(mut args: Args) -> Result<Code, Failure> {
         )),
         false => Entry::Link { key: new_key(), name: current_user_name() },
     };
-    serve(&settings, entry, args.target.socket(), args.state)
+    serve(&settings, entry, &file, args.target.socket(), args.state)
 }
 
 fn serve(
     settings: &Settings,
     entry: Entry,
+    accounts_file: &Path,
     socket: Option<PathBuf>,
     state: Option<PathBuf>,
 ) -> Result<Code, Failure> {
@@ -103,15 +103,9 @@ fn serve(
     let proxy = proxy(settings)?;
     let host = target::redirection().unwrap_or_else(|| Host::here(settings));
     // An explicit socket may belong to any daemon, so its history can only be found through `--state`.
-    let history = (socket.is_none() || state.is_some()).then(|| -> History {
-        let host = host.clone();
-        Arc::new(move |running| {
-            offline::not_running(&host, state.as_deref(), false, running)
-                .iter()
-                .map(LastKnown::report)
-                .collect()
-        })
-    });
+    let has_history = socket.is_none() || state.is_some();
+    let history =
+        has_history.then(|| Arc::new(Histories { host: host.clone(), state, socket: socket.clone() }));
     runtime.block_on(async {
         let connections = Connections::open(listen, certificate.as_ref()).await?;
         let own = connections.address();
@@ -120,7 +114,11 @@ fn serve(
             Entry::Link { key, .. } => format!("{scheme}://{own}/#key={key}\n"),
             Entry::Accounts(_) => format!("{scheme}://{own}/\n"),
         };
-        let access = Access::new(entry, proxy, &settings.web_names, certificate.is_some(), own);
+        let mut access = Access::new(entry, proxy, &settings.web_names, certificate.is_some(), own);
+        // The printed link is only valid for this run, and so are the sessions that it has opened.
+        if access.has_accounts() {
+            access.keep_sessions_in(sessions_file(accounts_file, own.port()));
+        }
         report::print(&link);
         // There may be no service manager to notify.
         let _ = sd_notify::notify(&[NotifyState::Ready]);
@@ -128,6 +126,14 @@ fn serve(
         served.map_err(|error| Failure::new(Code::Failed, format!("cannot continue serving: {error}")))?;
         Ok(Code::Done)
     })
+}
+
+/// Returns the file for the sessions. Under systemd, only the unit's state directory is writable.
+fn sessions_file(accounts_file: &Path, port: u16) -> PathBuf {
+    let name = format!("web-sessions-{port}");
+    let directories = std::env::var_os("STATE_DIRECTORY").unwrap_or_default();
+    let own = std::env::split_paths(&directories).find(|directory| directory.is_absolute());
+    own.map_or_else(|| accounts_file.with_file_name(&name), |directory| directory.join(&name))
 }
 
 fn certificate(settings: &Settings) -> Result<Option<Certificate>, Failure> {

@@ -1,0 +1,160 @@
+//! `GET /v1/actions`: decides which commands apply to each child, and which command undoes each of them.
+//!
+//! The web console and `top` offer what this module returns, and have no rules of their own.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::iter::successors;
+
+use axum::extract;
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+
+use super::api::DaemonApi;
+use super::message::Problem;
+use super::params::Params;
+use super::server::{ServerState, json, resolve_one_or_all};
+use crate::record::format::{is_within, parent};
+use crate::runtime::view::{Kind, Row, State};
+
+/// The commands that apply to one child.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Offer {
+    pub path: String,
+    /// The commands that would have an effect now.
+    pub actions: Vec<String>,
+    /// For each command that can be undone exactly, the command that undoes it.
+    pub undo: BTreeMap<String, String>,
+    /// Whether the child is a scheduled job, which `start` runs at once.
+    pub job: bool,
+}
+
+/// The properties of a service that its row does not show.
+#[derive(Clone, Copy)]
+struct Planned {
+    can_reload: bool,
+    is_job: bool,
+}
+
+/// `GET /v1/actions?path=`.
+pub(super) async fn list<H: DaemonApi>(
+    extract::State(server): extract::State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.take("path");
+    params.finish()?;
+    let top = resolve_one_or_all(&server.daemon, asked)?;
+    let heads = server.daemon.heads();
+    let plans: Vec<_> = heads.iter().filter_map(|head| server.daemon.plan_of(head.name())).collect();
+    let mut planned = HashMap::new();
+    for worker in plans.iter().flat_map(|plan| &plan.workers) {
+        let own = Planned { can_reload: worker.reload.is_some(), is_job: worker.schedule.is_some() };
+        planned.insert(worker.path.as_str(), own);
+    }
+    let view = server.daemon.view();
+    let rows: Vec<&Row> = view.rows().collect();
+    Ok(json(StatusCode::OK, &offers(&rows, &planned, &top)))
+}
+
+/// Asks the daemon at `socket` for the offers at and below the full path `top`, which may be empty. For a daemon
+/// without this endpoint, the same rules are applied to its status.
+#[cfg(any(feature = "web", feature = "top"))]
+pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Offer>, Problem> {
+    use super::client::{MISSING, ask, encode};
+    use crate::util::report::Code;
+
+    let query = if top.is_empty() { String::new() } else { format!("?path={}", encode(top)) };
+    match ask(http::Method::GET, socket, &format!("/v1/actions{query}")).await {
+        Err(problem) if [MISSING, Code::Failed.number()].contains(&problem.code) => {
+            let rows: Vec<Row> = ask(http::Method::GET, socket, "/v1/status").await?;
+            let found = offers(&rows.iter().collect::<Vec<_>>(), &HashMap::new(), top);
+            if found.is_empty() && !top.is_empty() { Err(problem) } else { Ok(found) }
+        }
+        answer => answer,
+    }
+}
+
+fn ancestors(path: &str) -> impl Iterator<Item = &str> + Clone {
+    successors(parent(path), |path| parent(path))
+}
+
+fn is_running(row: &Row) -> bool {
+    matches!(row.state, State::Up | State::Starting)
+}
+
+/// Returns the offers at and below `top`. `rows` must have whole trees.
+fn offers(rows: &[&Row], planned: &HashMap<&str, Planned>, top: &str) -> Vec<Offer> {
+    let by_path: HashMap<&str, &Row> = rows.iter().map(|row| (row.path.as_str(), *row)).collect();
+    let plan_of = |row: &Row| {
+        // An instance has the plan of its template.
+        let known = row.path.split('#').next().and_then(|path| planned.get(path));
+        let assumed = Planned { can_reload: row.pid.is_some(), is_job: row.schedule().is_some() };
+        known.copied().unwrap_or(assumed)
+    };
+    let can_reload =
+        |row: &Row| row.kind != Kind::Supervisor && row.state == State::Up && plan_of(row).can_reload;
+    let has_dependencies = |row: &Row| {
+        let sibling = |id: &String| by_path.get(format!("{}/{id}", parent(&row.path)?).as_str());
+        row.after.iter().filter_map(sibling).all(|needed| needed.is_as_planned() && !needed.manual)
+    };
+    // A start would run a job or a one-shot again, and a stopped instance is removed from its pool.
+    let comes_back = |row: &Row| {
+        row.state == State::Up
+            && row.kind != Kind::Oneshot
+            && !plan_of(row).is_job
+            && !row.path.contains('#')
+            && has_dependencies(row)
+    };
+    let above = |is_wanted: &dyn Fn(&Row) -> bool| -> HashSet<String> {
+        let wanted = rows.iter().filter(|row| is_wanted(row));
+        wanted
+            .flat_map(|row| ancestors(&row.path))
+            .collect::<HashSet<_>>()
+            .into_iter()
+            .map(str::to_owned)
+            .collect()
+    };
+    let above_down = above(&|row| matches!(row.state, State::Stopped | State::Parked) && !row.manual);
+    let above_reloadable = above(&can_reload);
+    let above_altered = above(&|row| {
+        let is_unaffected = row.manual || plan_of(row).is_job && row.state == State::Done;
+        row.held.is_some() || !(is_unaffected || comes_back(row))
+    });
+
+    let offer = |row: &Row| {
+        let (path, is_job, is_supervisor) = (&row.path, plan_of(row).is_job, row.kind == Kind::Supervisor);
+        let mut supervisors = ancestors(path).filter_map(|path| by_path.get(path));
+        let is_supervised = supervisors.clone().all(|above| is_running(above));
+        // A held supervisor starts no children.
+        let is_frozen =
+            is_supervisor && (row.held.is_some() || supervisors.any(|above| above.held.is_some()));
+        let is_idle_job = is_job && row.state == State::Done;
+        let is_down = matches!(row.state, State::Stopped | State::Parked | State::Done);
+        let can_restart = row.state != State::Stopped && !is_idle_job && !(is_frozen && is_running(row));
+        let rules = [
+            ("start", is_supervised && (!is_running(row) || above_down.contains(path))),
+            ("restart", is_supervised && can_restart),
+            ("stop", !is_down || is_idle_job || row.next.is_some()),
+            ("reload", can_reload(row) || above_reloadable.contains(path)),
+            ("signal", !is_supervisor && row.pid.is_some()),
+            ("hold", row.held.is_none()),
+            ("release", row.held.is_some()),
+        ];
+        // A daemon exits with its last tree, so a stopped root cannot be started from here.
+        let undoes_stop =
+            comes_back(row) && parent(path).is_some() && !is_frozen && !above_altered.contains(path);
+        let inverses = [("stop", "start", undoes_stop), ("hold", "release", row.held.is_none())];
+        let exact = inverses.into_iter().filter(|(_, _, is_exact)| *is_exact);
+        Offer {
+            path: path.clone(),
+            actions: rules
+                .iter()
+                .filter(|(_, applies)| *applies)
+                .map(|(name, _)| (*name).to_owned())
+                .collect(),
+            undo: exact.map(|(action, inverse, _)| (action.to_owned(), inverse.to_owned())).collect(),
+            job: is_job,
+        }
+    };
+    rows.iter().copied().filter(|row| is_within(&row.path, top)).map(offer).collect()
+}

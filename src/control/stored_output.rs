@@ -1,0 +1,69 @@
+//! Finds the output of services whose daemon is not running. The `started` events name the log files, and crash
+//! events have their last lines.
+
+use std::collections::{BTreeMap, HashMap};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::offline::LastKnown;
+use super::places::Host;
+use crate::record::format::is_within;
+use crate::record::kinds::FactKind;
+use crate::record::stores::{Store, StoredFile};
+use crate::record::{JOURNAL, Line};
+
+/// Returns where the output at and below `paths` is stored, and the lines in the history, oldest first. No paths
+/// means everything.
+pub(crate) fn find(
+    host: &Host,
+    state: Option<&Path>,
+    known: &[LastKnown],
+    paths: &[String],
+) -> (Vec<Store>, Vec<Line>) {
+    let is_selected = |path: &str| paths.is_empty() || paths.iter().any(|top| is_within(path, top));
+    let owner = state.and_then(|state| state.metadata().ok()).map(|state| state.uid());
+    let journal_uid =
+        Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
+    let facts = || known.iter().flat_map(|last| &last.all_events);
+    let starts = facts().filter(|fact| fact.is(FactKind::Started) && fact.number("pid").is_some());
+    let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
+    let mut writers: HashMap<&str, usize> = HashMap::new();
+    last_starts
+        .values()
+        .filter_map(|fact| fact.word("log_file"))
+        .for_each(|name| *writers.entry(name).or_default() += 1);
+    let selected = last_starts.values().filter(|fact| is_selected(&fact.path));
+    let histories = host.kept(state);
+    let stores = selected.map(|fact| {
+        let history = fact.path.split('/').next().and_then(|tree| histories.get(tree)?.history.as_ref());
+        // The file is from an earlier run if the last one was in the foreground.
+        let is_current = |log: &PathBuf| {
+            log.metadata().is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)
+        };
+        let detached_log = history.map(|dir| dir.join(crate::record::console::LOG)).filter(is_current);
+        let file = fact.word("log_file").map(|name| StoredFile {
+            name: name.into(),
+            stamp: fact.word("log_stamp").unwrap_or_default().to_owned(),
+            writers: writers[name],
+            ..StoredFile::default()
+        });
+        Store {
+            path: fact.path.clone(),
+            file,
+            journal_uid,
+            detached_log,
+            opened: u64::MAX,
+            ..Store::default()
+        }
+    });
+    let stores: Vec<Store> = stores.collect();
+    let crashes = facts().filter(|fact| is_selected(&fact.path));
+    // A failed start stores the same lines in two events, so only one event per generation counts.
+    let by_generation = crashes.map(|fact| fact.last_lines());
+    let by_generation: BTreeMap<_, _> = by_generation
+        .filter_map(|lines| Some(((lines.first()?.path.clone(), lines[0].generation), lines)))
+        .collect();
+    let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
+    lines.sort_by_key(|line| line.at);
+    (stores, lines)
+}
