@@ -201,12 +201,12 @@ site-proof: quick
 	examples/site/run $(QUICK) --seed $(SEED) $(if $(FROM),--from $(FROM))
 
 # Injects seeded random faults into three hosts, while an independent witness checks for split brain. ONLY selects faults from
-# tests/cluster/fault.rs.
+# tests/cluster/fault.rs. A second set of hosts runs in failsafe mode at the same time.
 failover-proof: FOR ?= 1h
 failover-proof:
 	tests/beds/cluster/install
-	FAILOVER_SEED=$(SEED) FAILOVER_FOR=$(FOR) $(if $(ONLY),FAILOVER_ONLY=$(ONLY)) \
-		cargo test --package woodward --test main cluster::proof::random -- --nocapture
+	FAILOVER_SEED=$(SEED) FAILOVER_FOR=$(FOR) FAILSAFE_FOR=$(FOR) $(if $(ONLY),FAILOVER_ONLY=$(ONLY)) \
+		cargo test --package woodward --test main -- cluster::proof::random cluster::failsafe::long::random --nocapture
 
 # The sites of docs/reference/example-sites.md at full size. The run prints the figures of that page.
 sites: build

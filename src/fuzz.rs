@@ -106,6 +106,11 @@ pub fn keeper_wire(data: &[u8]) {
     }
 }
 
+/// Decodes a datagram that arrives at the failsafe port.
+pub fn failsafe_message(data: &[u8]) {
+    crate::cluster::failsafe::fuzz(data);
+}
+
 /// Reads the input as a state log, as a history, and as the keys and values of a cluster.
 ///
 /// The fuzzer cannot guess checksums, so each line is also framed as one record.
@@ -132,9 +137,10 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 10] = [
+    const TARGETS: [(&str, Target); 11] = [
         ("calendar", calendar),
         ("environment_file", environment_file),
+        ("failsafe_message", failsafe_message),
         ("giop_reply", giop_reply),
         ("http_reply", http_reply),
         ("ini", ini),

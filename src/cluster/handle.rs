@@ -7,8 +7,10 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
+use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Name, Request, View};
 
+use super::failsafe::Statuses;
 use super::looks::{AgentChecks, Look};
 use crate::cluster::store::{Seat, Store};
 
@@ -22,6 +24,7 @@ pub struct Handle {
     pub(super) requests: UnboundedSender<RequestMessage>,
     pub(super) refreshes: UnboundedSender<oneshot::Sender<()>>,
     pub(super) view: Arc<ArcSwap<View>>,
+    pub(super) failsafe: Statuses,
     pub(super) store: Arc<dyn Store>,
     pub(super) agent_checks: AgentChecks,
 }
@@ -58,6 +61,11 @@ impl Handle {
             // The task drops the sender when the view is current.
             let _ = tokio::time::timeout(REFRESH_TIMEOUT, wait).await;
         }
+    }
+
+    /// Returns the status of each failsafe group, which is up to a second old.
+    pub(crate) fn failsafe(&self) -> Arc<Vec<(Name, Status)>> {
+        self.failsafe.load_full()
     }
 
     /// Returns the etcd members as they were last seen.

@@ -26,12 +26,14 @@
 //! * [`late_hooks`]: `after_stop` hooks after the lease has expired.
 //! * [`token`]: the file from which services read their fencing token.
 //! * [`messages`]: the texts and fields of cluster events.
+//! * [`failsafe`]: the port through which nodes keep their leases without etcd.
 //! * [`fence`]: power fencing with fence agents.
 //! * [`looks`]: periodic checks that the fence agents work.
 //! * [`mail`]: alerts by email or webhook.
 
 pub(crate) mod audit;
 mod changes;
+pub(crate) mod failsafe;
 pub mod fence;
 pub(crate) mod guard;
 mod handle;
@@ -132,6 +134,7 @@ pub struct Prepared {
     settings: Name,
     /// What this host offers to `strict` groups, or `None` if the caller has not set it.
     site: Option<Site>,
+    port: Option<failsafe::Port>,
     saved: Option<Saved>,
     file: SavedFile,
     plans: Vec<Plan>,
@@ -189,6 +192,7 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
         after,
         settings,
         site: None,
+        port: None,
         saved,
         file,
         plans,
@@ -243,6 +247,11 @@ impl Prepared {
         Prepared { site: Some(site), ..self }
     }
 
+    /// Sets the port for failsafe messages.
+    pub(crate) fn with_failsafe(self, port: Option<failsafe::Port>) -> Prepared {
+        Prepared { port, ..self }
+    }
+
     /// Starts the cluster task, which joins the cluster. The task runs until this node has left cleanly
     /// ([`woodward_engine::cluster::Request::Leave`]) or it panics.
     pub fn start(
@@ -260,7 +269,9 @@ impl Prepared {
         let (refreshes, wanted) = unbounded_channel();
         let (task, view) = task::Task::new(self, dispatcher, record, store, mail);
         let looks = looks::AgentChecks::new(os, checks_dispatcher, checks_record, node.clone(), view.clone());
-        let handle = Handle { node, requests, refreshes, view, store: members, agent_checks: looks.clone() };
+        let failsafe = task.failsafe_statuses();
+        let handle =
+            Handle { node, requests, refreshes, view, failsafe, store: members, agent_checks: looks.clone() };
         spawn(conditions::publish(handle.clone(), observed));
         (handle, spawn(task.run(asked, wanted, looks)))
     }

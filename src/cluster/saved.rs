@@ -4,6 +4,7 @@
 //! The file is valid only under the keeper for which it was written, and only while that keeper holds a
 //! deadline for the same term. The deadline is not in the file, because the keeper has it.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 use woodward_engine::cluster::config::Held;
 use woodward_engine::cluster::register::{Owner, Why};
-use woodward_engine::cluster::{Epoch, Saved, Term, Timing, Value};
+use woodward_engine::cluster::{Epoch, Name, Saved, Term, Timing, Value, failsafe};
 
 use crate::cluster::store::codec::{self, Prefix};
 use crate::os::{clock, lease};
@@ -23,6 +24,8 @@ use crate::util::atomic_file;
 pub(super) struct SavedFile {
     path: PathBuf,
     written: Option<SavedJson>,
+    /// The state of failsafe mode for the next write.
+    failsafe: FailsafeJson,
     /// Whether the last write failed, in which case the file has been removed.
     write_failed: bool,
 }
@@ -41,6 +44,16 @@ struct SavedJson {
     /// `beat`, `hold` and `wait` as they are in effect. Older releases do not write them.
     #[serde(default)]
     timing: Option<[Duration; 3]>,
+    #[serde(default)]
+    failsafe: FailsafeJson,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct FailsafeJson {
+    /// The name and address of each standby, by group.
+    standbys: BTreeMap<String, Vec<(String, String)>>,
+    changing: bool,
+    extended: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -54,7 +67,7 @@ struct HeldGroupJson {
 
 impl SavedFile {
     pub(super) fn new(path: PathBuf) -> SavedFile {
-        SavedFile { path, written: None, write_failed: false }
+        SavedFile { path, written: None, failsafe: FailsafeJson::default(), write_failed: false }
     }
 
     /// Reads the state that an earlier daemon wrote under this keeper. The caller must get the deadline from
@@ -73,6 +86,31 @@ impl SavedFile {
     /// Returns the timing that was in effect for the earlier daemon, if it recorded one.
     pub(super) fn timing(&self) -> Option<Timing> {
         self.load()?.timing.map(|[beat, hold, wait]| Timing { beat, hold, wait })
+    }
+
+    /// Returns the state of failsafe mode that belongs to the result of [`SavedFile::read`].
+    pub(super) fn failsafe(&self) -> failsafe::Saved {
+        let json = self.load().map(|saved| saved.failsafe).unwrap_or_default();
+        let mut saved = failsafe::Saved::default();
+        for (group, standbys) in json.standbys {
+            let standbys =
+                standbys.into_iter().map(|(node, address)| (Name::from(node), Name::from(address)));
+            saved.standbys.insert(group.into(), standbys.collect());
+        }
+        (saved.is_changing, saved.is_extended) = (json.changing, json.extended);
+        saved
+    }
+
+    /// Sets the state of failsafe mode that the next write includes.
+    pub(super) fn set_failsafe(&mut self, saved: failsafe::Saved) {
+        let text = |(node, address): &(Name, Name)| (node.to_string(), address.to_string());
+        let standbys =
+            saved.standbys.iter().map(|(group, all)| (group.to_string(), all.iter().map(text).collect()));
+        self.failsafe = FailsafeJson {
+            standbys: standbys.collect(),
+            changing: saved.is_changing,
+            extended: saved.is_extended,
+        };
     }
 
     /// Returns the term of this host's last keeper since boot. That keeper's processes are killed before
@@ -97,6 +135,7 @@ impl SavedFile {
             seen: saved.seen,
             groups: saved.groups.into_iter().map(encode_held).collect(),
             timing: Some([timing.beat, timing.hold, timing.wait]),
+            failsafe: self.failsafe.clone(),
         });
         if words == self.written && !self.write_failed {
             return Ok(false);

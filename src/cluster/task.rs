@@ -28,6 +28,7 @@ use woodward_engine::cluster::{
 };
 
 use super::changes::Changes;
+use super::failsafe::{Failsafe, Statuses};
 use super::handle::RequestMessage;
 use super::links::Links;
 use super::looks::AgentChecks;
@@ -91,6 +92,7 @@ pub(super) struct Task {
     read_in_progress: bool,
     watch: StateWatch,
     links: Links,
+    failsafe: Failsafe,
     lease_events: UnboundedReceiver<LeaseEvent>,
     news: UnboundedReceiver<News>,
     requesters: HashMap<ReqId, Requester>,
@@ -138,7 +140,7 @@ impl Task {
             .iter()
             .flat_map(|saved| saved.groups.iter().map(|held| (held.group.clone(), held.epoch)))
             .collect();
-        let cluster = match saved {
+        let mut cluster = match saved {
             Some(saved) => {
                 network.set_deadline(saved.deadline);
                 resume(config, saved, file.timing(), &lease, now)
@@ -160,6 +162,9 @@ impl Task {
             events: event_sender.clone(),
         };
         let mut jobs = JoinSet::new();
+        let failsafe = Failsafe::start(prepared.port, &record, &mut jobs);
+        cluster.resume_failsafe(file.failsafe());
+        failsafe.configure(&mut cluster, &prepared.plans);
         let mut runners = HashMap::new();
         for group in names {
             let (runner, sender) =
@@ -204,6 +209,7 @@ impl Task {
             read_in_progress: false,
             watch,
             links: Links::default(),
+            failsafe,
             lease_events,
             news,
             requesters: HashMap::new(),
@@ -212,6 +218,10 @@ impl Task {
             has_left: false,
         };
         (task, view)
+    }
+
+    pub(super) fn failsafe_statuses(&self) -> Statuses {
+        self.failsafe.statuses.clone()
     }
 
     /// Runs the loop until this node has left the cluster.
@@ -240,11 +250,16 @@ impl Task {
                 Some(ask) = asks.recv() => self.handle_request(ask),
                 Some(client) = refreshes.recv() => self.watch.refresh_for(client),
                 Some(done) = self.jobs.join_next() => propagate_panic(done),
+                Some(message) = self.failsafe.messages.recv() => {
+                    self.cluster.receive_failsafe(message);
+                    self.handle_event(Event::Tick);
+                }
                 () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
                 _ = address_check.tick() => {
                     self.record_network_events(self.network.restore());
                     self.check_links();
                     self.watch.review(&self.cluster);
+                    self.mail.set_failsafe(self.failsafe.publish(&self.cluster, &self.record));
                 }
             }
         }
@@ -263,6 +278,7 @@ impl Task {
         let mut effects = std::mem::take(&mut self.effects);
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
         self.propagate_timing();
+        self.saved.set_failsafe(self.cluster.saved_failsafe());
         match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
             Ok(false) => {}
             Ok(true) => {
@@ -277,6 +293,7 @@ impl Task {
         let has_events = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
         effects.drain(..).for_each(|effect| self.carry_out(effect));
         self.effects = effects;
+        self.failsafe.send(&mut self.cluster);
         if has_events {
             self.record.keep();
         }
@@ -555,6 +572,7 @@ impl Task {
                 let config = config(&self.node, &plans, self.after, &self.settings);
                 self.add_runners(&config);
                 self.cluster.configure(clock::lasting(), config);
+                self.failsafe.configure(&mut self.cluster, &self.dispatcher.plans());
                 self.check_links();
                 self.watch.review(&self.cluster);
                 self.handle_event(Event::Tick);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 use woodward_engine::cluster::{Name, Request, Timing};
 
+use crate::cluster::failsafe::Port;
 use crate::cluster::job_claims::JobClaims;
 use crate::cluster::mail::{self, Mail};
 use crate::cluster::store::etcd::{self, Etcd};
@@ -69,6 +70,8 @@ pub(super) async fn prepare(
     let password_file = optional_path(&settings.etcd_password_file);
     let store = Etcd::open_with_password_file(etcd_settings(settings, beat)?, password_file)
         .map_err(|error| wrong(error.to_string()))?;
+    let port = Port::new(&settings.failsafe_address, &settings.failsafe_key_file, &settings.cluster)
+        .map_err(|(why, hint)| wrong(why).hint(hint))?;
     let prepared = cluster::prepare(os, run, &node, plans).await.map_err(|problem| {
         let failure = Failure::new(Code::NotPermitted, problem.to_string());
         problem.hint().map_or(failure.clone(), |hint| failure.hint(hint))
@@ -78,7 +81,8 @@ pub(super) async fn prepare(
     }
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
     let site = crate::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
-    let prepared = prepared.with_settings(&shared_settings_hash(settings)).with_site(site);
+    let prepared =
+        prepared.with_settings(&shared_settings_hash(settings)).with_site(site).with_failsafe(port);
     prepared.groups().claim_jobs_in(Arc::new(JobClaims::new(store.clone(), &node)));
     let mail = Mail::start(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))

@@ -83,6 +83,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         secret_names: _,
         environment_files: _,
         passes: _,
+        failsafe: _,
         bound,
     } = old;
     let mut keys = ChangeList::default();

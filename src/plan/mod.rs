@@ -66,6 +66,12 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Returns whether `[failover]` has `failsafe`. [`Failover`] is released and cannot gain a field for it.
+    #[cfg(feature = "full")]
+    pub(crate) fn is_failsafe(&self) -> bool {
+        self.failover.is_some() && self.workers.iter().any(|worker| worker.failsafe)
+    }
+
     /// Sets [`WorkerPlan::bound`] for every service, according to whether the tree is a failover group.
     pub(crate) fn bind_to_keeper(&mut self) {
         let bound = match &self.failover {
@@ -201,6 +207,8 @@ pub struct WorkerPlan {
     pub environment_files: Vec<EnvironmentFile>,
     /// Which of woodward's own variables are passed on. They are already included in `environment`.
     pub passes: Passes,
+    /// Whether the service's failover group has `failsafe`, so that it can keep running without etcd.
+    pub failsafe: bool,
     /// Whether the service is killed when the keeper dies.
     pub bound: Bound,
 }

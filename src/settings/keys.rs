@@ -170,6 +170,13 @@ pub const KEYS: &[Key] = &[
     key("etcd_certificate", "", Takes::File, "Client certificate that woodward presents to etcd."),
     key("etcd_key", "", Takes::File, "Private key for `etcd_certificate`."),
     key(
+        "failsafe_address",
+        "",
+        Takes::Text("an IP address with a port"),
+        "IP address and UDP port at which other nodes reach this node in failsafe mode. If empty, no port is opened.",
+    ),
+    key("failsafe_key_file", "", Takes::File, "File with the secret that authenticates failsafe messages."),
+    key(
         "mail_to",
         "",
         Takes::Texts("email addresses"),

@@ -85,6 +85,10 @@ pub struct Settings {
     pub etcd_certificate: PathBuf,
     /// The private key for `etcd_certificate`.
     pub etcd_key: PathBuf,
+    /// The address at which other nodes reach this node in failsafe mode. Empty for none.
+    pub failsafe_address: String,
+    /// The file with the secret that authenticates failsafe messages.
+    pub failsafe_key_file: PathBuf,
     /// The email addresses that receive alerts, separated by commas. Empty for none.
     pub mail_to: String,
     /// The sender of alert emails. If empty, it is woodward at this host.

@@ -17,7 +17,7 @@ use crate::util::diagnostic::source::Span;
 use crate::util::values::encoding;
 
 /// The keys that apply only to woodward's own cluster, not to Pacemaker.
-const ETCD_ONLY_KEYS: &[&str] = &["timing", "gate", "isolate", "policy"];
+const ETCD_ONLY_KEYS: &[&str] = &["timing", "gate", "isolate", "policy", "failsafe"];
 
 /// Reads the root's `[failover]` table, if it has one, and reports all problems in it.
 pub(super) fn read(
@@ -99,6 +99,13 @@ pub(super) fn read(
         },
         before_move,
     })
+}
+
+/// Returns whether the root's `[failover]` table turns failsafe mode on.
+pub(super) fn is_failsafe(settings: &DecodedTable) -> bool {
+    settings
+        .table("failover")
+        .is_some_and(|table| matches!(table.get("failsafe"), Some(TypedValue::Boolean(true))))
 }
 
 /// Returns whether an unknown key is another tool's name for `nodes`, which has already been reported with a

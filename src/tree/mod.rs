@@ -414,6 +414,8 @@ fn plan_root(
     let failover = failover::read(&mut reader.vars, tree, &settings, &id);
     if failover.is_some() {
         service::contained::reject_docker_in_failover(reader, tree);
+        let failsafe = failover::is_failsafe(&settings);
+        reader.workers.iter_mut().for_each(|worker| worker.failsafe = failsafe);
     }
     let seed = jitter_seed(&[&id, &options.host]);
     let tree = spec::Tree { id: id.into(), root, shutdown: settings.duration("shutdown"), seed };

@@ -1,7 +1,7 @@
 //! The faults that the tests inject into a site, and the expected outcome of each.
 
 use super::bed::HOSTS;
-use super::site::Site;
+use super::site::{FAILSAFE_PORT, Site};
 
 /// A fault. It usually affects the host that is running the group.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,6 +32,14 @@ pub enum Fault {
     StoreStopped,
     /// etcd has reached its quota.
     StoreFull,
+    /// etcd is killed on the two other hosts.
+    NoQuorum,
+    /// The host's daemon cannot reach etcd, but it reaches the other nodes.
+    StoreCut,
+    /// Like `StoreCut`, and in failsafe mode the host then stops receiving the promises of one standby.
+    StoreCutThenPromisesLost,
+    /// Like `StoreCut`, and then the daemons of the standbys get SIGKILL.
+    StoreCutThenStandbysRestart,
     /// The daemon gets SIGKILL.
     DaemonKilled,
     /// The daemon gets SIGSTOP.
@@ -71,6 +79,15 @@ pub enum Outcome {
 
 use Fault::*;
 
+/// Makes a host drop the packets that match a rule, at the hook `input` or `output`.
+fn drop_packets(site: &Site, host: &str, hook: &str, rule: &str) {
+    let script = format!(
+        "nft 'add table inet fault; add chain inet fault {hook} {{ type filter hook {hook} priority 0; }}; add rule inet fault {hook} {rule} drop'"
+    );
+    let out = site.bed.shell(host, &script);
+    assert!(out.status.success(), "{out:?}");
+}
+
 impl Fault {
     /// Returns every fault once.
     pub fn all() -> Vec<Fault> {
@@ -106,6 +123,19 @@ impl Fault {
         all
     }
 
+    /// Returns the faults that matter most in failsafe mode.
+    pub fn of_failsafe_mode() -> [Fault; 7] {
+        [
+            StoreStopped,
+            StoreFull,
+            NoQuorum,
+            StoreDead,
+            StoreCut,
+            StoreCutThenPromisesLost,
+            StoreCutThenStandbysRestart,
+        ]
+    }
+
     /// Returns the faults that may be injected into a second host at the same time.
     pub fn secondary() -> Vec<Fault> {
         vec![
@@ -122,15 +152,19 @@ impl Fault {
     }
 
     /// Returns the expected outcome of this fault.
-    pub fn outcome(&self) -> Outcome {
+    pub fn outcome(&self, site: &Site) -> Outcome {
         match self {
+            // On a busy machine, a promise may be late.
+            StoreDead | StoreStopped | StoreFull | NoQuorum | StoreCut if site.is_failsafe => Outcome::Any,
+            StoreCutThenStandbysRestart => Outcome::Any,
+            StoreCut | StoreCutThenPromisesLost => Outcome::Elsewhere,
             PowerOff | PowerOffOfTheLeader | Freeze | FreezeAndCut | Dumb | Deaf | Minority => {
                 Outcome::Elsewhere
             }
             ExecHangs | ForkBomb | DiskFull | KeeperKilled | GivesUp => Outcome::Elsewhere,
             // The stopped keeper's services keep running, but can no longer reach other hosts.
             KeeperStoppedDaemonKilled => Outcome::Elsewhere,
-            Everybody | StoreDead | StoreStopped | StoreFull | AllGiveUp => Outcome::Nowhere,
+            Everybody | StoreDead | StoreStopped | StoreFull | NoQuorum | AllGiveUp => Outcome::Nowhere,
             Majority | Cut(..) | DaemonKilled | DaemonStopped | Starved | Flapping => Outcome::Any,
             // The daemon sends the keeper SIGCONT, and kills it if that does not help.
             KeeperStopped => Outcome::Any,
@@ -168,6 +202,25 @@ impl Fault {
             StoreDead => drop(bed.run(&["etcd", "kill"])),
             StoreStopped => drop(bed.run(&["etcd", "stop"])),
             StoreFull => drop(bed.run(&["etcd", "full"])),
+            NoQuorum => drop(bed.run(&["etcd", "kill", others()[0], others()[1]])),
+            StoreCut | StoreCutThenPromisesLost | StoreCutThenStandbysRestart => {
+                drop_packets(site, h, "output", "tcp dport 2379");
+                if *self != StoreCut {
+                    // The fault that follows should find the group running on promises.
+                    std::thread::sleep(std::time::Duration::from_secs(4));
+                }
+                if *self == StoreCutThenPromisesLost {
+                    let standby = &others()[0][1..];
+                    drop_packets(
+                        site,
+                        h,
+                        "input",
+                        &format!("ip saddr 10.77.0.{standby} udp dport {FAILSAFE_PORT}"),
+                    );
+                } else if *self == StoreCutThenStandbysRestart {
+                    others().iter().for_each(|other| DaemonKilled.inject(site, other, group));
+                }
+            }
             DaemonKilled => site.daemon(h).into_iter().for_each(|pid| site.signal(h, "KILL", pid)),
             DaemonStopped => site.daemon(h).into_iter().for_each(|pid| site.signal(h, "STOP", pid)),
             KeeperKilled => site.signal(h, "KILL", site.keeper(h)),
@@ -213,6 +266,13 @@ impl Fault {
             PowerOff | PowerOffOfTheLeader => drop(bed.run(&["boot", h])),
             Freeze | FreezeAndCut => drop(bed.run(&["resume", h])),
             StoreDead => drop(bed.run(&["etcd", "run"])),
+            NoQuorum => HOSTS
+                .into_iter()
+                .filter(|host| *host != h)
+                .for_each(|host| drop(bed.run(&["etcd", "run", host]))),
+            StoreCut | StoreCutThenPromisesLost | StoreCutThenStandbysRestart => {
+                bed.shell(h, "nft delete table inet fault");
+            }
             StoreStopped => drop(bed.run(&["etcd", "go"])),
             StoreFull => drop(bed.run(&["etcd", "room"])),
             DaemonStopped => {

@@ -11,6 +11,7 @@ mod container;
 mod diagnosis;
 mod engines;
 mod external;
+mod failsafe;
 mod fault;
 mod guards;
 mod late_hooks;

@@ -52,7 +52,7 @@ fn run_fault(site: &Site, fault: &Fault, group: &str, lasts: Duration, beside: O
     if let Some((fault, host)) = beside {
         fault.inject(site, host, group);
     }
-    match fault.outcome() {
+    match fault.outcome(site) {
         Outcome::Elsewhere if beside.is_none() => {
             bed.wait(&format!("another than {h} to work on {group} ({fault:?})"), |bed| {
                 bed.active(group).is_some_and(|work| work.host != h && work.at > before)
@@ -93,20 +93,20 @@ fn check_moves(judged: &[Verdict], faults: usize) {
     }
 }
 
-/// Returns all faults, or only those that `FAILOVER_ONLY` lists, separated by commas.
-fn faults() -> Vec<Fault> {
+/// Returns all faults and `more`, or only those that `FAILOVER_ONLY` lists, separated by commas.
+fn faults(more: &[Fault]) -> Vec<Fault> {
     let only = std::env::var("FAILOVER_ONLY").ok();
     let named = |fault: &Fault| {
         let name = format!("{fault:?}");
         only.as_ref().is_none_or(|only| only.split(',').any(|word| name.split('(').next() == Some(word)))
     };
-    Fault::all().into_iter().filter(named).collect()
+    Fault::all().into_iter().chain(more.iter().cloned()).filter(named).collect()
 }
 
 #[test]
 fn under_each_fault_at_most_one_host_is_active_and_one_recovers() {
     let site = Site::up("proof", &["g"], &Profile::Fast);
-    let (start, faults) = (now(), faults());
+    let (start, faults) = (now(), faults(&[]));
     for fault in &faults {
         run_fault(&site, fault, "g", Duration::from_secs(3), None);
     }
@@ -114,23 +114,27 @@ fn under_each_fault_at_most_one_host_is_active_and_one_recovers() {
 }
 
 /// Parses a duration like `90s`, `10m` or `1h` into seconds.
-fn seconds(text: &str) -> Option<f64> {
+pub fn seconds(text: &str) -> Option<f64> {
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let unit = ["s", "m", "h"].iter().position(|known| *known == unit)?;
     Some(number.parse::<f64>().ok()? * [1.0, 60.0, 3600.0][unit])
 }
 
-/// `FAILOVER_SEED` sets the seed and `FAILOVER_FOR` the duration, which is 30 s by default.
 #[test]
 fn random_faults_never_make_two_hosts_active_at_once() {
+    inject_random_faults("nemesis", &Profile::Fast, &[], "FAILOVER_FOR");
+}
+
+/// Injects random faults, with `more` added to the usual ones. `FAILOVER_SEED` sets the seed, and the environment
+/// variable `duration` sets the duration, which is 30 s by default.
+pub fn inject_random_faults(name: &str, profile: &Profile, more: &[Fault], duration: &str) {
     let seed =
         std::env::var("FAILOVER_SEED").map_or(1, |text| text.parse().expect("FAILOVER_SEED is a number"));
-    let lasts = std::env::var("FAILOVER_FOR").unwrap_or("30s".to_owned());
-    let until =
-        now() + seconds(&lasts).unwrap_or_else(|| panic!("FAILOVER_FOR={lasts}: such as 90s, 10m, 1h"));
+    let lasts = std::env::var(duration).unwrap_or("30s".to_owned());
+    let until = now() + seconds(&lasts).unwrap_or_else(|| panic!("{duration}={lasts}: such as 90s, 10m, 1h"));
     let groups = ["a", "b", "c"];
-    let site = Site::up("nemesis", &groups, &Profile::Fast);
-    let (all, start, mut random, mut faults) = (faults(), now(), Random::new(seed), 0);
+    let site = Site::up(name, &groups, profile);
+    let (all, start, mut random, mut faults) = (faults(more), now(), Random::new(seed), 0);
     println!("seed {seed}");
     while now() < until {
         let (fault, group) = (random.pick(&all), random.pick(&groups));

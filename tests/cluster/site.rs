@@ -13,13 +13,19 @@ pub enum Profile {
     FastOwnClock,
     /// A lease that is long enough for a daemon to restart on a busy machine.
     LongLease,
+    /// Failsafe mode, with this timing.
+    Failsafe(&'static str),
 }
+
+/// The port for failsafe messages. Each host has a network namespace of its own.
+pub const FAILSAFE_PORT: u16 = 7421;
 
 /// Three hosts that run etcd, woodward and the groups.
 pub struct Site {
     pub bed: Bed,
     groups: Vec<String>,
     own_clock: bool,
+    pub is_failsafe: bool,
 }
 
 impl Site {
@@ -29,7 +35,8 @@ impl Site {
         let bed = Bed::up(name);
         bed.etcd();
         let groups = groups.iter().map(|group| (*group).to_owned()).collect();
-        let site = Site { bed, groups, own_clock: matches!(profile, Profile::FastOwnClock) };
+        let is_failsafe = matches!(profile, Profile::Failsafe(_));
+        let site = Site { bed, groups, is_failsafe, own_clock: matches!(profile, Profile::FastOwnClock) };
         for host in HOSTS {
             site.write_files(host, profile);
             site.start(host);
@@ -41,7 +48,13 @@ impl Site {
     /// Writes a host's files: the settings, the trees, and the program whose `exec` can be made to hang.
     fn write_files(&self, host: &str, profile: &Profile) {
         let etcd = HOSTS.map(|host| format!("\"http://{host}:2379\"")).join(", ");
-        self.bed.write(host, "/etc/woodward/woodward.toml", &format!("etcd = [{etcd}]\n"));
+        let mut settings = format!("etcd = [{etcd}]\n");
+        if self.is_failsafe {
+            self.bed.write(host, "/etc/woodward/failsafe.key", &"0123456789abcdef".repeat(4));
+            settings += &format!("failsafe_address = \"10.77.0.{}:{FAILSAFE_PORT}\"\n", &host[1..]);
+            settings += "failsafe_key_file = \"/etc/woodward/failsafe.key\"\n";
+        }
+        self.bed.write(host, "/etc/woodward/woodward.toml", &settings);
         for (n, group) in self.groups.iter().enumerate() {
             let path = format!("/etc/woodward/trees/{group}.toml");
             self.bed.write(host, &path, &tree(group, n, profile));
@@ -71,6 +84,18 @@ impl Site {
     /// Waits until every group is active on some host.
     pub fn wait_until_active(&self) {
         self.bed.wait("every group to be at work", |_| self.all_active());
+    }
+
+    /// Waits until every host reports that all groups would keep running without etcd.
+    pub fn wait_for_failsafe(&self) {
+        let program = program().canonicalize().expect("the program is built").display().to_string();
+        self.bed.wait("failsafe mode to be ready", |bed| {
+            HOSTS.iter().all(|host| {
+                let status = bed.exec(host, &[&program, "cluster", "status"]).stdout;
+                String::from_utf8_lossy(&status).matches("failsafe mode is ready").count()
+                    == self.groups.len()
+            })
+        });
     }
 
     /// Waits until a host is running `group`, and returns that host.
@@ -120,7 +145,9 @@ fn tree(group: &str, n: usize, profile: &Profile) -> String {
     let timing = match profile {
         Profile::Fast | Profile::FastOwnClock => "\"fast\"",
         Profile::LongLease => PATIENT_TIMING,
+        Profile::Failsafe(timing) => timing,
     };
+    let failsafe = matches!(profile, Profile::Failsafe(_));
     format!(
         r#"id        = "{group}"
 intensity = 2
@@ -133,6 +160,7 @@ address         = ["10.77.0.{address}/24 dev eth0"]
 failback        = "manual"
 failure_timeout = "45s"
 isolate         = "pid"
+failsafe        = {failsafe}
 
 [[child]]
 id          = "writer"

@@ -3,7 +3,7 @@
 
 mod notification;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -25,6 +25,8 @@ pub struct Mail {
     post: Alerter,
     /// The state of the etcd outage, and when the last outage alert was sent.
     outage: Arc<Mutex<(Outage, Option<Instant>)>>,
+    /// Whether a group of this node is running in failsafe mode.
+    is_failsafe: Arc<AtomicBool>,
 }
 
 /// Whether etcd is unreachable, and whether that has been reported.
@@ -46,7 +48,12 @@ impl Mail {
 
     /// Sends alerts through an existing delivery queue.
     pub(crate) fn with_post(post: Alerter) -> Mail {
-        Mail { post, outage: Arc::new(Mutex::new((Outage::No, None))) }
+        Mail { post, outage: Arc::new(Mutex::new((Outage::No, None))), is_failsafe: Arc::default() }
+    }
+
+    /// Sets whether the alert for an outage reports that groups keep running.
+    pub(super) fn set_failsafe(&self, is_active: bool) {
+        self.is_failsafe.store(is_active, Ordering::Relaxed);
     }
 
     /// Returns the channels, for the alerts about this host.
@@ -105,7 +112,10 @@ impl Mail {
     fn send(&self, fact: &Fact) {
         let (node, cluster): (Name, &str) =
             (self.post.settings.node.as_str().into(), &self.post.settings.cluster);
-        if let Some(notification) = notification::for_event(fact, &node, cluster, clock::wall()) {
+        if let Some(mut notification) = notification::for_event(fact, &node, cluster, clock::wall()) {
+            if matches!(fact, Fact::StoreAway { .. }) && self.is_failsafe.load(Ordering::Relaxed) {
+                notification::report_failsafe(&mut notification, &node);
+            }
             self.post.send(&notification);
         }
     }

@@ -51,6 +51,19 @@ pub(super) fn for_event(fact: &Fact, me: &Name, cluster: &str, at: u64) -> Optio
     })
 }
 
+/// Changes the alert for an etcd outage to report that the groups keep running.
+pub(super) fn report_failsafe(notification: &mut Notification, me: &Name) {
+    for (label, text) in &mut notification.rows {
+        match *label {
+            "What" => *text = format!("{me} cannot reach etcd: its groups keep running in failsafe mode"),
+            "Do" => {
+                *text = "repair etcd (etcdctl endpoint status) or the network to it. Until then keep all nodes of these groups running, because a group stops if one of them does not answer".to_owned();
+            }
+            _ => {}
+        }
+    }
+}
+
 /// A labelled line of an alert.
 type Row = (&'static str, String);
 

@@ -4,9 +4,11 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use woodward_engine::cluster::failsafe::Status;
+use woodward_engine::cluster::{Name, View};
 
-use super::sheet::{Part, Seen, Sheet};
-use crate::record::condition::Condition::{Failed, Healthy, Starting, Stopped, Unknown};
+use super::sheet::{Part, Seen, Sheet, phase_name};
+use crate::record::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
 use crate::record::condition::Verdict;
 
 /// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are kept beside it.
@@ -15,6 +17,16 @@ use crate::record::condition::Verdict;
 pub(crate) struct ClusterReport {
     pub sheet: Sheet,
     verdicts: HashMap<String, Verdict>,
+    failsafe: HashMap<String, Failsafe>,
+}
+
+/// The state of failsafe mode for one group.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+pub(crate) enum Failsafe {
+    Ready,
+    Active,
+    Unavailable { reason: String },
 }
 
 impl ClusterReport {
@@ -22,7 +34,44 @@ impl ClusterReport {
     /// none for a healthy group.
     pub(crate) fn assess(sheet: Sheet, published: impl Fn(&str) -> Option<Verdict>) -> ClusterReport {
         let verdict = |part: &Part| (part.group.clone(), assess(&sheet, part, published(&part.group)));
-        ClusterReport { verdicts: sheet.groups.iter().map(verdict).collect(), sheet }
+        ClusterReport {
+            verdicts: sheet.groups.iter().map(verdict).collect(),
+            failsafe: HashMap::new(),
+            sheet,
+        }
+    }
+
+    /// Adds the state of failsafe mode. A node that asks for promises is alive, although it sends no heartbeats.
+    pub(crate) fn with_failsafe(mut self, statuses: &[(Name, Status)], view: &View) -> ClusterReport {
+        for (group, status) in statuses {
+            let Some(part) = self.sheet.groups.iter_mut().find(|part| part.group == **group) else {
+                continue;
+            };
+            let state = match status {
+                Status::Active => Failsafe::Active,
+                Status::Unavailable(reason) => Failsafe::Unavailable { reason: reason.clone() },
+                _ => Failsafe::Ready,
+            };
+            self.failsafe.insert(part.group.clone(), state);
+            if *status != Status::Active {
+                continue;
+            }
+            if let Some(node) =
+                self.sheet.nodes.iter_mut().find(|node| Some(&node.name) == part.node.as_ref())
+            {
+                node.state = Seen::Alive;
+            }
+            let published = view.register.state(group).filter(|state| state.epoch.0 == part.epoch);
+            part.phase = published.map(|state| phase_name(state.phase).to_owned());
+            let node = part.node.as_deref().unwrap_or("its node");
+            let reason = format!("It is running in failsafe mode, because {node} cannot reach etcd.");
+            self.verdicts.insert(part.group.clone(), Verdict::new(Degraded, reason));
+        }
+        self
+    }
+
+    pub(crate) fn failsafe(&self, part: &Part) -> Option<&Failsafe> {
+        self.failsafe.get(&part.group)
     }
 
     pub(crate) fn verdict(&self, part: &Part) -> Verdict {
@@ -44,6 +93,7 @@ impl From<ClusterReport> for Value {
                 (&mut whole["groups"][at], json!(report.verdict(part)))
             {
                 group.extend(verdict);
+                group.extend(report.failsafe(part).map(|state| ("failsafe".to_owned(), json!(state))));
             }
         }
         whole
@@ -59,6 +109,9 @@ impl TryFrom<Value> for ClusterReport {
         for (at, part) in report.sheet.groups.iter().enumerate() {
             if let Ok(verdict) = Verdict::deserialize(&whole["groups"][at]) {
                 report.verdicts.insert(part.group.clone(), verdict);
+            }
+            if let Ok(state) = Failsafe::deserialize(&whole["groups"][at]["failsafe"]) {
+                report.failsafe.insert(part.group.clone(), state);
             }
         }
         Ok(report)

@@ -46,10 +46,9 @@ pub(super) async fn show<H: DaemonApi>(
     let sheet =
         Sheet::of(&handle.view(), &server.cluster_name(), handle.members(), clock::lasting(), clock::wall());
     let sheet = Sheet { agents: handle.looks(), ..sheet };
-    Ok(json(
-        StatusCode::OK,
-        &ClusterReport::assess(sheet, |group| handle.link_trouble(group).or_else(|| handle.trouble(group))),
-    ))
+    let report =
+        ClusterReport::assess(sheet, |group| handle.link_trouble(group).or_else(|| handle.trouble(group)));
+    Ok(json(StatusCode::OK, &report.with_failsafe(&handle.failsafe(), &handle.view())))
 }
 
 /// `GET /v1/cluster/fence?node=`: tests the fence agents of a node without changing its power state.

@@ -502,7 +502,7 @@ fn candidates(view: &View, rules: &Group, wall: u64) -> Vec<Candidate> {
     rules.nodes.iter().map(one).collect()
 }
 
-fn phase_name(phase: Phase) -> &'static str {
+pub(super) fn phase_name(phase: Phase) -> &'static str {
     match phase {
         Phase::Starting => "starting",
         Phase::Active => "active",

@@ -98,8 +98,13 @@ impl Cluster {
         }
         for node in self.nodes().cloned().collect::<Vec<_>>() {
             let groups = self.groups_awaiting_fencing(&node);
-            if !groups.is_empty() {
-                self.fence_node(node, groups, effects);
+            if groups.is_empty() {
+                continue;
+            }
+            match self.takeover_time(&node) {
+                Some(at) if at > self.now => self.wake_at(at),
+                Some(_) => self.fence_node(node, groups, effects),
+                None => {}
             }
         }
     }

@@ -172,7 +172,7 @@ impl Cluster {
             let Some(epoch) = self.owned_epoch(i) else { continue };
             let part = &self.local_groups[i];
             let new = part.here == GroupState::Absent && epoch.0 > oldest && epoch > part.seen;
-            if !new || self.violates_apart(i) {
+            if !new || self.violates_apart(i) || !self.may_start(i) {
                 continue;
             }
             let part = &mut self.local_groups[i];

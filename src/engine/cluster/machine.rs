@@ -11,6 +11,7 @@
 //! |---|---|
 //! | this node's term: joining, heartbeats, lease and expiry | `term` |
 //! | longer leases during a pause, and announcing them | `pause` |
+//! | leases that rest on the promises of other nodes | `failsafe` |
 //! | changing `timing` within a term | `retiming` |
 //! | reading and watching the cluster state; detecting an outdated store | `watch` |
 //! | which other nodes are alive | `liveness` |
@@ -28,6 +29,7 @@
 //! | stopping a group on all nodes | `stop` |
 //! | previews of node failures | `foresee` |
 
+use super::failsafe::Failsafe;
 use super::fencing::FenceAttempt;
 use super::groups::LocalGroup;
 use super::liveness::Peer;
@@ -79,6 +81,7 @@ pub struct Cluster {
     /// Another machine is using this node's name, and this has been reported.
     pub(super) name_conflict: bool,
     pub(super) pause: Option<ObservedPause>,
+    pub(super) failsafe: Failsafe,
     pub(super) peers: BTreeMap<Name, Peer>,
     /// The local state of each group, in the same order as `config.groups`.
     pub(super) local_groups: Vec<LocalGroup>,
@@ -145,6 +148,7 @@ impl Cluster {
             own_keys_changed_at: now,
             name_conflict: false,
             pause: None,
+            failsafe: Failsafe::default(),
             peers: BTreeMap::new(),
             local_groups,
             fences: BTreeMap::new(),
@@ -175,6 +179,7 @@ impl Cluster {
         self.wall = wall;
         self.check_term_timeouts(effects);
         self.dispatch_event(event, effects);
+        self.handle_failsafe_messages(effects);
         self.reply_to_visible_requests(effects);
         self.read_if_needed(effects);
         self.detect_silent_nodes(effects);
@@ -183,6 +188,7 @@ impl Cluster {
         if self.dirty || self.reevaluate_at.is_some_and(|wake| wake <= self.now) {
             self.dirty = false;
             self.reevaluate_at = None;
+            self.update_standbys();
             self.start_assigned_groups(effects);
             self.stop_departing_groups(effects);
             self.run_probes(effects);
@@ -193,6 +199,7 @@ impl Cluster {
             self.publish_status(effects);
             self.leave_if_ready(effects);
         }
+        self.ask_standbys_if_due(effects);
     }
 
     fn dispatch_event(&mut self, event: Event, effects: &mut Vec<Effect>) {
@@ -222,8 +229,13 @@ impl Cluster {
     /// Returns the latest time at which `handle` must be called again, with [`Event::Tick`] if nothing else
     /// happens. An earlier call is harmless.
     pub fn next_deadline(&self) -> Option<Time> {
-        let moments =
-            [self.term_deadline(), self.watch_deadline(), self.liveness_deadline(), self.reevaluate_at];
+        let moments = [
+            self.term_deadline(),
+            self.watch_deadline(),
+            self.liveness_deadline(),
+            self.failsafe_deadline(),
+            self.reevaluate_at,
+        ];
         let next = moments.into_iter().flatten().min();
         if self.dirty { Some(self.now) } else { next }
     }

@@ -3,8 +3,9 @@
 //!
 //! A tree with a `[failover]` table is a *group*. `Cluster::handle` takes the time and one input [`Event`],
 //! and appends [`Effect`]s. It knows nothing about supervision: it requests that a group be started, and
-//! learns that the group is up or has given up. Each node has one `Cluster`. Nodes communicate only through
-//! the *cluster state* ([`Register`]), a few keys in a linearizable store (etcd).
+//! learns that the group is up or has given up. Each node has one `Cluster`. Nodes communicate through
+//! the *cluster state* ([`Register`]), a few keys in a linearizable store (etcd). Only in [`failsafe`] mode do they
+//! also send messages to each other.
 //!
 //! # The protocol: heartbeats and epochs
 //!
@@ -30,6 +31,7 @@
 //! | this node's configuration, saved state and view | [`config`] |
 //! | keys, values and transactions of the cluster state | [`register`] |
 //! | the main loop, with an index of the private modules | `machine` |
+//! | keeping a lease without the store | [`failsafe`] |
 //! | placement of groups on nodes | [`place`] |
 //! | previews of node failures | [`foresee`] |
 //! | input events, effects, and events for the history | [`event`], [`effect`], [`fact`] |
@@ -39,6 +41,7 @@ pub mod effect;
 pub mod event;
 pub mod fact;
 mod failback;
+pub mod failsafe;
 mod fencing;
 pub mod foresee;
 pub mod group;

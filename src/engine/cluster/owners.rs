@@ -90,15 +90,19 @@ impl Cluster {
         let mut draft = TransactionDraft::default();
         let mut wake = Vec::new();
         let mut placement = self.placement();
-        self.reassign_own_groups(&mut placement, &mut draft);
+        self.reassign_own_groups(&mut placement, &mut draft, &mut wake);
+        let mut claimed = None;
         if self.register.maintenance().is_none() {
-            self.take_over_from_dead_node(&mut placement, &mut draft, &mut wake);
+            claimed = self.take_over_from_dead_node(&mut placement, &mut draft, &mut wake);
             self.assign_unowned_groups(&mut placement, &mut draft, &mut wake);
         }
         self.delete_expired_avoids(&mut draft, &mut wake);
         self.delete_dropped_moves(&mut draft);
         self.delete_expired_pause(&mut draft, &mut wake);
         drop(placement);
+        if let Some(node) = claimed {
+            self.record_claim(node);
+        }
         for at in wake {
             self.wake_at(at);
         }
@@ -157,7 +161,12 @@ impl Cluster {
     // ------------------------------------------------------------------ handovers from this node
 
     /// Reassigns the groups that this node has released, and those whose assignment to this node is stale.
-    fn reassign_own_groups(&self, placement: &mut Placement, draft: &mut TransactionDraft) {
+    fn reassign_own_groups(
+        &self,
+        placement: &mut Placement,
+        draft: &mut TransactionDraft,
+        wake: &mut Vec<Time>,
+    ) {
         let maintenance = self.register.maintenance().is_some();
         for i in 0..self.local_groups.len() {
             if draft.is_full() {
@@ -172,6 +181,9 @@ impl Cluster {
                     }
                 }
                 GroupState::Absent if self.is_stale_assignment(i) && (stops || !maintenance) => {
+                    if !self.may_claim(&self.config.groups[i].name, wake) {
+                        continue;
+                    }
                     let why = if self.leaving.is_some() { Why::Left } else { Why::Rejoined };
                     let stays =
                         PlacementOptions { prefer: Some(&self.config.me), ..PlacementOptions::default() };
@@ -244,12 +256,13 @@ impl Cluster {
     // -------------------------------------------------------- taking over the groups of dead nodes
 
     /// Ends the term of one silent node that owns groups, and reassigns those groups that need no fencing.
+    /// Returns that node.
     fn take_over_from_dead_node(
         &self,
         placement: &mut Placement,
         draft: &mut TransactionDraft,
         wake: &mut Vec<Time>,
-    ) {
+    ) -> Option<Name> {
         for (node, seen) in self.peers.iter().filter(|(_, seen)| seen.silent) {
             let Some(member) = self.register.member(node).filter(|member| member.fenced.is_none()) else {
                 continue;
@@ -258,7 +271,8 @@ impl Cluster {
                 continue;
             }
             let wait = self.register.wait_for(node).unwrap_or(member.timing.wait);
-            let moment = seen.at + wait + STAGGER * self.takeover_rank(node);
+            let Some(allowed) = self.takeover_time(node) else { continue };
+            let moment = allowed.max(seen.at + wait) + STAGGER * self.takeover_rank(node);
             if moment > self.now {
                 wake.push(moment);
                 continue;
@@ -277,7 +291,11 @@ impl Cluster {
             for i in 0..self.local_groups.len() {
                 let group = &self.config.groups[i];
                 let owner = self.register.owner(&group.name).and_then(|(_, owner)| owner.node.as_ref());
-                if owner == Some(node) && group.fencing == Fencing::None && !draft.is_full() {
+                if owner == Some(node)
+                    && group.fencing == Fencing::None
+                    && !draft.is_full()
+                    && self.may_claim(&group.name, wake)
+                {
                     self.assign_to_best_node(
                         i,
                         Why::Dead { silent, fenced: None },
@@ -287,8 +305,9 @@ impl Cluster {
                     );
                 }
             }
-            return;
+            return Some(node.clone());
         }
+        None
     }
 
     fn owns_anything(&self, node: &Name) -> bool {
@@ -363,6 +382,9 @@ impl Cluster {
                 return;
             }
             let (Some(free), Some(since)) = (self.unowned(i), self.local_groups[i].free) else { continue };
+            if !self.may_claim(&group.name, wake) {
+                continue;
+            }
             let (why, since) = match free {
                 Unowned::NoOwner => (Why::First, since),
                 Unowned::OwnerGone { node, why } => match (why, group.fencing) {

@@ -116,7 +116,7 @@ impl Cluster {
         // Writing the same value again changes the key's revision, which voids any earlier write that is still in flight.
         let must_write =
             self.wants_longer_hold() && !standing.may_lengthen && standing.lease_mode == LeaseMode::Normal;
-        if (member == *known && !must_write)
+        if (member == *known && !must_write && !self.are_lists_changing())
             || self.register.revision_of(&self.own_epoch_key()) != standing.revision
         {
             return;
@@ -124,8 +124,12 @@ impl Cluster {
         if let Some(at) = standing.rewriting_since.map(|at| at + hold).filter(|at| *at > self.now) {
             return self.wake_at(at);
         }
+        let revision = standing.revision;
+        if !self.begin_announcement(&member) {
+            return;
+        }
         let transaction = Transaction {
-            conditions: vec![Condition::At(self.own_epoch_key(), standing.revision)],
+            conditions: vec![Condition::At(self.own_epoch_key(), revision)],
             writes: vec![Write::Put(self.own_epoch_key(), Value::Epoch(member))],
         };
         let id = self.commit(transaction, false, effects);
@@ -174,6 +178,7 @@ impl Cluster {
         timing: Timing,
         effects: &mut Vec<Effect>,
     ) {
+        self.settle_lists();
         let (usual, in_effect) = (self.timing_to_publish().hold, self.config.timing.hold);
         let may_lengthen = self.wants_longer_hold() && timing == self.wanted_timing;
         let until = self.current_pause().filter(|_| self.config.lasting).map(|(_, until)| until);
@@ -198,12 +203,12 @@ impl Cluster {
         self.dirty = true;
     }
 
-    /// Cuts the lease back to the configured `hold` after the last confirmed heartbeat.
+    /// Cuts the lease back to the configured `hold` after the last confirmed heartbeat or failsafe question.
     pub(super) fn shorten_lease(&mut self, effects: &mut Vec<Effect>) {
-        let usual = self.config.timing.hold;
+        let (usual, promised) = (self.config.timing.hold, self.lease_from_promises().unwrap_or_default());
         let Some(standing) = self.active_term_mut() else { return };
         standing.lease_mode = LeaseMode::Shortened { number: standing.number + 1 };
-        standing.deadline = standing.deadline.min(standing.confirmed + usual);
+        standing.deadline = standing.deadline.min(promised.max(standing.confirmed + usual));
         let term = standing.term;
         self.send_deadline_to_keeper(effects);
         effects.push(Effect::Lengthen { term, hold: usual });

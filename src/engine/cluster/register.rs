@@ -83,7 +83,7 @@ pub struct Member {
     /// respect them without having both trees.
     pub apart: Vec<(Name, Name)>,
     /// A fingerprint of each tree file by name, and of the settings under an empty name. It is used only to
-    /// warn operators when nodes differ.
+    /// warn operators when nodes differ. Entries whose names contain a slash belong to [`super::failsafe`].
     pub versions: Vec<(Name, Name)>,
     /// The groups that have an address on an interface without a link, each with that interface. `None` for
     /// a node of a release that does not watch its links.

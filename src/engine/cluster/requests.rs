@@ -154,6 +154,9 @@ impl Cluster {
     /// for it may not be the one that received the request.
     fn confirm_transaction(&self, node: Name, order: Order) -> Result<Transaction, String> {
         self.require_node(&node)?;
+        if self.promises_end(|_, owner| *owner == node) > self.now {
+            return Err(format!("{node} is alive and runs its groups in failsafe mode"));
+        }
         let presence = self.presence(&node);
         let heard = matches!(presence, Presence::Alive | Presence::Doubtful);
         if heard && (node == self.config.me || !self.is_unresponsive(&node)) {
@@ -247,7 +250,7 @@ impl Cluster {
     }
 
     /// Returns each group that has an owner, with that owner.
-    fn owned_groups(&self) -> impl Iterator<Item = (&Name, &Name)> {
+    pub(super) fn owned_groups(&self) -> impl Iterator<Item = (&Name, &Name)> {
         self.register.entries.iter().filter_map(|(key, (_, value))| match (key, value) {
             (Key::Owner(group), Value::Owner(Owner { node: Some(node), .. })) => Some((group, node)),
             _ => None,

@@ -8,6 +8,7 @@
 //!
 //! * The lease is counted from the time a heartbeat was *sent*, and is extended only when that heartbeat is
 //!   confirmed. An expired lease ends the term for good.
+//! * In failsafe mode, the promises of other nodes extend it too; see [`super::failsafe`].
 //! * A heartbeat is sent every [`super::Timing::beat`], regardless of the results of earlier ones.
 //! * Heartbeats stop if the keeper has not acknowledged a deadline within a third of `hold`. After two
 //!   thirds, the daemon ends the term itself.
@@ -173,7 +174,7 @@ impl Cluster {
             Membership::Member(standing) => {
                 standing.resumed = standing.resumed.filter(|at| now < *at + timing.hold);
                 if standing.deadline <= now {
-                    self.end_term("no heartbeat was confirmed in time".into(), effects);
+                    self.end_term(self.expiry_reason(), effects);
                 } else if standing.unanswered.is_some_and(|since| since + timing.hold * 2 / 3 <= now) {
                     self.end_term_without_keeper(effects);
                 } else if !standing.away && !standing.is_heard(now, timing.hold) {
@@ -256,7 +257,7 @@ impl Cluster {
             timing: self.config.timing,
             groups: groups.map(|g| g.name.clone()).collect(),
             apart: pairs_apart(&self.config.groups),
-            versions: self.config.versions.clone(),
+            versions: [self.config.versions.clone(), self.failsafe_entries()].concat(),
             lost_links: Some(self.lost_links.clone()),
             since: self.wall,
         }
@@ -350,6 +351,7 @@ impl Cluster {
     pub(super) fn handle_heartbeat_confirmed(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
         self.adopt_timing(sent, under, effects);
         let hold = self.lease_duration(sent, under);
+        self.replace_promises(sent + hold);
         let Some(standing) = self.active_term_mut() else { return };
         standing.confirmed = standing.confirmed.max(sent);
         let back = std::mem::take(&mut standing.away);
@@ -440,6 +442,7 @@ impl Cluster {
             _ => return,
         };
         self.reset_groups();
+        self.reset_failsafe_term();
         self.decision_slot = super::transactions::SlotState::Free;
         self.status_slot = super::transactions::SlotState::Free;
         self.membership = Membership::Outside { again };

@@ -210,7 +210,8 @@ impl Cluster {
             let pause = self.register.pause().map(|(_, pause)| member.timing.lasting(pause.lasts).wait);
             Some(self.now + member.timing.wait.max(pause.unwrap_or_default()))
         });
-        self.others_active_until = at_work.fold(self.others_active_until, Time::max);
+        self.others_active_until =
+            at_work.fold(self.others_active_until, Time::max).max(self.promises_end(|_, _| true));
         self.register = super::Register::default();
         self.peers.clear();
         self.scope = None;

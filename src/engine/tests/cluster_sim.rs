@@ -7,6 +7,8 @@
 //! * Watches lag, break and stall, and the store has outages.
 //! * Trees give up, start slowly or get stuck.
 //! * Operators send arbitrary requests.
+//! * In failsafe mode, messages are late, lost and replayed, the nodes' lists differ, and some nodes run an earlier
+//!   release (`failsafe.rs`).
 //!
 //! The invariants I1 to I8 are checked after every event (`judge.rs`). Then all faults are healed, and
 //! `after.rs` checks the recovery:
@@ -28,6 +30,8 @@
 #[path = "cluster_sim/after.rs"]
 mod after;
 mod cluster_world;
+#[path = "cluster_sim/failsafe.rs"]
+mod failsafe;
 #[path = "cluster_sim/judge.rs"]
 mod judge;
 #[path = "cluster_sim/plan.rs"]
@@ -147,6 +151,11 @@ fn a_group_never_runs_twice_if_nothing_freezes() {
 #[test]
 fn failing_trees_and_requests_cause_only_bounded_moves() {
     check("calm", FaultMix::Calm);
+}
+
+#[test]
+fn failsafe_mode_is_safe_and_recovers_under_all_faults() {
+    check("failsafe", FaultMix::Failsafe);
 }
 
 #[test]

@@ -163,6 +163,15 @@ kinds! {
     FailbackWaits "failback_waits" Info
         "A failover group is waiting to move back to its preferred node"
         "The group moves back when its preferred node has been stable for long enough; see `failback` in the tree file. To move it now, run: woodward cluster move @WOODWARD_PATH@.";
+    "failsafe_active" Warning
+        "A failover group is running in failsafe mode"
+        "Its node cannot reach etcd. The group keeps running for as long as all its other nodes promise not to take over. To check etcd, run: woodward cluster status.";
+    "failsafe_ended" Notice
+        "A failover group is no longer in failsafe mode"
+        "Either its node has reached etcd again, or the group has stopped there. To see which, run: woodward cluster status.";
+    "failsafe_unavailable" Warning
+        "This node cannot receive failsafe messages"
+        "Its failover groups stop if etcd fails. woodward keeps trying to open the port. Check the setting `failsafe_address`.";
     GroupActive "group_active" Notice
         "A failover group is up on this node"
         "All its services are ready, and its virtual IP addresses are on this node.";
@@ -375,7 +384,7 @@ kinds! {
         "The services below it are stopped in the reverse of their start order.";
     StoreAway "store_away" Warning
         "etcd is not responding"
-        "If etcd does not respond within the time given in the message, all failover groups on this node are killed. To check etcd, run: woodward cluster status.";
+        "If etcd does not respond within the time given in the message, all failover groups on this node are killed, unless failsafe mode keeps them running. To check etcd, run: woodward cluster status.";
     StoreBack "store_back" Notice
         "etcd is responding again"
         "Failover groups that were killed during the outage are restarted, on this node or another.";

@@ -63,6 +63,12 @@ pub const FAILOVER: &[Key] = &[
     ),
     key("gate", Kind::Boolean, "true", "Drop the tree's outgoing packets when the node's lease expires."),
     key(
+        "failsafe",
+        Kind::Boolean,
+        "false",
+        "Keep the tree running without etcd while all its other nodes promise not to take over.",
+    ),
+    key(
         "policy",
         Kind::Choice(&["best_effort", "strict"]),
         "best_effort",

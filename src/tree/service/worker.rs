@@ -316,6 +316,7 @@ fn build_plan(
         ready,
         secret_names: environment.iter().filter_map(secret).collect(),
         environment_files: Vec::new(),
+        failsafe: false,
         bound: Bound::No,
         passes: match settings.get("pass_environment") {
             Some(TypedValue::Boolean(false)) => Passes::None,

@@ -3,7 +3,7 @@
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
 use crate::cluster::store::etcd::{is_full, is_locked};
-use crate::control::cluster::condition::{ClusterReport, is_retired};
+use crate::control::cluster::condition::{ClusterReport, Failsafe, is_retired};
 use crate::control::cluster::sheet::{self, Away, Node, Part, Seen, Sheet, Word};
 use crate::record::condition::Condition;
 use crate::util::values::durations::{compact, tenths};
@@ -265,6 +265,14 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         let count = verdict.services.map(|count| format!(", {count}")).unwrap_or_default();
         let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
+    }
+    let failsafe = match report.failsafe(part) {
+        Some(Failsafe::Ready) => Some("failsafe mode is ready".to_owned()),
+        Some(Failsafe::Unavailable { reason }) => Some(format!("failsafe mode is unavailable: {reason}")),
+        Some(Failsafe::Active) | None => None,
+    };
+    for line in failsafe.iter().flat_map(|text| wrap(text, WIDTH - 4)) {
+        out.push_str(&format!("    {line}\n"));
     }
     if !part.differ.is_empty() {
         let text = format!("its tree file differs on {}", part.differ.join(", "));

@@ -46,6 +46,10 @@ impl World {
                 count(&mut self.hosts[n].drops_requests);
                 count(&mut self.hosts[n].drops_responses);
             }
+            FaultKind::Cut(..)
+            | FaultKind::Lag(..)
+            | FaultKind::Unlisted(..)
+            | FaultKind::FailsafeOff(..) => self.toggle_failsafe_fault(what, begins),
             FaultKind::StoreAway => count(&mut self.store_away),
             FaultKind::Restored => {
                 count(&mut self.store_away);

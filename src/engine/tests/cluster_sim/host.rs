@@ -58,7 +58,7 @@ impl World {
     /// Returns the configuration of a node.
     pub fn config(&self, n: usize) -> Config {
         let me = self.name(n);
-        let groups = self.plan.groups.iter().filter(|group| group.nodes.contains(&me)).cloned().collect();
+        let groups = self.groups_on(n).filter(|group| group.nodes.contains(&me)).collect();
         let after = self.hosts[n].highest_term;
         Config { me, timing: self.plan.timing, groups, after, versions: Vec::new(), lasting: true }
     }
@@ -75,14 +75,18 @@ impl World {
             (Some(mut saved), (Some(term), Some(deadline))) if saved.term == term && now < deadline => {
                 saved.deadline = deadline;
                 kept = true;
-                Cluster::resume(config, saved, now)
+                let mut cluster = Cluster::resume(config, saved, now);
+                cluster.resume_failsafe(host.saved_failsafe.clone());
+                cluster
             }
             _ => Cluster::new(config, now),
         };
         host.daemon = Some(cluster);
+        host.started = now;
         host.left = false;
         host.pong = self.now;
         let life = host.daemon_incarnation;
+        self.configure_failsafe(n);
         self.note(|| format!("n{} has a new daemon, {}", n + 1, if kept { "resumed" } else { "anew" }));
         let naps = |fault: &crate::plan::Fault| matches!(fault.what, crate::plan::FaultKind::KeeperNap(_));
         if self.plan.faults.iter().any(naps) {
@@ -91,7 +95,7 @@ impl World {
         self.deliver(n, Event::Tick);
     }
 
-    pub(super) fn deliver(&mut self, n: usize, event: Event) {
+    pub(super) fn deliver(&mut self, n: usize, mut event: Event) {
         let (now, wall) = (self.clock(n), self.wall(n));
         if !self.hosts[n].power || self.hosts[n].daemon.is_none() {
             return;
@@ -99,12 +103,18 @@ impl World {
         if !is_routine(&event) {
             self.note(|| format!("n{} < {}", n + 1, short_event(&event)));
         }
+        self.hide_lists(n, &mut event);
         let mut effects = Vec::new();
         let host = &mut self.hosts[n];
         let cluster = host.daemon.as_mut().expect("looked at");
         cluster.handle(now, wall, event, &mut effects);
         host.saved = cluster.saved();
-        for effect in effects {
+        host.saved_failsafe = cluster.saved_failsafe();
+        for (address, message) in cluster.take_failsafe_messages() {
+            self.send_datagram(n, &address, message);
+        }
+        for mut effect in effects {
+            self.reveal_lists(n, &mut effect);
             self.carry_out(n, effect);
         }
         let due = self.hosts[n].daemon.as_ref().and_then(Cluster::next_deadline);

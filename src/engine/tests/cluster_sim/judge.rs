@@ -24,6 +24,8 @@ pub struct Checker {
     /// The trace of the run, if tracing is enabled.
     pub trace: Option<Vec<(u64, String)>>,
     pub moves: Vec<Move>,
+    /// The number of times that a group was started.
+    pub starts: usize,
     nodes: Vec<Name>,
     groups: Vec<Group>,
     /// The highest fencing token with which each group was started, and on which node.
@@ -48,6 +50,7 @@ impl Checker {
             violation: None,
             trace: None,
             moves: Vec::new(),
+            starts: 0,
             nodes: plan.nodes.clone(),
             groups: plan.groups.clone(),
             started: BTreeMap::new(),
@@ -121,6 +124,7 @@ impl Checker {
             });
         }
         self.started_since_check = true;
+        self.starts += 1;
         self.started.insert(group.clone(), (epoch, n));
     }
 

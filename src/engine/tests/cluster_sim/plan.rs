@@ -1,6 +1,7 @@
 //! The scenario that a seed generates: a cluster, its groups, and a schedule of faults.
 
 use crate::cluster_world::{group, name};
+use crate::failsafe;
 use crate::random::Random;
 use std::fmt;
 use std::time::Duration;
@@ -26,6 +27,7 @@ pub struct Plan {
     pub heal: u64,
     /// The length of the whole run in milliseconds.
     pub end: u64,
+    pub failsafe: failsafe::Setup,
 }
 
 /// A fault or an operator's request, with its time.
@@ -59,6 +61,14 @@ pub enum FaultKind {
     Mute(usize),
     /// The node is partitioned in both directions.
     Away(usize),
+    /// Failsafe messages from the first node to the second are lost. The faults above lose only the store's.
+    Cut(usize, usize),
+    /// Failsafe messages to the node take this many milliseconds longer.
+    Lag(usize, u64),
+    /// On the first node, the list of the group (second index) lacks the last node.
+    Unlisted(usize, usize, usize),
+    /// On the node, `failsafe` is off for the group (second index).
+    FailsafeOff(usize, usize),
     /// The store responds to no node.
     StoreAway,
     /// The store has an outage, and is then restored from an earlier backup.
@@ -98,11 +108,16 @@ pub enum FaultMix {
     Calm,
     /// Only network links that flap.
     Flapping,
+    /// Faults of all kinds, in failsafe mode.
+    Failsafe,
 }
 
 impl Plan {
     /// Generates the plan for a seed.
     pub fn new(seed: u64, mix: FaultMix) -> Plan {
+        if mix == FaultMix::Failsafe {
+            return failsafe::random_plan(seed);
+        }
         let mut r = Random::new(seed);
         let r = &mut r;
         let n = 2 + r.below(4);
@@ -122,7 +137,18 @@ impl Plan {
             faults.retain(|fault| !matches!(fault.what, FaultKind::Ask(_, Request::Pause { .. })));
         }
         faults.sort_by_key(|fault| fault.at);
-        Plan { seed, nodes, rates, timing, groups, durations, faults, heal, end: heal + 70_000 }
+        Plan {
+            seed,
+            nodes,
+            rates,
+            timing,
+            groups,
+            durations,
+            faults,
+            heal,
+            end: heal + 70_000,
+            failsafe: failsafe::Setup::default(),
+        }
     }
 }
 
@@ -195,7 +221,7 @@ fn random_fault(
             _ => FaultKind::Ask(node, random_request(r, groups, nodes)),
         };
         let fits = match mix {
-            FaultMix::All => true,
+            FaultMix::All | FaultMix::Failsafe => true,
             FaultMix::Awake => {
                 !matches!(what, FaultKind::Freeze(_) | FaultKind::Nap(_) | FaultKind::KeeperNap(_))
             }
@@ -245,7 +271,7 @@ fn random_request(r: &mut Random, groups: &[Name], nodes: &[Name]) -> Request {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        writeln!(f, "nodes {:?}, {:?}", self.nodes, self.timing)?;
+        writeln!(f, "nodes {:?}, {:?}, {:?}", self.nodes, self.timing, self.failsafe)?;
         for (group, takes) in self.groups.iter().zip(&self.durations) {
             writeln!(f, "{group:?} takes {takes:?}")?;
         }

@@ -4,17 +4,19 @@
 mod faults;
 mod host;
 mod net;
+mod promises;
 mod trees;
 mod words;
 
 use crate::cluster_world::keeper::Keeper;
 use crate::cluster_world::store::Store;
 use crate::judge::Checker;
-use crate::plan::Plan;
+use crate::plan::{FaultKind, Plan};
 use crate::random::Random;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
+use woodward_engine::cluster::failsafe::{self, Message};
 use woodward_engine::cluster::{
     Answer, Cluster, Down, Epoch, Event, Name, Register, Saved, Term, Transaction,
 };
@@ -51,6 +53,8 @@ enum SimEvent {
     Input(usize, u64, Event),
     /// The daemon receives the outcome of a transaction, unless it already has one.
     Outcome(usize, u64, u64, Answer),
+    /// A failsafe message arrives at whichever daemon is running.
+    Datagram(usize, Message),
     /// A node's read arrives at the store.
     ReadStore(usize, u64),
     /// A watch has changes to deliver.
@@ -110,6 +114,9 @@ pub struct Host {
     pub daemon: Option<Cluster>,
     pub daemon_incarnation: u64,
     saved: Option<Saved>,
+    saved_failsafe: failsafe::Saved,
+    /// When the daemon started, on the host's clock.
+    started: Time,
     /// Whether the daemon has left the cluster, so that it is not restarted automatically.
     pub left: bool,
     pending_transactions: Vec<u64>,
@@ -141,6 +148,10 @@ pub struct World {
     start_slowdown: Vec<u64>,
     stuck: Vec<u32>,
     failing_starts: Vec<(usize, usize)>,
+    /// The faults of failsafe mode that are active.
+    failsafe_faults: Vec<FaultKind>,
+    /// The latest questions, from which a mutation forges promises.
+    questions: Vec<Message>,
     pub checker: Checker,
     last_request_id: u64,
 }
@@ -169,6 +180,8 @@ impl World {
             daemon: None,
             daemon_incarnation: 0,
             saved: None,
+            saved_failsafe: failsafe::Saved::default(),
+            started: Time::default(),
             left: false,
             pending_transactions: Vec::new(),
             watch: None,
@@ -191,6 +204,8 @@ impl World {
             start_slowdown: vec![1; plan.groups.len()],
             stuck: vec![0; plan.groups.len()],
             failing_starts: Vec::new(),
+            failsafe_faults: Vec::new(),
+            questions: Vec::new(),
             checker: Checker::new(&plan),
             last_request_id: 0,
             plan,
@@ -222,6 +237,7 @@ impl World {
                 SimEvent::WatchDelivery(..)
                     | SimEvent::Outcome(..)
                     | SimEvent::Arrive { .. }
+                    | SimEvent::Datagram(..)
                     | SimEvent::Ping(..)
                     | SimEvent::Pong(..)
             );
@@ -305,6 +321,7 @@ impl World {
             SimEvent::Arrive { node, life, id, transaction, beat, store } => {
                 self.handle_transaction(node, life, id, &transaction, beat, store)
             }
+            SimEvent::Datagram(n, message) => self.receive_datagram(n, message),
             SimEvent::Raise { node, life, id, beyond } => self.raise(node, life, id, beyond),
             SimEvent::ReadStore(n, life) if self.hosts[n].daemon_incarnation == life => self.read_store(n),
             SimEvent::WatchDelivery(n, life) if self.hosts[n].daemon_incarnation == life => {
@@ -333,6 +350,7 @@ impl World {
             SimEvent::DaemonTimer(n, _)
             | SimEvent::Input(n, ..)
             | SimEvent::Outcome(n, ..)
+            | SimEvent::Datagram(n, _)
             | SimEvent::ReadStore(n, _) => (*n, self.hosts[*n].daemon_stalls),
             SimEvent::Ping(n, _) | SimEvent::Pong(n, _) | SimEvent::WatchDelivery(n, _) => {
                 (*n, self.hosts[*n].daemon_stalls)

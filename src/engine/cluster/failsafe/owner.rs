@@ -1,0 +1,234 @@
+//! The owner's side of failsafe mode: publishes who may claim its groups, and asks those nodes for promises.
+
+use super::{ENTRY, Message, Promise, Saved, entry};
+use crate::cluster::groups::{GroupState, Handover};
+use crate::cluster::machine::Cluster;
+use crate::cluster::register::{Member, Why};
+use crate::cluster::{Effect, Epoch, Name};
+use crate::time::Time;
+use std::time::Duration;
+
+/// The number of questions within `hold`. They begin after half of it, so a few of them may be lost.
+const QUESTIONS_PER_LEASE: u32 = 10;
+
+impl Cluster {
+    /// Returns the entries that this node adds to its membership record.
+    pub(in crate::cluster) fn failsafe_entries(&self) -> Vec<(Name, Name)> {
+        let Some(address) = &self.failsafe.config.address else { return Vec::new() };
+        let groups = self.config.groups.iter().filter(|group| {
+            self.failsafe.config.groups.contains(&group.name) && group.nodes.contains(&self.config.me)
+        });
+        let lists =
+            groups.map(|group| (format!("{ENTRY}{}", group.name).into(), group.nodes.join(" ").into()));
+        lists.chain([(ENTRY.into(), address.clone())]).collect()
+    }
+
+    /// Returns the nodes whose promises `owner` needs for a group, each with its address, or why it cannot get them.
+    pub(super) fn standbys_of(&self, owner: &Name, group: &Name) -> Result<Vec<(Name, Name)>, String> {
+        let address_of = |node: &Name| {
+            let member =
+                self.register.member(node).ok_or_else(|| format!("{node} has not joined the cluster"))?;
+            let address = entry(member, "")
+                .ok_or_else(|| format!("{node} has no `failsafe_address` or runs an earlier release"))?;
+            Ok::<_, String>((node.clone(), address.clone()))
+        };
+        address_of(owner)?;
+        let list = self.register.member(owner).and_then(|member| entry(member, group));
+        let list = list.ok_or_else(|| format!("`failsafe` is off for {group} on {owner}"))?;
+        // An earlier release would claim the group even if it is not on the list.
+        let has_group =
+            |node: &&Name| self.register.member(node).is_some_and(|member| member.groups.contains(group));
+        self.nodes().filter(has_group).try_for_each(|node| address_of(node).map(drop))?;
+        list.split(' ').filter(|node| *node != &**owner).map(|node| address_of(&node.into())).collect()
+    }
+
+    /// Derives the nodes to ask from the published lists. While those are unknown, the saved result applies.
+    pub(in crate::cluster) fn update_standbys(&mut self) {
+        let published = self.register.revision_of(&self.own_epoch_key());
+        if self.failsafe.saved.is_changing
+            || self.active_term().is_none_or(|standing| standing.revision != published)
+        {
+            return;
+        }
+        let groups = self.config.groups.iter().filter(|_| self.failsafe.config.address.is_some());
+        let standbys = groups.filter_map(|group| {
+            Some((group.name.clone(), self.standbys_of(&self.config.me, &group.name).ok()?))
+        });
+        self.failsafe.saved.standbys = standbys.collect();
+    }
+
+    /// Returns whether this node may now replace its membership record with `new`, and prepares for that. Promises
+    /// do not count while a change of the lists is in flight, so such a change waits until the store responds.
+    pub(in crate::cluster) fn begin_announcement(&mut self, new: &Member) -> bool {
+        let lists = |member: &Member| -> Vec<(Name, Name)> {
+            member.versions.iter().filter(|(name, _)| name.starts_with(ENTRY)).cloned().collect()
+        };
+        if self.register.member(&self.config.me).is_some_and(|known| lists(known) == lists(new)) {
+            return true;
+        }
+        if self.needs_promises() && self.may_ask() {
+            return false;
+        }
+        self.failsafe.saved = Saved { is_changing: true, ..Saved::default() };
+        true
+    }
+
+    pub(in crate::cluster) fn are_lists_changing(&self) -> bool {
+        self.failsafe.saved.is_changing
+    }
+
+    /// Records that this node's epoch key has a new revision, which voids every write that is still in flight.
+    pub(in crate::cluster) fn settle_lists(&mut self) {
+        self.failsafe.saved.is_changing = false;
+    }
+
+    /// Forgets what belonged to a term that has ended.
+    pub(in crate::cluster) fn reset_failsafe_term(&mut self) {
+        let failsafe = &mut self.failsafe;
+        (failsafe.saved, failsafe.extended, failsafe.asked) = (Saved::default(), None, None);
+        failsafe.received.clear();
+    }
+
+    /// Returns the groups that may have processes on this node.
+    pub(super) fn running_groups(&self) -> impl Iterator<Item = (&Name, Epoch)> {
+        let groups = self.config.groups.iter().zip(&self.local_groups);
+        let running = groups.filter(|(_, part)| !matches!(part.here, GroupState::Released { .. }));
+        running.filter_map(|(group, part)| Some((&group.name, part.epoch()?)))
+    }
+
+    fn needs_promises(&self) -> bool {
+        self.active_term().is_some_and(|standing| !standing.is_heard(self.now, self.config.timing.hold))
+    }
+
+    /// Returns whether promises could extend the lease. One lease covers all groups, so each of them must allow it.
+    fn may_ask(&self) -> bool {
+        let standbys = &self.failsafe.saved.standbys;
+        !standbys.is_empty()
+            && self.running_groups().next().is_some()
+            && self.running_groups().all(|(group, _)| standbys.contains_key(group))
+    }
+
+    /// Returns when the next questions are due. While the store responds, they only test the connections.
+    pub(in crate::cluster) fn failsafe_deadline(&self) -> Option<Time> {
+        self.active_term().filter(|_| self.may_ask())?;
+        let timing = self.config.timing;
+        let (last, interval) = match self.needs_promises() {
+            true => (self.failsafe.asked, (timing.hold / QUESTIONS_PER_LEASE).max(Duration::from_millis(1))),
+            false => (self.failsafe.tested, timing.hold),
+        };
+        Some(last.map_or(self.now, |last| self.now.max(last + interval)))
+    }
+
+    pub(in crate::cluster) fn ask_standbys_if_due(&mut self, effects: &mut Vec<Effect>) {
+        if self.failsafe_deadline().is_none_or(|due| due > self.now) {
+            return;
+        }
+        let mut question = Message {
+            owner: self.config.me.clone(),
+            address: self.failsafe.config.address.clone().unwrap_or_default(),
+            term: self.active_term().map(|standing| standing.term).unwrap_or_default(),
+            sent: self.now,
+            ..Message::default()
+        };
+        if self.needs_promises() {
+            (question.hold, question.wait) = (self.config.timing.hold, self.config.timing.wait);
+            self.failsafe.asked = Some(self.now);
+            self.stop_groups_to_leave(effects);
+        } else {
+            self.failsafe.tested = Some(self.now);
+        }
+        let mut questions = Vec::new();
+        for (group, epoch) in self.running_groups() {
+            for (standby, address) in self.failsafe.saved.standbys.get(group).into_iter().flatten() {
+                let message =
+                    Message { standby: standby.clone(), group: group.clone(), epoch, ..question.clone() };
+                questions.push((address.clone(), message));
+            }
+        }
+        self.failsafe.outbox.append(&mut questions);
+        // A group that lists only this node needs no answer.
+        self.extend_lease_by_promises(effects);
+    }
+
+    /// Stops the groups of a node that is shutting down. It cannot hand them over, but its lease then expires.
+    fn stop_groups_to_leave(&mut self, effects: &mut Vec<Effect>) {
+        if self.leaving.is_some() {
+            (0..self.local_groups.len())
+                .for_each(|i| self.stop_group(i, Handover::because(Why::Left), effects));
+        }
+    }
+
+    pub(super) fn handle_promise(&mut self, message: Message, effects: &mut Vec<Effect>) {
+        let Message { owner, standby, group, epoch, term, sent, hold, .. } = message;
+        let is_own =
+            owner == self.config.me && self.active_term().is_some_and(|standing| standing.term == term);
+        if !is_own || sent > self.now || !self.running_groups().any(|running| running == (&group, epoch)) {
+            return;
+        }
+        self.failsafe.contacts.insert(standby.clone(), self.now);
+        let key = (group, standby);
+        let is_newer =
+            self.failsafe.received.get(&key).is_none_or(|last| (last.epoch, last.sent) < (epoch, sent));
+        if is_newer && !hold.is_zero() {
+            self.failsafe.received.insert(key, Promise { epoch, sent, until: sent + hold });
+            self.extend_lease_by_promises(effects);
+        }
+    }
+
+    /// Returns until when every running group has the promises of all its standbys.
+    fn promised_until(&self) -> Option<Time> {
+        let hold = self.config.timing.hold;
+        let mut until = self.failsafe.asked.filter(|_| self.may_ask())? + hold;
+        for (group, epoch) in self.running_groups() {
+            for (standby, _) in self.failsafe.saved.standbys.get(group)? {
+                let promise = self.failsafe.received.get(&(group.clone(), standby.clone()));
+                let promise = promise.filter(|promise| promise.epoch == epoch)?;
+                until = until.min(promise.until).min(promise.sent + hold);
+            }
+        }
+        Some(until)
+    }
+
+    fn extend_lease_by_promises(&mut self, effects: &mut Vec<Effect>) {
+        let Some(until) = self.promised_until() else { return };
+        let Some(standing) = self.active_term_mut().filter(|standing| standing.deadline < until) else {
+            return;
+        };
+        standing.deadline = until;
+        self.failsafe.extended = Some(until);
+        self.send_deadline_to_keeper(effects);
+    }
+
+    /// Returns the part of the lease that promises have granted, if the deadline rests on them.
+    pub(in crate::cluster) fn lease_from_promises(&self) -> Option<Time> {
+        self.failsafe.extended.and_then(|_| self.promised_until())
+    }
+
+    /// Returns whether the deadline rests on promises. No group may start then, because they were given for others.
+    pub(in crate::cluster) fn is_lease_promised(&self) -> bool {
+        self.failsafe.extended.is_some()
+    }
+
+    /// Records that a confirmed heartbeat has granted a lease until `deadline`.
+    pub(in crate::cluster) fn replace_promises(&mut self, deadline: Time) {
+        self.dirty |= self.failsafe.extended.take_if(|extended| *extended <= deadline).is_some();
+    }
+
+    /// Returns why the lease has expired, with the standbys whose promises were missing.
+    pub(in crate::cluster) fn expiry_reason(&self) -> String {
+        let mut missing: Vec<&str> = Vec::new();
+        for (group, _) in self.running_groups().filter(|_| self.failsafe.asked.is_some()) {
+            for (standby, _) in self.failsafe.saved.standbys.get(group).into_iter().flatten() {
+                let promise = self.failsafe.received.get(&(group.clone(), standby.clone()));
+                if promise.is_none_or(|promise| promise.until <= self.now) && !missing.contains(&&**standby) {
+                    missing.push(standby);
+                }
+            }
+        }
+        let reason = "no heartbeat was confirmed in time";
+        match missing.is_empty() {
+            true => reason.into(),
+            false => format!("{reason}, and no failsafe promise came from {}", missing.join(", ")),
+        }
+    }
+}
