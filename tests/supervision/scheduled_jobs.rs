@@ -309,8 +309,13 @@ fn a_queued_run_that_is_lost_is_not_blamed_on_the_clock() {
     let bed = Bed::up(&format!("id = \"t\"\n{job}"));
     wait_for_event(&bed, "job_skipped", "still going");
     bed.client_ok(&["hold", "t/job"]);
+    let earlier = events(&bed, "job_missed").len();
+    // The queued run must be older than `late` when its wait is over.
+    std::thread::sleep(std::time::Duration::from_secs(2));
     bed.write("go", "");
-    wait_for_event(&bed, "job_missed", "it waited for the previous run, and then it was held");
+    bed.wait("the miss", |bed| events(bed, "job_missed").len() > earlier);
+    let miss = &events(&bed, "job_missed")[earlier];
+    assert!(miss["text"].to_string().contains("it was held"), "{miss}");
     bed.stop();
 }
 
