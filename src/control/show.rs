@@ -13,6 +13,7 @@ use super::params::Params;
 use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
 use super::siblings;
 use crate::os::clock;
+use crate::plan::external::External;
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::resources::LIMITS;
 use crate::plan::{Check, Health, Plan, WorkerPlan};
@@ -153,7 +154,8 @@ impl<'a> ChildPlan<'a> {
     }
 
     fn command(&self) -> Vec<String> {
-        self.worker.map(|worker| hide_arguments(self.secrets, &worker.command)).unwrap_or_default()
+        let worker = self.worker.filter(|worker| External::of(worker).is_none());
+        worker.map(|worker| hide_arguments(self.secrets, &worker.command)).unwrap_or_default()
     }
 
     /// Returns the child's keys with a short description of each value. `set` lists the limits overridden by
@@ -176,9 +178,14 @@ impl<'a> ChildPlan<'a> {
             );
         }
         if let Some(child) = self.child {
-            say("restart", restart_type_name(&child.restart));
+            // An external child has no process, so it has no restart type, restart limit or stop timeout to show.
+            let external = self.worker.and_then(External::of);
+            match &external {
+                Some(external) => external.condition().into_iter().for_each(|text| say("ready", text)),
+                None => say("restart", restart_type_name(&child.restart)),
+            }
             if let Kind::Worker(worker) = &child.kind {
-                if let Some(limit) = &worker.limit {
+                if let Some(limit) = worker.limit.as_ref().filter(|_| external.is_none()) {
                     let period = span(std::time::Duration::from_secs(limit.period.into()));
                     let text = format!(
                         "own restart limit of {} in {period}, then {}",
@@ -198,6 +205,12 @@ impl<'a> ChildPlan<'a> {
             }
             if let Some((plan, health)) = self.worker.and_then(|plan| Some((plan, plan.health.as_ref()?))) {
                 say("checks", describe_health_check(health, plan.probing()));
+            }
+            if let Some(text) = self.worker.and_then(|plan| plan.probing().describe_action()) {
+                say("unhealthy", text);
+            }
+            if let Some(text) = self.worker.and_then(|plan| plan.identity.describe_scheduling()) {
+                say("scheduling", text);
             }
             if let Some(worker) = self.worker.filter(|worker| !worker.credentials.is_empty()) {
                 let sources = worker
@@ -223,6 +236,9 @@ impl<'a> ChildPlan<'a> {
             }
             if !child.after.is_empty() {
                 say("after", child.after.join(", "));
+            }
+            if external.is_some() {
+                return all;
             }
             say(
                 "shutdown",

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::plan::scheduling::Scheduling;
 use crate::plan::{Identity, Plan, WorkerPlan};
 use crate::runtime::applied::Applied;
 use crate::util::atomic_file;
@@ -57,15 +58,26 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
     let WorkerPlan { command, identity, working_directory, directories, stdin, sandbox, listen, .. } = worker;
     // The text of a released version must stay the same, or an upgrade would restart every service. Newer fields are
     // appended, and only if they are set.
-    let Identity { user, group, supplementary_groups, umask, nice, oom_score_adjust, limits, cpu_affinity } =
-        identity;
+    let Identity {
+        user,
+        group,
+        supplementary_groups,
+        umask,
+        nice,
+        oom_score_adjust,
+        limits,
+        cpu_affinity,
+        scheduling,
+    } = identity;
     let identity = format!(
         "Identity {{ user: {user:?}, group: {group:?}, supplementary_groups: {supplementary_groups:?}, umask: {umask:?}, \
          nice: {nice:?}, oom_score_adjust: {oom_score_adjust:?}, limits: {limits:?} }}"
     );
     let cpus = if cpu_affinity.is_empty() { String::new() } else { format!(" cpus {cpu_affinity:?}") };
+    let scheduling =
+        if *scheduling == Scheduling::default() { String::new() } else { format!(" {scheduling:?}") };
     format!(
-        "{command:?} {given:?} {identity} {working_directory:?} {directories:?} {stdin:?} {sandbox:?} {listen:?}{cpus}"
+        "{command:?} {given:?} {identity} {working_directory:?} {directories:?} {stdin:?} {sandbox:?} {listen:?}{cpus}{scheduling}"
     )
 }
 

@@ -227,6 +227,7 @@ impl Container {
             umask: None,
             oom_score_adjust: None,
             cpu_affinity: Vec::new(),
+            scheduling: Default::default(),
         };
         (plan.sandbox, plan.working_directory) = (Sandbox::default(), None);
         plan.container = Some(Arc::new(self.clone()));
@@ -270,6 +271,7 @@ impl Container {
             nice: _,
             limits: _,
             cpu_affinity: _,
+            scheduling: _,
         } = &plan.identity;
         match (user, group) {
             (Some(user), Some(group)) => flag("user", &format!("{user}:{group}")),

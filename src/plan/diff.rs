@@ -234,6 +234,7 @@ impl ChangeList {
         self.service(kinds[0] != kinds[1], "kind");
         if let (Some(old), Some(new)) = &externals {
             self.service(old.provider != new.provider, "ready.service");
+            self.service(old.device != new.device, "ready.device");
             self.service(old.lost_timeout != new.lost_timeout, "lost_timeout");
         }
         if old.schedule.is_some() == new.schedule.is_some() {
@@ -263,6 +264,7 @@ impl ChangeList {
             oom_score_adjust,
             limits,
             cpu_affinity,
+            scheduling,
         } = old;
         self.service(*user != new.user, "user");
         self.service(*group != new.group, "group");
@@ -272,9 +274,23 @@ impl ChangeList {
         self.service(*oom_score_adjust != new.oom_score_adjust, "oom_score_adjust");
         self.service(*limits != new.limits, "limits");
         self.service(*cpu_affinity != new.cpu_affinity, "cpu_affinity");
+        let [old, new] = [*scheduling, new.scheduling].map(|super::scheduling::Scheduling { cpu, io }| {
+            [
+                ("cpu_scheduling_policy", cpu.map(|cpu| cpu.policy)),
+                ("cpu_scheduling_priority", cpu.map(|cpu| cpu.priority).filter(|priority| *priority > 0)),
+                ("cpu_scheduling_reset_on_fork", cpu.filter(|cpu| cpu.reset_on_fork).map(|_| 1)),
+                ("io_scheduling_class", io.map(|io| io.class)),
+                ("io_scheduling_priority", io.and_then(|io| io.priority)),
+            ]
+        });
+        for ((key, old), (_, new)) in old.into_iter().zip(new) {
+            self.service(old != new, key);
+        }
     }
 
     fn health(&mut self, old: &WorkerPlan, new: &WorkerPlan) {
+        self.service(old.probing().memory != new.probing().memory, "health.memory");
+        self.service(old.probing().reports_only != new.probing().reports_only, "health.action");
         if old.health != new.health || !old.probing().has_same_health(new.probing()) {
             // A service learns about its watchdog from its environment, when it starts.
             let is_watchdog = |health: &Health| matches!(health.check, Check::Watchdog(_));

@@ -19,6 +19,7 @@ pub mod programs;
 pub mod resources;
 pub mod sandbox;
 pub(crate) mod schedule;
+pub(crate) mod scheduling;
 #[cfg(feature = "full")]
 pub(crate) mod site;
 pub mod sockets;
@@ -300,6 +301,8 @@ pub struct Identity {
     pub limits: Vec<(Resource, u64, u64)>,
     /// The CPUs on which the process may run, in ascending order. If it is empty, they are those of woodward.
     pub cpu_affinity: Vec<usize>,
+    /// The CPU scheduling policy and the I/O priority.
+    pub scheduling: scheduling::Scheduling,
 }
 
 /// A resource that `setrlimit(2)` can limit.

@@ -11,15 +11,30 @@ use crate::util::secrets::is_secret_header;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProbeOptions {
-    /// The options of the readiness probe, if that is an `http` probe.
+    /// The options of the readiness probe.
     pub ready: HttpOptions,
-    /// The options of the health check, if that is an `http` probe.
+    /// The options of the health check.
     pub health: HttpOptions,
     /// The interval from the start of a failed health check to the start of the next one.
     pub retry_every: Option<Duration>,
+    /// Whether an unhealthy service is only reported, and not restarted.
+    pub(crate) reports_only: bool,
+    pub(crate) memory: Option<MemoryMark>,
 }
 
-/// The request headers and the TLS settings of an `http` probe.
+/// The memory use above which a service is unhealthy. It is checked independently of the probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemoryMark {
+    pub bytes: u64,
+    /// The interval between readings.
+    pub every: Duration,
+    /// The number of consecutive readings above the mark that make the service unhealthy.
+    pub misses: u32,
+    /// The delay between readiness and the first interval.
+    pub start_after: Duration,
+}
+
+/// The options of one probe: the request headers and the TLS settings for `http`, or the operation for `corbaloc`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HttpOptions {
@@ -29,12 +44,25 @@ pub struct HttpOptions {
     pub ca_file: Option<PathBuf>,
     /// Whether any server certificate is accepted.
     pub skip_verify: bool,
+    /// The operation that a `corbaloc` probe calls, or `None` if it only locates the object.
+    pub(crate) operation: Option<String>,
 }
 
 impl ProbeOptions {
     /// Returns the value for [`WorkerPlan::probe_options`], which takes no memory if no option is set.
     pub(crate) fn boxed(self) -> Option<Box<ProbeOptions>> {
         (self != ProbeOptions::default()).then(|| Box::new(self))
+    }
+
+    /// Describes the memory mark and what a failed check leads to. Returns `None` if both are at their defaults.
+    pub(crate) fn describe_action(&self) -> Option<String> {
+        let mark = self.memory.map(|mark| crate::util::values::quantities::show_size(mark.bytes));
+        match (mark, self.reports_only) {
+            (None, false) => None,
+            (None, true) => Some("only reported".to_owned()),
+            (Some(mark), true) => Some(format!("only reported, also above {mark} of memory")),
+            (Some(mark), false) => Some(format!("orderly restart above {mark} of memory")),
+        }
     }
 
     /// Returns whether the health checks that run with both options are the same.
@@ -46,8 +74,15 @@ impl ProbeOptions {
 impl WorkerPlan {
     /// Returns the options of the probes, or the defaults if the service has none.
     pub(crate) fn probing(&self) -> &ProbeOptions {
-        const PLAIN: HttpOptions = HttpOptions { headers: Vec::new(), ca_file: None, skip_verify: false };
-        static DEFAULTS: ProbeOptions = ProbeOptions { ready: PLAIN, health: PLAIN, retry_every: None };
+        const PLAIN: HttpOptions =
+            HttpOptions { headers: Vec::new(), ca_file: None, skip_verify: false, operation: None };
+        static DEFAULTS: ProbeOptions = ProbeOptions {
+            ready: PLAIN,
+            health: PLAIN,
+            retry_every: None,
+            reports_only: false,
+            memory: None,
+        };
         self.probe_options.as_deref().unwrap_or(&DEFAULTS)
     }
 }
@@ -72,7 +107,8 @@ impl HttpOptions {
         });
         let ca_file = self.ca_file.iter().map(|file| format!("CA file {}", file.display()));
         let unverified = self.skip_verify.then(|| "certificate not verified".to_owned());
-        let parts: Vec<String> = headers.chain(ca_file).chain(unverified).collect();
+        let operation = self.operation.iter().map(|name| format!("calls {name}"));
+        let parts: Vec<String> = headers.chain(ca_file).chain(unverified).chain(operation).collect();
         if parts.is_empty() { String::new() } else { format!(" ({})", parts.join("; ")) }
     }
 }

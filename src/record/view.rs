@@ -147,6 +147,9 @@ struct Checks {
     /// The number of checks that woodward could not run since the last one that it could.
     #[serde(default, skip_serializing_if = "is_zero")]
     not_run: u32,
+    /// The last reading of the memory mark, if it was above the mark.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    above_memory_mark: Option<String>,
 }
 
 fn is_zero(count: &u32) -> bool {
@@ -170,7 +173,7 @@ impl From<HealthRecord> for Checks {
 
 impl From<Health> for HealthRecord {
     fn from(health: Health) -> HealthRecord {
-        Checks { health, failing: 0, not_run: 0 }.into()
+        Checks { health, failing: 0, not_run: 0, above_memory_mark: None }.into()
     }
 }
 
@@ -241,6 +244,15 @@ impl HealthRecord {
     /// Returns the number of checks that woodward could not run since the last one that it could.
     pub(crate) fn not_run(&self) -> u32 {
         self.lock().not_run
+    }
+
+    /// Describes the last reading of the memory mark, if it was above the mark.
+    pub(crate) fn above_memory_mark(&self) -> Option<String> {
+        self.lock().above_memory_mark.clone()
+    }
+
+    pub(crate) fn set_above_memory_mark(&self, reading: Option<String>) {
+        self.lock().above_memory_mark = reading;
     }
 
     /// Counts a check that woodward could not run.

@@ -66,8 +66,7 @@ impl Annotations {
         };
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
         let external = worker.and_then(|worker| worker.plan.external());
-        let condition =
-            || condition.map(probe).or_else(|| Some(format!("service {}", external?.provider.as_ref()?)));
+        let condition = || condition.map(probe).or_else(|| external?.condition());
         if external.is_some() && running.status.is_none() {
             let watched = condition().filter(|_| state != State::Starting);
             running.status =

@@ -7,7 +7,7 @@ use woodward_engine::spec::{Child, Exhausted, Kind, Restart, Strategy, Superviso
 
 use super::style::wrap_indented;
 use super::style::{Style, WIDTH, blanks, width};
-use crate::plan::external;
+use crate::plan::external::External;
 use crate::plan::failing;
 use crate::plan::outline;
 use crate::plan::patience::{self, Patience};
@@ -58,6 +58,11 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     drawing.write_shared_failures();
     drawing.write_consoles();
     drawing.write_before_kill();
+    drawing.write_each("if unhealthy", |worker| worker.probing().describe_action());
+    drawing.write_each("CORBA calls", |worker| {
+        worker.probing().health.operation.clone().or_else(|| worker.probing().ready.operation.clone())
+    });
+    drawing.write_each("scheduling", |worker| worker.identity.describe_scheduling());
     drawing.write_stop_time();
     drawing.text
 }
@@ -284,6 +289,19 @@ impl PlanFormatter<'_> {
         }
     }
 
+    /// Writes one line for each text that `describe` returns, with the services that it applies to.
+    fn write_each(&mut self, label: &str, describe: impl Fn(&WorkerPlan) -> Option<String>) {
+        let mut by_text: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for worker in &self.plan.workers {
+            if let Some(text) = describe(worker) {
+                by_text.entry(text).or_default().push(format::leaf(&worker.path));
+            }
+        }
+        for (text, names) in by_text {
+            self.text += &wrap_indented(&format!("{label} ({text}): {}", names.join(", ")), 2);
+        }
+    }
+
     /// Lists the services that have a console.
     fn write_consoles(&mut self) {
         let with_console = self.plan.workers.iter().filter(|worker| worker.console.is_some());
@@ -377,9 +395,7 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
     let is_task = worker.is_some_and(|worker| worker.task);
     let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
         None if is_task => "started".to_owned(),
-        None => worker
-            .and_then(external::provider)
-            .map_or("executed".to_owned(), |path| format!("service {path}")),
+        None => worker.and_then(|worker| External::of(worker)?.condition()).unwrap_or("executed".to_owned()),
         // The host is what matters about a service that runs elsewhere.
         Some(Probe::Tcp(address)) if spec.is_external() => format!("tcp {address}"),
         Some(Probe::Log(text)) => format!("log \"{}\"", hide(secrets, text)),

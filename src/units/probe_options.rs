@@ -1,4 +1,4 @@
-//! Passes the options of an `http` probe to `woodward ready` in a unit.
+//! Passes the options of a probe to `woodward ready` in a unit.
 //!
 //! Every user can read a command line, so each header is in an environment variable, as `NAME: VALUE`. The name of
 //! the variable ends in `_SECRET` unless the header is known to be public. That makes the unit file private and masks
@@ -25,6 +25,7 @@ pub(super) fn arguments(of: &str, options: &HttpOptions) -> Vec<String> {
     let mut words: Vec<String> = variables.iter().map(|name| format!("--{of}header-from={name}")).collect();
     words.extend(options.ca_file.iter().map(|file| format!("--{of}ca-file={}", file.display())));
     words.extend(options.skip_verify.then(|| format!("--{of}insecure-skip-verify")));
+    words.extend(options.operation.iter().map(|name| format!("--{of}operation={name}")));
     words
 }
 

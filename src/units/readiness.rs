@@ -121,6 +121,22 @@ pub fn lines(
     add_health_check(unit, plan, child, form, options, deviates);
 }
 
+/// Returns why a unit cannot carry out the health check of a service, if it cannot.
+pub(super) fn needs_daemon(plan: &WorkerPlan) -> Option<&'static str> {
+    let has_watchdog = matches!(&plan.health, Some(Health { check: Check::Watchdog(_), .. }));
+    if plan.probing().memory.is_some() {
+        Some(
+            "it has `health.memory`, and systemd cannot restart a service in an orderly way at a memory mark",
+        )
+    } else if has_watchdog && plan.probing().reports_only {
+        Some(
+            "its watchdog has `action = \"report\"`, and systemd cannot report a missed deadline without a kill",
+        )
+    } else {
+        None
+    }
+}
+
 /// The environment variable that tells the health check which units the worker relies on.
 pub const RELIES_ON: &str = "WOODWARD_RELIES_ON";
 
@@ -413,7 +429,9 @@ fn probe_args(of: &str, probe: &Probe, options: &HttpOptions) -> Vec<String> {
             words.extend(contains.iter().flat_map(|text| one("contains", text.clone())));
             words
         }
-        Probe::Corbaloc(reference) => one("corbaloc", reference.clone()),
+        Probe::Corbaloc(reference) => {
+            [one("corbaloc", reference.clone()), probe_options::arguments(of, options)].concat()
+        }
     }
 }
 
@@ -445,6 +463,9 @@ fn health_check_args(health: &Health, options: &ProbeOptions) -> Vec<String> {
     }
     if let Some(time) = options.retry_every {
         words.extend(["--retry-every".to_owned(), units::show(time)]);
+    }
+    if options.reports_only {
+        words.push("--health-action=report".to_owned());
     }
     if !health.start_after.is_zero() {
         words.extend(["--start-after".to_owned(), units::show(health.start_after)]);

@@ -124,7 +124,7 @@ fn every_probe_has_the_role_that_it_plays() {
         };
         let is_probe = key_table::is_probe(key.key.name);
         match key.table.map(|table| table.name) {
-            Some("ready") if key.key.name != "service" => {
+            Some("ready") if !["service", "device"].contains(&key.key.name) => {
                 let added = probe(after)?.filter(|_| probe(before) == Ok(None));
                 require(added.is_some() == is_probe, "its role is wrong about whether it is a probe")?;
                 let repeats = added.is_some_and(|probe| probe.repeats());

@@ -5,6 +5,7 @@ mod alerts;
 mod api;
 mod console;
 mod deploy;
+mod hardware;
 mod https_probes;
 mod imports;
 mod install;

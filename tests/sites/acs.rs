@@ -11,7 +11,7 @@ use crate::init::until;
 use crate::support::bed::{Bed, is_alive, is_port_free, kill, repository};
 
 /// The offsets from an instance's base port of all ports that these tests use.
-const OFFSETS: [u16; 16] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 12, 13, 20, 50, 52, 54, 56];
+const OFFSETS: [u16; 17] = [0, 1, 2, 3, 4, 5, 6, 7, 11, 12, 13, 20, 21, 50, 52, 54, 56];
 
 /// The instance numbers in use in this test run, so that parallel tests do not pick the same free ports.
 static TAKEN: Mutex<Vec<u16>> = Mutex::new(Vec::new());
@@ -233,14 +233,13 @@ fn a_container_that_crashes_or_exits_restarts_alone_and_logs_in_again() {
 }
 
 #[test]
-fn a_hung_container_is_left_alone_until_it_is_restarted_manually() {
-    let acs = Acs::up();
+fn a_container_that_hangs_behind_a_working_orb_is_restarted() {
+    let acs = Acs::up_with(&["check=2s"]);
     let path = "acs/containers/MountContainer";
     assert!(acs.ctl(&["fault", "MountContainer", "hang", "0"]).is_some(), "MountContainer takes no fault");
-    acs.bed.wait("it to hang", |_| acs.ctl(&["ping", "MountContainer", "--timeout", "1"]).is_none());
-    assert_eq!(acs.bed.row(path)["restarts"], 0);
-    let restart = || drop(acs.bed.client_ok(&["restart", path]));
-    assert_eq!(acs.restarted_by(path, restart), [path]);
+    acs.bed.wait("it to be restarted", |bed| bed.row(path)["restarts"].as_u64() > Some(0));
+    let events = acs.bed.client_ok(&["events", path]);
+    assert!(events.contains("/Container: no answer within 3s"), "{events}");
     acs.bed.wait("it to answer", |_| acs.ctl(&["ping", "MountContainer", "--timeout", "1"]).is_some());
 }
 

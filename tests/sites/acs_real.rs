@@ -10,10 +10,11 @@ use crate::support::bed::{Bed, kill, program, repository};
 use crate::systemd::Systemd;
 
 /// The ACS programs that are in the PATH of its login profile.
-const PROGRAMS: [&str; 15] = [
+const PROGRAMS: [&str; 16] = [
     "ACSStartContainerPy",
     "acsLogSvc",
     "acsStartJavaContainer",
+    "acscontainerdaemon",
     "acsncDelChannelsInNameS",
     "acsstartupCreateChannel",
     "acsstartupLoadIFR",
@@ -85,6 +86,8 @@ impl Acs {
         fs::write(acs.home.path().join("acs.env"), profile).expect("a profile");
         let text = fs::read_to_string(tree).expect("a tree");
         let own = acs.home.path().join("acs.toml");
+        // The container daemon's port is the same for all instances, so the test picks one of its own instance.
+        let text = text.replace("= 2970 ", &format!("= {} ", acs.base_port() + 21));
         fs::write(&own, text.replace("-/etc/acs/acs.env", "acs.env")).expect("a tree");
         let vars = [
             format!("instance={}", acs.instance.number()),
@@ -190,6 +193,7 @@ fn an_imported_acs_runs() {
     has(format!("ACSStartContainerPy CAMERA/SimContainer -ORBendPoint giop:tcp:127.0.0.1:{} -m", base + 54));
     has(format!("tao_cosnotification -ORBEndpoint iiop://127.0.0.1:{} ", base + 20));
     has("-Boot -Factory TelemetryNotifyEventChannelFactory".to_owned());
+    has(format!("acscontainerdaemon -O iiop://127.0.0.1:{}", base + 21));
     assert!(!calls.iter().any(|call| call.contains("AcquisitionContainer")), "it is the manager's to start");
     assert_eq!(acs.kill("acs/containers-ifr/MountContainer"), ["acs/containers-ifr/MountContainer"]);
     acs.stop();

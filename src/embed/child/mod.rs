@@ -287,6 +287,37 @@ impl<K: Worker> Child<K> {
         self
     }
 
+    /// Makes the health check, the watchdog and the memory mark only report. An unhealthy child is then degraded, and keeps
+    /// running.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Probe, Service};
+    ///
+    /// let magnet = Service::new("magnet", ["magnetd"]).health(Probe::Tcp("127.0.0.1:4000".to_owned())).report_only();
+    /// ```
+    pub fn report_only(mut self) -> Self {
+        self.kind.work().plan.probe_options.get_or_insert_default().reports_only = true;
+        self
+    }
+
+    /// Makes the child's [`Probe::Corbaloc`](super::Probe::Corbaloc) probes call an operation without arguments, instead of only
+    /// locating the object. An exception is a failure.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Probe, Service};
+    ///
+    /// let device = Probe::Corbaloc("corbaloc:iiop:127.0.0.1:11001/site/camera/1".to_owned());
+    /// let camera = Service::new("camera", ["Camera", "site"]).health(device).corba_operation("_get_state");
+    /// ```
+    pub fn corba_operation(mut self, name: impl Into<String>) -> Self {
+        let options = self.kind.work().plan.probe_options.get_or_insert_default();
+        options.ready.operation = Some(name.into());
+        options.health.operation = options.ready.operation.clone();
+        self
+    }
+
     /// Makes the child unhealthy if it sends no keep-alive for `time`. A task calls [`Context::alive`](super::Context::alive),
     /// and a service sends `WATCHDOG=1` with sd_notify.
     ///

@@ -8,6 +8,7 @@ use std::time::Duration;
 use woodward_engine::spec::{self, Shutdown};
 
 use super::{Child, Process, Service, Work};
+use crate::plan::probe_options::MemoryMark;
 use crate::plan::{Resources, Sandbox, WorkerPlan};
 use crate::util::values::encoding;
 
@@ -121,6 +122,22 @@ impl Child<Process> {
         environment.push((name, value));
         environment.sort();
         self
+    }
+
+    /// Restarts the service in an orderly way when it uses more than `bytes` of memory in three consecutive readings, which are
+    /// taken at the interval `every`.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Service;
+    ///
+    /// let camera = Service::new("camera", ["camerad"]).memory_mark(2 << 30, Duration::from_secs(10));
+    /// ```
+    pub fn memory_mark(self, bytes: u64, every: Duration) -> Service {
+        let every = every.max(Duration::from_millis(1));
+        let mark = MemoryMark { bytes, every, misses: 3, start_after: Duration::ZERO };
+        self.plan(|plan| plan.probe_options.get_or_insert_default().memory = Some(mark))
     }
 
     /// Restricts the service, for example with no new privileges, a private `/tmp` or a read-only system.

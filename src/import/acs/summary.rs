@@ -47,7 +47,7 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
         let demand = containers.iter().filter(|container| container.on_demand).count();
         let services = if *host == placement.manager { "all services, " } else { "" };
         let demand = if demand > 0 {
-            format!(", {demand} of them started on demand (disabled in the tree)")
+            format!(", {demand} of them started on demand by the container daemon")
         } else {
             String::new()
         };

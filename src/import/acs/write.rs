@@ -23,6 +23,8 @@ const CONTAINER_HOST_VARS: [&str; 11] =
 const CHILDREN_WITH_OWN_LIMIT: usize = 2;
 /// The first port of the additional notification services, as an offset from the manager's port.
 const EXTRA_CHANNEL_PORT_OFFSET: usize = 20;
+/// The variable with the port of ACS's container daemon.
+const DAEMON_PORT_VARIABLE: &str = "daemon   = 2970                         # the port of the container daemon, which is the same for all instances\n";
 
 /// Returns the tree file for one host.
 pub(super) fn tree_file(placement: &Placement, host: &str) -> String {
@@ -91,6 +93,9 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
     }
     for line in template_block("[vars]", "[environment]").lines() {
         let name = line.split([' ', '=']).next().unwrap_or_default();
+        if name == "start" && containers.iter().any(|container| container.on_demand) {
+            text += DAEMON_PORT_VARIABLE;
+        }
         if main || line.starts_with('[') || line.is_empty() || CONTAINER_HOST_VARS.contains(&name) {
             text += &variable_line(placement, host, main, name, line);
             text.push('\n');
@@ -183,24 +188,27 @@ fn container_groups(placement: &Placement, containers: &[PlacedContainer], main:
         after.extend(placement.channels.iter().map(|name| channel_id(name)));
         let (with, without): (Vec<&PlacedContainer>, Vec<&PlacedContainer>) =
             containers.iter().partition(|c| c.needs_ifr);
-        text += &container_group(placement, "containers", &after, &without);
+        let is_daemon_early = without.iter().any(|container| container.on_demand);
+        text += &container_group(placement, "containers", &after, &without, true);
         after.push("interface-repository".to_owned());
-        text += &container_group(placement, "containers-ifr", &after, &with);
+        text += &container_group(placement, "containers-ifr", &after, &with, !is_daemon_early);
     } else {
         text += &format!(
             "# A container starts, or restarts, only while the manager on {} is ready. Running containers log in again by themselves.\n# They have no corbaloc name, so their port is probed. The manager detects a container that hangs with its port open.\n\n",
             placement.manager
         );
-        text += &container_group(placement, "containers", &[], &containers.iter().collect::<Vec<_>>());
+        text += &container_group(placement, "containers", &[], &containers.iter().collect::<Vec<_>>(), true);
     }
     text
 }
 
+/// Returns one supervisor of containers. A host has only one container daemon, so it is added only if `may_add_daemon` is set.
 fn container_group(
     placement: &Placement,
     id: &str,
     after: &[String],
     containers: &[&PlacedContainer],
+    may_add_daemon: bool,
 ) -> String {
     let mut text = String::new();
     if containers.is_empty() {
@@ -227,10 +235,14 @@ fn container_group(
         text.push('\n');
     }
     // The manager is a sibling of the containers, because the supervisor's own `after` would not delay their restarts.
-    let manager = after.is_empty().then(|| external_manager_id(containers));
+    let manager = after.is_empty().then(|| unused_id("manager", containers));
     if let Some(id) = &manager {
         text.push('\n');
         text += &external_manager_table(placement, id);
+    }
+    if may_add_daemon && containers.iter().any(|container| container.on_demand) {
+        text.push('\n');
+        text += &container_daemon_table(&unused_id("container-daemon", containers), manager.as_deref());
     }
     for container in containers {
         text.push('\n');
@@ -240,9 +252,24 @@ fn container_group(
     text
 }
 
-/// Returns an ID for the manager that none of these containers has.
-fn external_manager_id(containers: &[&PlacedContainer]) -> String {
-    let mut id = "manager".to_owned();
+/// Returns the table of ACS's container daemon, through which the manager starts containers on demand.
+fn container_daemon_table(id: &str, after: Option<&str>) -> String {
+    let after = after.map(|after| format!("  after       = [{}]\n", quoted(after))).unwrap_or_default();
+    format!(
+        r#"  # Containers that the daemon starts stop with it. A host has one daemon, so set enabled = false here for a second instance.
+  [[child.child]]
+  id          = "{id}"
+  description = "starts the on-demand containers for the manager"
+{after}  command     = ["${{start}}", "acscontainerdaemon", "-O", "iiop://${{addr}}:${{daemon}}"]
+  ready       = {{ corbaloc = "corbaloc::${{addr}}:${{daemon}}/ACSContainerDaemon", operation = "_non_existent" }}
+  health      = {{ action = "report" }}    # a restart would stop its containers
+"#
+    )
+}
+
+/// Returns an ID like `wanted` that none of these containers has.
+fn unused_id(wanted: &str, containers: &[&PlacedContainer]) -> String {
+    let mut id = wanted.to_owned();
     while containers.iter().any(|container| container.id.eq_ignore_ascii_case(&id)) {
         id.insert_str(0, "acs-");
     }
@@ -300,7 +327,7 @@ fn container_table(placement: &Placement, container: &PlacedContainer, after: Op
         lines.push(("success_exit_status", "[143]".to_owned(), "the JVM exits with 143 on SIGTERM"));
     }
     if container.on_demand {
-        let why = "StartOnDemand: the manager starts it when a component is requested";
+        let why = "StartOnDemand: the container daemon starts it when the manager requests a component";
         lines.push(("enabled", "false".to_owned(), why));
     } else if !container.permanent {
         let why = "none of its components is required to run all the time, so the container is not restarted after a normal exit";

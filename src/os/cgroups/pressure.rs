@@ -80,6 +80,24 @@ impl Os {
             .or_else(|| self.memory_of_processes(path, generation, pid).map(Memory::Main))
     }
 
+    /// Like [`Os::memory`], but without the page cache, which Linux reclaims before it kills a process.
+    pub(crate) fn memory_without_cache(&self, path: &str, generation: u64, pid: i32) -> Option<u64> {
+        let of_container = match wrapped_by(pid) {
+            Wrapped::Starting => return None,
+            Wrapped::Running(container) => container.cgroup("memory"),
+            Wrapped::Nothing => None,
+        };
+        match of_container.and_then(|cgroup| cgroup.read("memory.stat", "memory.stat")) {
+            Some(stat) => {
+                let field =
+                    |name: &str| stat.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+                let shared = field("total_shmem ").or(field("shmem ")).unwrap_or(0);
+                Some(field("total_rss ").or(field("anon "))? + shared)
+            }
+            None => self.memory_of_processes(path, generation, pid),
+        }
+    }
+
     /// Returns the memory of a generation whose cgroup has no memory controller. Proportional set sizes are added up, so
     /// that pages which forked workers share are counted once.
     pub(in crate::os) fn memory_of_processes(&self, path: &str, generation: u64, pid: i32) -> Option<u64> {

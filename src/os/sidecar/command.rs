@@ -19,7 +19,14 @@ const MAX_OUTPUT: usize = 16 << 20;
 /// Runs a command with this process's stdout, stderr and environment, except for [`OURS`]. If it fails, the
 /// error describes its exit status. Dropping the future kills the command's process group.
 pub async fn run(command: &[String]) -> Result<(), String> {
-    Running::start(command, [Stdio::null(), Stdio::inherit(), Stdio::inherit()])?.wait_for_success().await
+    run_probe(command, None).await
+}
+
+/// Like [`run`], and sets `MAINPID` to `main_pid` if that is given.
+pub(crate) async fn run_probe(command: &[String], main_pid: Option<i32>) -> Result<(), String> {
+    Running::start(command, [Stdio::null(), Stdio::inherit(), Stdio::inherit()], main_pid)?
+        .wait_for_success()
+        .await
 }
 
 /// Like [`run`], but returns the command's output. Output of more than 16 MiB is an error.
@@ -34,7 +41,7 @@ pub async fn asked(command: &[String]) -> Result<String, String> {
 }
 
 async fn capture(command: &[String], errors: Stdio) -> Result<String, String> {
-    let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), errors])?;
+    let mut running = Running::start(command, [Stdio::null(), Stdio::piped(), errors], None)?;
     let program = running.program.clone();
     let describe = |error: io::Error| format!("{program}: {error}");
     let mut output = Capture::new(running.child.stdout.take()).map_err(describe)?;
@@ -109,7 +116,7 @@ pub struct Running {
 impl Running {
     /// Starts a command that inherits this process's stdio and sockets.
     pub fn like_this_one(command: &[String]) -> Result<Running, String> {
-        Running::start(command, [Stdio::inherit(), Stdio::inherit(), Stdio::inherit()])
+        Running::start(command, [Stdio::inherit(), Stdio::inherit(), Stdio::inherit()], None)
     }
 
     /// Returns the command's PID.
@@ -117,10 +124,15 @@ impl Running {
         self.child.id().cast_signed()
     }
 
-    fn start(command: &[String], [input, output, errors]: [Stdio; 3]) -> Result<Running, String> {
+    fn start(
+        command: &[String],
+        [input, output, errors]: [Stdio; 3],
+        main_pid: Option<i32>,
+    ) -> Result<Running, String> {
         let Some((program, arguments)) = command.split_first() else { return Err("no command".to_owned()) };
         let mut command = Command::new(program);
         command.args(arguments).stdin(input).stdout(output).stderr(errors).process_group(0);
+        command.envs(main_pid.map(|pid| ("MAINPID", pid.to_string())));
         for name in OURS {
             command.env_remove(name);
         }

@@ -35,6 +35,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 pub use super::cgroups::cgroup::delegation::{child_of, clear_v1, has_guests, kill_with, lend, lent};
+pub(crate) use command::run_probe;
 pub use command::{Running, asked, output, run};
 pub use forward::{Passing, State};
 /// The names that these functions had in version 0.1.

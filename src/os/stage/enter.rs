@@ -14,7 +14,7 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use woodward_keeper::image::Step;
 
-use super::{Settings, StageError, Verdict, check, isolate, mounts, read_only, rights, seccomp};
+use super::{Settings, StageError, Verdict, check, isolate, mounts, read_only, rights, scheduling, seccomp};
 use crate::util::values::quantities::show_cpus;
 
 /// The exit code after a failure. Only an operator who runs the stage manually sees it.
@@ -100,6 +100,8 @@ fn set_up_and_exec(
         fs::write("/proc/self/oom_score_adj", adjust.to_string())
             .map_err(StageError::custom("oom_score_adjust"))?;
     }
+    // This follows the fork for the PID namespace, which could reset the policy, and precedes the loss of privileges.
+    scheduling::apply(&settings)?;
     let here = std::env::current_dir().ok();
     if let Some(mounts) = &settings.mounts {
         mounts::set_up(mounts)?;

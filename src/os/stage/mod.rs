@@ -20,6 +20,7 @@ mod isolate;
 mod mounts;
 mod read_only;
 mod rights;
+mod scheduling;
 mod seccomp;
 
 use std::io::{self, Write};
@@ -35,6 +36,7 @@ use woodward_keeper::rights::{Mounting, capable, mounting};
 use super::process::program::{self, StartDetails};
 use super::{Program, SpawnError};
 use crate::plan::Bound;
+use crate::plan::scheduling::Scheduling;
 use crate::util::values::encoding;
 
 pub use enter::enter;
@@ -60,6 +62,8 @@ struct Settings {
     groups_of_v1: Vec<PathBuf>,
     #[serde(default)]
     cpu_affinity: Vec<usize>,
+    #[serde(default)]
+    scheduling: Scheduling,
     mounts: Option<Mounts>,
     /// The paths to make read-only with Landlock.
     read_only: Vec<PathBuf>,
@@ -152,6 +156,7 @@ pub(super) fn is_needed(program: &Program, groups_of_v1: &[PathBuf]) -> bool {
         || !program.sandbox.is_none()
         || program.bound == Bound::Namespace
         || !program.identity.cpu_affinity.is_empty()
+        || program.identity.scheduling != Scheduling::default()
 }
 
 /// Changes a service's image so that it runs the stage first. `exe` and `socket` are the descriptor numbers
@@ -184,6 +189,7 @@ pub(super) fn prepare(
         errors,
         groups_of_v1,
         cpu_affinity: program.identity.cpu_affinity.clone(),
+        scheduling: program.identity.scheduling,
         mounts: mounts.then(|| Mounts {
             user_namespace: !can_mount,
             private_tmp: sandbox.private_tmp,

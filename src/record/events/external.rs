@@ -127,11 +127,30 @@ pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
     };
 }
 
-/// Explains an incident that began because of a provider. Returns `None` if `cause` is any other event.
+/// Rewords an event of an external child that stands for a device. `change` says why the device no longer counts as present.
+pub(crate) fn reword_for_device(line: &mut FactLine, what: What, device: &str, change: Option<&str>) {
+    line.fields.insert("device".to_owned(), device.into());
+    line.text = match (what, change) {
+        (What::Started, _) => format!("waiting for the device {device}"),
+        (What::Ready, _) => format!("ready: the device {device} exists"),
+        (What::Adopted, _) => format!("the new daemon continues to watch the device {device}"),
+        (What::Ended { asked: true, .. }, _) => "ended: the device is no longer watched".to_owned(),
+        (What::Ended { .. }, Some(change)) => {
+            line.fields.insert("device_change".to_owned(), change.into());
+            format!("ended: {change}")
+        }
+        _ => return,
+    };
+}
+
+/// Explains an incident that began because of a provider or a device. Returns `None` if `cause` is any other event.
 ///
 /// A provider that is stopped for a move is only known to have moved when it is ready again, so the later events of the
 /// incident are taken into account.
 pub(in crate::record) fn explain(cause: &FactLine, events: &[&FactLine]) -> Option<String> {
+    if let Some(change) = cause.word("device_change") {
+        return Some(change.to_owned());
+    }
     let ended = Link::read(cause)?;
     let (_, previous) = ended.change.clone()?;
     let ready = events.iter().rfind(|event| event.path == cause.path && event.is(FactKind::Ready));

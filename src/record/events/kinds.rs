@@ -196,6 +196,15 @@ kinds! {
     Held "held" Notice
         "Automatic restarts are suspended"
         "An operator ran `woodward hold`. If the service exits, it is not restarted until the hold expires or you run: woodward release @WOODWARD_PATH@.";
+    "health_failing" Warning
+        "A service is unhealthy and keeps running"
+        "Its `health` table has `action = \"report\"`, so woodward does not restart it. It is degraded until the check succeeds. To restart it, run: woodward restart @WOODWARD_PATH@.";
+    "health_restored" Notice
+        "A service that was reported as unhealthy is healthy again"
+        "Its health check succeeds, or its memory use is below the mark, without a restart.";
+    "memory_mark" Warning
+        "A service is above its memory mark"
+        "The service uses more memory than `health.memory`. woodward restarts it in an orderly way, which does not count toward any restart limit. The restart waits while the service is busy or held.";
     HistoryBack "history_back" Notice
         "The event history can be written to disk again"
         "Events that were buffered in memory during the outage have now been written. If the buffer overflowed, the message says how many are missing from the history.";

@@ -363,6 +363,13 @@ impl Dispatcher {
         let link = self.directory.followers.get(&*line.path).and_then(|follower| follower.link.as_ref());
         let link = link.filter(|(of, _)| *of == fact.generation).map(|(_, link)| link);
         external::reword(line, fact.what, link);
+        if let Some(live) = self.live.get(&fact.generation)
+            && let Some(device) =
+                live.worker.child.plan.external().and_then(|external| external.device.as_ref())
+        {
+            let change = live.details.as_ref().and_then(|details| details.error.as_ref());
+            external::reword_for_device(line, fact.what, device, change.map(|error| error.text.as_str()));
+        }
     }
 
     /// Restores the generation of an external child, which has no process that could be found.

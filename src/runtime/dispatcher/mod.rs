@@ -21,6 +21,7 @@
 
 mod apply;
 mod apply_steps;
+mod devices;
 mod effects;
 mod evidence;
 mod external;

@@ -4,21 +4,39 @@
 //! [`HealthMonitor`]: super::super::health::HealthMonitor
 
 use woodward_engine::view::{Row, State};
-use woodward_engine::{Event, Gen};
+use woodward_engine::{Event, Gen, Verb};
 
+use super::super::health::memory::MemoryWatch;
 use super::super::health::{Outcome, TRIGGERED, WatchdogMessage};
 use super::super::readiness::NotReady;
 use super::super::state_log::NotifiedState;
 use super::Dispatcher;
 use super::reporting::secrets;
+use super::workers::LiveGeneration;
 use crate::os::clock;
+use crate::plan::probe_options::MemoryMark;
 use crate::record::fact::FactLine;
+use crate::runtime::Who;
 
 /// Returns whether a child counts as down for the health checks of its dependents. A manual service that has
 /// never been started does not, because they came up without it.
 fn counts_as_down(row: &Row) -> bool {
     let was_never_there = row.manual && row.generation == Gen(0);
     !matches!(row.state, State::Up | State::Done) && !was_never_there
+}
+
+/// Starts, replaces or stops the watch of a generation's memory mark.
+fn update_memory_watch(live: &mut LiveGeneration, wanted: Option<MemoryMark>) {
+    if live.details.as_ref().and_then(|details| Some(details.memory_watch.as_ref()?.mark)) == wanted {
+        return;
+    }
+    let watch = wanted.map(|mark| MemoryWatch::start(&live.worker, mark));
+    let details = live.details_mut();
+    details.memory_watch = watch;
+    let reported = details.notified.reported_memory.clone().filter(|_| wanted.is_some());
+    if let Some(record) = live.health_record() {
+        record.set_above_memory_mark(reported);
+    }
 }
 
 impl Dispatcher {
@@ -57,7 +75,13 @@ impl Dispatcher {
                     (configuration.plans.load(), live.notified().and_then(NotifiedState::watchdog));
                 let secrets = secrets(&plans, &live.worker.child.path);
                 live.watched = monitor.start_watch(row.generation, id, &worker.plan, said, secrets);
+                // A service that an earlier daemon reported as unhealthy stays degraded until a check succeeds.
+                let reported = live.notified().and_then(|notified| notified.reported_failure.clone());
+                if let (Some(watched), Some(why)) = (&mut live.watched, reported) {
+                    watched.record_failure(&why);
+                }
             }
+            update_memory_watch(live, worker.plan.probing().memory.filter(|_| up));
         }
     }
 
@@ -104,6 +128,52 @@ impl Dispatcher {
         self.apply_health_outcomes(generation, outcomes);
     }
 
+    /// Handles a reading of the memory mark. It reports or restarts a service that has stayed above the mark.
+    pub(super) fn handle_memory_reading(&mut self, generation: Gen, bytes: Option<u64>) {
+        let id = self.engine.path_of(generation);
+        let mut rows =
+            std::iter::successors(id.and_then(|id| self.engine.row(id)), |row| self.engine.row(row.parent?));
+        let is_held = rows.any(|row| row.hold.is_some());
+        let Some(live) = self.live.get_mut(&generation) else { return };
+        let (worker, record) = (live.worker.clone(), live.health_record().cloned());
+        let details = live.details_mut();
+        let (Some(watch), Some(record)) = (&mut details.memory_watch, record) else { return };
+        let reading = watch.count(bytes);
+        record.set_above_memory_mark(reading.clone());
+        let (path, reports_only) = (&worker.child.path, worker.plan().probing().reports_only);
+        let note = |kind, text| FactLine::note(clock::wall(), 0, path, generation.0, kind, text);
+        let Some(reading) = reading else {
+            if details.notified.reported_memory.take().is_some() {
+                self.record
+                    .fact(note("health_restored", "its memory use is below the mark again".to_owned()));
+                self.notification_changed(generation);
+            }
+            return;
+        };
+        if !watch.is_exceeded() {
+            return;
+        }
+        if details.notified.reported_memory.replace(reading.clone()).is_none() {
+            self.record.fact(match reports_only {
+                true => note("health_failing", format!("its {reading}; it keeps running")),
+                false => note("memory_mark", format!("its {reading}")),
+            });
+            self.notification_changed(generation);
+        }
+        if !reports_only && !is_held {
+            let who = Who { by: "its memory mark".to_owned(), text: Some(reading) };
+            self.requests.requester = Some(who);
+            self.request(path, Verb::Restart { only: false });
+        }
+    }
+
+    /// Records that a service whose check only reports has become unhealthy or healthy, and saves that for the next daemon.
+    fn record_health_change(&mut self, generation: Gen, kind: &'static str, text: String) {
+        let Some(live) = self.live.get(&generation) else { return };
+        self.record.fact(FactLine::note(clock::wall(), 0, &live.worker.child.path, generation.0, kind, text));
+        self.notification_changed(generation);
+    }
+
     fn apply_health_outcomes(&mut self, generation: Gen, outcomes: Vec<Outcome>) {
         for outcome in outcomes {
             let Some(live) = self.live.get_mut(&generation) else { return };
@@ -111,6 +181,26 @@ impl Dispatcher {
                 Outcome::Fact(kind, text) => {
                     let path = &live.worker.child.path;
                     self.record.fact(FactLine::note(clock::wall(), 0, path, generation.0, kind, text));
+                }
+                Outcome::Unhealthy(why) if live.worker.plan().probing().reports_only => {
+                    let text = format!("its health check failed: {why}; it keeps running");
+                    if live.details_mut().notified.reported_failure.replace(why).is_none() {
+                        self.record_health_change(generation, "health_failing", text);
+                    }
+                }
+                Outcome::Recovered => {
+                    if live
+                        .details
+                        .as_mut()
+                        .and_then(|details| details.notified.reported_failure.take())
+                        .is_some()
+                    {
+                        self.record_health_change(
+                            generation,
+                            "health_restored",
+                            "its health check succeeds again".to_owned(),
+                        );
+                    }
                 }
                 Outcome::Unhealthy(why) => {
                     live.details_mut().health_failure = Some(why);

@@ -212,7 +212,7 @@ impl Dispatcher {
                     pid: live.and_then(|live| live.worker.pid()),
                     status: live.and_then(|live| live.notified()?.text()),
                     probe_failure: live.and_then(|live| live.worker.readiness_failure()),
-                    health: live.and_then(|live| Some(live.watched.as_ref()?.health_record.clone())),
+                    health: live.and_then(LiveGeneration::health_record).cloned(),
                     dropped: children
                         .get(&*engine.path(row.path))
                         .and_then(|c| c.stream.as_ref())

@@ -10,7 +10,8 @@ use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::runtime::Who;
-use crate::runtime::health::Watched;
+use crate::runtime::health::memory::MemoryWatch;
+use crate::runtime::health::{OwnedTask, Watched};
 use crate::runtime::inbox::Input;
 use crate::runtime::state_log::{NotifiedState, StopSent};
 use crate::runtime::task::panic_message;
@@ -49,6 +50,10 @@ pub(super) struct Details {
     /// A description of the processes that were killed after its main process exited.
     pub(super) leftovers: Option<String>,
     pub(super) evidence: super::evidence::Evidence,
+    /// The task that watches the device of an external child.
+    pub(super) device_watch: Option<OwnedTask>,
+    /// The state of its memory mark, while it is up.
+    pub(super) memory_watch: Option<MemoryWatch>,
 }
 
 impl LiveGeneration {
@@ -58,6 +63,12 @@ impl LiveGeneration {
             let notified = NotifiedState::new(worker.child.path.to_string(), worker.generation.0);
             Box::new(Details { notified, ..Details::default() })
         })
+    }
+
+    /// Returns the results of its health checks and its memory mark, if it has either.
+    pub(super) fn health_record(&self) -> Option<&crate::runtime::view::HealthRecord> {
+        let of_probe = self.watched.as_ref().map(|watched| &watched.health_record);
+        of_probe.or_else(|| Some(&self.details.as_ref()?.memory_watch.as_ref()?.record))
     }
 
     /// Returns the state that the generation has reported with sd_notify, if any.
@@ -98,6 +109,7 @@ impl Dispatcher {
             generation,
             LiveGeneration { worker, key, incident, panics: 0, stop_sent: None, watched: None, details },
         );
+        self.watch_device(generation);
     }
 
     /// Returns the data that all generations of a child share. It is created at the first start and when the
@@ -192,6 +204,8 @@ impl Dispatcher {
             WorkerEvent::Leftovers(who) => live.details_mut().leftovers = Some(who),
             WorkerEvent::Watchdog(life) => self.handle_watchdog_message(generation, life),
             WorkerEvent::HealthCheckResult(n, answer) => self.handle_check_result(generation, n, answer),
+            WorkerEvent::Memory(bytes) => self.handle_memory_reading(generation, bytes),
+            WorkerEvent::Device(event) => self.handle_device_event(generation, event),
             WorkerEvent::Status(text) => {
                 live.details_mut().notified.status = Some(text).filter(|text| !text.is_empty());
                 self.notification_changed(generation);

@@ -2,6 +2,7 @@
 //!
 //! * [`watch`] is the pure state machine for one generation. It tracks failed checks, the grace period and
 //!   suspension.
+//! * [`memory`] compares the memory use of a service with its mark.
 //! * [`schedule`] holds the due times of all checks and spreads them over their intervals.
 //! * [`starved`] decides from pressure readings whether a service is starved rather than hung.
 //!
@@ -15,6 +16,7 @@
 //! * In dependency order, a child relies on the siblings that it is `after`, transitively.
 //! * In list order with `rest_for_one` or `one_for_all`, it relies on the siblings that start before it.
 
+pub(super) mod memory;
 mod schedule;
 mod starved;
 pub(crate) mod watch;
@@ -46,6 +48,21 @@ pub(crate) const LATE_AFTER: Duration = Duration::from_secs(1);
 
 /// The reason that is recorded when a service declares itself unhealthy.
 pub(super) const TRIGGERED: &str = "it sent WATCHDOG=trigger";
+
+/// A task that is cancelled when its owner is dropped.
+pub(super) struct OwnedTask(AbortHandle);
+
+impl OwnedTask {
+    pub(super) fn spawn(task: impl Future<Output = ()> + Send + 'static) -> OwnedTask {
+        OwnedTask(spawn(task).abort_handle())
+    }
+}
+
+impl Drop for OwnedTask {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
 
 /// A watchdog message from a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -113,6 +130,8 @@ pub(super) enum Outcome {
     Fact(&'static str, String),
     /// The service is unhealthy, for this reason.
     Unhealthy(String),
+    /// A check has succeeded after one or more failures.
+    Recovered,
 }
 
 impl HealthMonitor {
@@ -271,11 +290,6 @@ impl HealthMonitor {
         };
         let todo = step(&mut watched.watch, &moment);
         self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
-        if watched.watch.is_failing() {
-            self.failing.insert(watched.path);
-        } else {
-            self.failing.remove(&watched.path);
-        }
         let health = &watched.health.clone();
         let mut outcomes = Vec::new();
         for todo in todo {
@@ -286,7 +300,10 @@ impl HealthMonitor {
                         asking.abort();
                     }
                 }
-                WatchAction::Passed => watched.record_success(),
+                WatchAction::Passed => {
+                    outcomes.extend((watched.health_record.failing() > 0).then_some(Outcome::Recovered));
+                    watched.record_success();
+                }
                 WatchAction::Missed(why) => {
                     watched.record_failure(&hide(&watched.secrets, &describe_failure(health, &why)))
                 }
@@ -319,6 +336,15 @@ impl HealthMonitor {
                     outcomes.push(Outcome::Unhealthy(format!("{why}{times}{}", grace.unwrap_or_default())));
                 }
             }
+        }
+        // A service whose check only reports is not restarted after the verdict, so it remains the likely cause.
+        let stays_unhealthy = watched.health_record.failing() > 0
+            && !watched.watch.is_suspended()
+            && worker.plan().probing().reports_only;
+        if watched.watch.is_failing() || stays_unhealthy {
+            self.failing.insert(watched.path);
+        } else {
+            self.failing.remove(&watched.path);
         }
         // Another dependency may have become the cause of a suspension, and the condition depends on which.
         if let Some(cause) = down.filter(|_| watched.watch.is_suspended()).map(|id| engine.path(id))
@@ -364,7 +390,7 @@ impl Watched {
         self.health_record.change(|health| health.starved = None);
     }
 
-    fn record_failure(&mut self, why: &str) {
+    pub(super) fn record_failure(&mut self, why: &str) {
         self.health_record.count_check(false);
         self.set_last_failure(why);
     }

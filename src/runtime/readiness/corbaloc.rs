@@ -1,14 +1,15 @@
 //! The `corbaloc` probe, which checks that a CORBA object exists.
 //!
 //! It sends a GIOP 1.0 LocateRequest, which every ORB answers without calling the object. The replies
-//! `OBJECT_HERE` and `OBJECT_FORWARD` mean ready, and `UNKNOWN_OBJECT` does not.
+//! `OBJECT_HERE` and `OBJECT_FORWARD` mean ready, and `UNKNOWN_OBJECT` does not. With an `operation`, the probe calls
+//! the object instead; see [`corba_call`].
 
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
-use super::{NotReady, net};
+use super::{NotReady, corba_call, net};
 
 /// GIOP message types.
 const LOCATE_REQUEST: u8 = 3;
@@ -18,7 +19,7 @@ const UNKNOWN_OBJECT: u32 = 0;
 const OBJECT_HERE: u32 = 1;
 const OBJECT_FORWARD: u32 = 2;
 /// The largest reply that is accepted, in bytes.
-const MAX_REPLY: usize = 64 << 10;
+pub(super) const MAX_REPLY: usize = 64 << 10;
 
 /// Succeeds if the object of a `corbaloc:` reference can be located at any of its addresses.
 pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
@@ -38,6 +39,25 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
             Ok(UNKNOWN_OBJECT) => why = NotReady::new(format!("{reference}: unknown object")),
             Ok(status) => why = NotReady::new(format!("{reference}: locate status {status}")),
             Err(e) => why = NotReady::from_io_error(reference, &e),
+        }
+    }
+    Err(why)
+}
+
+/// Succeeds if the object of a `corbaloc:` reference carries out `operation` at any of its addresses.
+pub(super) async fn call(reference: &str, operation: &str) -> Result<(), NotReady> {
+    let Some((addresses, key)) = parse(reference) else {
+        return Err(NotReady::new(format!("{reference}: not a corbaloc reference with an address")));
+    };
+    let mut calls = JoinSet::new();
+    for address in addresses {
+        calls.spawn(corba_call::call(address, key.clone(), operation.to_owned()));
+    }
+    let mut why = NotReady::new(format!("{reference}: no address"));
+    while let Some(result) = calls.join_next().await {
+        match result.unwrap_or_else(|error| Err(error.into())) {
+            Ok(()) => return Ok(()),
+            Err(error) => why = NotReady::from_io_error(reference, &error),
         }
     }
     Err(why)

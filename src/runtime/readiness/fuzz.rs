@@ -5,8 +5,8 @@ use std::io::Cursor;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::runtime::{Builder, Runtime};
 
-use super::corbaloc;
 pub(crate) use super::http::fuzz::http_reply;
+use super::{corba_call, corbaloc};
 
 /// Checks that only a complete LocateReply yields a status, however it is split into packets.
 pub(crate) fn giop_reply(data: &[u8]) {
@@ -17,6 +17,8 @@ pub(crate) fn giop_reply(data: &[u8]) {
         let bytes = if data[6] & 1 == 1 { status.to_le_bytes() } else { status.to_be_bytes() };
         assert_eq!((&data[..4], data[7], &data[16..20]), (&b"GIOP"[..], 4, &bytes[..]));
     }
+    let reply = |at| block_on(corba_call::read_reply(in_two_packets(data, at))).map_err(|error| error.kind());
+    assert_eq!(reply(0), reply(data.len() / 2));
     if let Some((addresses, _)) = corbaloc::parse(&String::from_utf8_lossy(data)) {
         assert!(!addresses.is_empty() && addresses.iter().all(|address| address.contains(':')));
     }

@@ -7,7 +7,9 @@
 //! Three conditions are not polled: the service itself signals `notify` and `fd`, and `log` watches its
 //! output.
 
+mod corba_call;
 mod corbaloc;
+pub(super) mod device;
 mod file;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -99,7 +101,10 @@ pub(crate) async fn try_network_probe(probe: &Probe, options: &HttpOptions) -> O
         Probe::Tcp(address) => tcp(address).await,
         Probe::Unix(path) => unix(path).await,
         Probe::Http { url, status } => http(url, *status, options).await,
-        Probe::Corbaloc(reference) => corbaloc(reference).await,
+        Probe::Corbaloc(reference) => match &options.operation {
+            Some(operation) => corbaloc::call(reference, operation).await,
+            None => corbaloc(reference).await,
+        },
         Probe::Exec(_) | Probe::Notify | Probe::Fd(_) | Probe::Log(_) | Probe::File { .. } => return None,
     })
 }

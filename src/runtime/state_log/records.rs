@@ -125,6 +125,15 @@ pub(in crate::runtime) struct NotifiedState {
     /// For an external child, the life of its provider that this generation stands for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) provider: Option<ProviderLife>,
+    /// For an external child, the appearance of its device that this generation stands for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) device: Option<String>,
+    /// The failure of a health check that only reports, until the check succeeds again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) reported_failure: Option<String>,
+    /// The memory use that was reported as above the mark, until it is below again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) reported_memory: Option<String>,
 }
 
 /// One run of a service on another host. See [`crate::runtime::directory::Offer`].
@@ -155,7 +164,8 @@ impl NotifiedState {
 
     /// Returns whether the service has reported anything that must be saved.
     pub(in crate::runtime) fn has_content(&self) -> bool {
-        self.status.is_some() || self.phase.is_some() || self.watchdog.is_some() || self.provider.is_some()
+        let texts = [&self.status, &self.phase, &self.device, &self.reported_failure, &self.reported_memory];
+        texts.iter().any(|text| text.is_some()) || self.watchdog.is_some() || self.provider.is_some()
     }
 
     /// Returns the text for the service's status row.

@@ -102,6 +102,10 @@ pub(super) enum WorkerEvent {
     Watchdog(WatchdogMessage),
     /// The result of health check number n.
     HealthCheckResult(u32, Result<(), NotReady>),
+    /// The memory in use, in bytes, or `None` if the service has no process to measure.
+    Memory(Option<u64>),
+    /// News about the device of an external child.
+    Device(super::readiness::device::DeviceEvent),
 }
 
 /// The reason why a start failed. It is the text that follows `cannot start PATH: `.

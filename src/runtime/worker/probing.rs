@@ -14,12 +14,13 @@ use super::probe_output::ProbeOutput;
 use super::state::WorkerState;
 use crate::os::{ProcessEvent, SpawnError};
 use crate::plan::probe_options::HttpOptions;
-use crate::plan::{Probe, container};
+use crate::plan::{Check, Probe, container};
 use crate::record::format;
 use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::command;
 use crate::runtime::readiness::{
-    self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, is_resource_shortage, poll_until_ready,
+    self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, LastObservation, NotReady, is_resource_shortage,
+    poll_until_ready,
 };
 use crate::runtime::task::CHECK_PREFIX;
 use crate::util::values::durations;
@@ -52,6 +53,22 @@ pub(super) fn start_readiness_probe(
                 Some(stream) => stream.wait_for(worker.generation.0, text.clone()).await,
                 None => std::future::pending().await,
             },
+            // An external child has no start that the file could be newer than.
+            Probe::File { path, contains } if worker.child.plan.external().is_some() => {
+                let check = worker.child.plan.health.as_ref().map(|health| &health.check);
+                let last = &LastObservation::default();
+                let attempt = || async move {
+                    readiness::file(path, FileStamp::MISSING, contains.as_deref()).await?;
+                    // A stale file must not make the child ready again right after it has failed its health check.
+                    match check {
+                        Some(Check::Fresh { path, max_age }) => {
+                            readiness::still_fresh(path, *max_age, last).await
+                        }
+                        _ => Ok(()),
+                    }
+                };
+                poll_until_ready(ATTEMPT_TIMEOUT, attempt, report).await;
+            }
             Probe::File { path, contains } => {
                 let main = worker.pid();
                 let attempt = || async move {
@@ -111,7 +128,8 @@ async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), 
         .map_err(|error| NotReady { why: format!("cannot create a pipe: {error}"), is_inconclusive: true })?;
     let number = worker.next_helper();
     worker.probe_requested(number);
-    let Err(mut failure) = output.read_until(run(worker, number, command, Vec::new(), Some(writer))).await
+    let Err(mut failure) =
+        output.read_until(run(worker, number, command, worker.main_pid_variable(), Some(writer))).await
     else {
         output.discard();
         return Ok(());

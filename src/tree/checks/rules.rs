@@ -219,6 +219,9 @@ pub fn check_task(vars: &mut Variables, own: &Table, path: &str) {
             vars.report.error(entry.key_span, format!("{path}: `{}` does not apply to a task", entry.key));
         }
     }
+    if let Some(entry) = own.get("health").and_then(|health| health.table()?.entry("memory")) {
+        vars.report.error(entry.key_span, format!("{path}: `health.memory` does not apply to a task"));
+    }
 }
 
 /// Flattens `only = { a = 1, x.field = 2 }` into the name, position and wanted value of each condition.

@@ -49,6 +49,17 @@ const INSECURE_SKIP_VERIFY: Key =
         .sample("true")
         .beside("http = 'https://127.0.0.1:7/'");
 
+const OPERATION: Key = key(
+    "operation",
+    Kind::Text,
+    "",
+    "With corbaloc: an operation without arguments that is called on the object, such as _get_state or ping. \
+     An exception is a failure.",
+)
+.role(Role::OptionOf("corbaloc"))
+.sample("'ping'")
+.beside("corbaloc = 'corbaloc::127.0.0.1:7/X'");
+
 /// Keys of `ready`.
 pub const READY: &[Key] = &[
     key("notify", Kind::OnlyTrue, "", "Ready when the service sends READY=1 to NOTIFY_SOCKET.")
@@ -94,6 +105,7 @@ pub const READY: &[Key] = &[
     key("corbaloc", Kind::Corbaloc, "", "Ready when this CORBA object exists.")
         .role(Role::Repeatable)
         .sample("'corbaloc::127.0.0.1:7/X'"),
+    OPERATION,
     key(
         "service",
         Kind::Text,
@@ -105,6 +117,17 @@ pub const READY: &[Key] = &[
     .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
     .sample("'other/b'")
     .was("'other/a'")
+    .needs("kind = 'external'"),
+    key(
+        "device",
+        Kind::Path,
+        "",
+        "For an external child: ready while this device node exists. The path may be a symbolic link.",
+    )
+    .role(Role::Probe)
+    .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
+    .sample("'/dev/zero'")
+    .was("'/dev/null'")
     .needs("kind = 'external'"),
     key(
         "within",
@@ -150,6 +173,7 @@ pub const HEALTH: &[Key] = &[
     key("corbaloc", Kind::Corbaloc, "", "Healthy if this CORBA object exists.")
         .role(Role::Repeatable)
         .sample("'corbaloc::127.0.0.1:7/X'"),
+    OPERATION,
     key("file", Kind::Path, "", "Healthy if this file is no older than max_age.")
         .role(Role::Probe)
         .sample("'/x'")
@@ -169,6 +193,22 @@ pub const HEALTH: &[Key] = &[
     .role(Role::NeedsProcess)
     .means(Apply::Restart, Unit::NoDescriptors, Container::OnHost)
     .sample("'7s'"),
+    key(
+        "memory",
+        Kind::Size,
+        "",
+        "A memory mark, beside any probe: a service that stays above it is restarted in an orderly way.",
+    )
+    .means(Apply::Now, Unit::InFile, Container::OnHost)
+    .sample("'7G'"),
+    key(
+        "action",
+        Kind::Choice(&["restart", "report"]),
+        "restart",
+        "What happens to an unhealthy service. With report, it is shown as degraded and keeps running.",
+    )
+    .sample("'report'")
+    .beside("exec = 'true'"),
     key(
         "class",
         Kind::Choice(&["critical", "not_so_critical", "not_critical"]),

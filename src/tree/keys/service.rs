@@ -8,6 +8,7 @@ use super::{Apply, Container, Key, Kind, Unit, key};
 
 const RESTART: &[&str] = &["permanent", "transient", "temporary"];
 const USE_CPUSET: &str = "use an option of the runtime in `container`: options = [\"--cpuset-cpus=2-3\"]";
+const USE_CHRT: &str = "start the program in the container with chrt or ionice, and grant it CAP_SYS_NICE";
 const USE_MOUNTS: &str = "use mounts = [\"/srv/data:/data:ro\"], or read_only = true in `container`";
 
 const RESTART_TYPE: Key =
@@ -242,6 +243,47 @@ pub const INHERITED: &[Key] = &[
     key("cpu_affinity", Kind::Cpus, "", "The CPUs on which the service may run, such as \"2-3,6\".")
         .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CPUSET))
         .sample("'0'"),
+    key(
+        "cpu_scheduling_policy",
+        Kind::Choice(&["other", "batch", "idle", "fifo", "rr"]),
+        "",
+        "The CPU scheduling policy. fifo and rr are real-time policies.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
+    .sample("'batch'"),
+    key(
+        "cpu_scheduling_priority",
+        Kind::Integer(1, 99),
+        "",
+        "The priority under a real-time policy, from 1 (lowest, and the default) to 99.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
+    .sample("7")
+    .needs("cpu_scheduling_policy = 'fifo'"),
+    key(
+        "cpu_scheduling_reset_on_fork",
+        Kind::Boolean,
+        "false",
+        "Whether new processes and threads of the service lose its real-time policy and negative nice value.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
+    .sample("true"),
+    key(
+        "io_scheduling_class",
+        Kind::Choice(&["realtime", "best-effort", "idle"]),
+        "",
+        "The I/O scheduling class.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
+    .sample("'idle'"),
+    key(
+        "io_scheduling_priority",
+        Kind::Integer(0, 7),
+        "",
+        "The I/O priority within the class, from 0 (highest) to 7. Default: 4.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))
+    .sample("7"),
     key(
         "oom_score_adjust",
         Kind::Integer(-1000, 1000),

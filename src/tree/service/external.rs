@@ -50,7 +50,9 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
     }
     let probes = keys::of_service().filter(|key| key.key.role == Role::NeedsProcess);
-    for key in probes.chain(keys::find_of_service("health.shutdown")) {
+    for key in
+        probes.chain(["health.shutdown", "health.memory"].into_iter().filter_map(keys::find_of_service))
+    {
         if let Some(entry) = own.entry_of(key) {
             vars.report
                 .error(entry.key_span, format!("{path}: `{key}` does not apply to an external child"))
@@ -67,6 +69,19 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         vars.report
             .error(kind, format!("{path} is external, but has no probe in `ready`"))
             .hint("add ready = { service = \"TREE/CHILD\" } or ready = { tcp = \"HOST:PORT\" }");
+    }
+    if let Some(entry) = inner("ready", "device") {
+        if device(settings).is_some_and(|device| !device.starts_with('/')) {
+            vars.report
+                .error(entry.value.span, format!("{path}: `ready.device` must be an absolute path"))
+                .hint("write a stable name, such as \"/dev/serial/by-id/usb-…\"");
+        }
+        for entry in ["health", "lost_timeout"].into_iter().filter_map(|key| own.entry(key)) {
+            vars.report
+                .error(entry.key_span, format!("{path}: `{}` has no effect with `ready.device`", entry.key))
+                .hint("remove it: Linux notifies woodward when the device is removed");
+        }
+        return;
     }
     let Some(service) = inner("ready", "service") else {
         if let Some(entry) = own.entry("lost_timeout") {
@@ -112,7 +127,9 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
 pub fn check_absent(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str) {
     let service = settings.table("ready").and_then(|ready| ready.span("service"));
     let lost_timeout = own.entry("lost_timeout").map(|entry| entry.key_span);
-    for (key, span) in [("ready.service", service), ("lost_timeout", lost_timeout)] {
+    let device = settings.table("ready").and_then(|ready| ready.span("device"));
+    for (key, span) in [("ready.service", service), ("ready.device", device), ("lost_timeout", lost_timeout)]
+    {
         if let Some(span) = span {
             vars.report
                 .error(span, format!("{path}: `{key}` is for external children only"))
@@ -125,6 +142,10 @@ fn provider(settings: &DecodedTable) -> Option<String> {
     settings.table("ready")?.text("service")
 }
 
+fn device(settings: &DecodedTable) -> Option<String> {
+    settings.table("ready")?.text("device")
+}
+
 /// Returns whether `text` consists of IDs that are joined by slashes. It becomes part of a key in etcd.
 fn is_path(text: &str) -> bool {
     let is_id =
@@ -134,7 +155,11 @@ fn is_path(text: &str) -> bool {
 
 /// Reduces the plan of a service to what an external child uses.
 pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
-    let external = External { provider: provider(settings), lost_timeout: settings.duration("lost_timeout") };
+    let external = External {
+        provider: provider(settings),
+        lost_timeout: settings.duration("lost_timeout"),
+        device: device(settings),
+    };
     // Without a health check, nothing would notice that the external service has gone.
     let repeated = whole.ready.clone().filter(|probe| probe.repeats() && settings.get("health").is_none());
     let mut probe_options = whole.probe_options;

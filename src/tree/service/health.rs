@@ -7,6 +7,7 @@
 //! * `class` is a preset for `every`, taken from the Grid paper. If both are set at different levels, the
 //!   innermost one wins.
 //! * A watchdog is not probed, so `every`, `retry_every`, `timeout` and `misses` do not apply to it.
+//! * A memory mark is independent of the probe, and shares only `every`, `misses`, `start_after` and `action` with it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use woodward_engine::spec::Shutdown;
 
 use super::http_options;
-use crate::plan::probe_options::ProbeOptions;
+use crate::plan::probe_options::{MemoryMark, ProbeOptions};
 use crate::plan::{Check, Health, Probe, Reload};
 use crate::tree::expansion::variables::Variables;
 use crate::tree::keys;
@@ -59,12 +60,30 @@ pub fn read_health(
     let file = file.map(|(path, max_age)| Check::Fresh { path: at(&path), max_age });
     let again = || ready.filter(|probe| probe.repeats()).cloned().map(Check::Probe);
     let check = watchdog.or(file).or_else(|| probe.map(Check::Probe)).or_else(again)?;
-    let class = CLASSES.iter().find(|(name, _)| Some(*name) == table.keyword("class"));
-    let every = table.duration("every").or(class.map(|(_, every)| *every));
     Some(Health {
         check,
-        every: every.unwrap_or(EVERY),
+        every: interval(table),
         timeout: table.duration("timeout").unwrap_or(TIMEOUT),
+        misses: table.integer("misses").unwrap_or(MISSES),
+        start_after: table.duration("start_after").unwrap_or_default(),
+    })
+}
+
+/// Returns the interval between the checks of a `health` table.
+fn interval(table: &DecodedTable) -> Duration {
+    let class = CLASSES.iter().find(|(name, _)| Some(*name) == table.keyword("class"));
+    table.duration("every").or(class.map(|(_, every)| *every)).unwrap_or(EVERY)
+}
+
+/// Returns the memory mark. An inherited mark does not apply to children that have no long-running process of their own.
+fn memory_mark(settings: &DecodedTable) -> Option<MemoryMark> {
+    let table = settings.table("health")?;
+    let TypedValue::Size(bytes) = table.get("memory")? else { return None };
+    let has_process =
+        matches!(settings.keyword("kind"), None | Some("service")) && settings.get("unit").is_none();
+    has_process.then(|| MemoryMark {
+        bytes: *bytes,
+        every: interval(table),
         misses: table.integer("misses").unwrap_or(MISSES),
         start_after: table.duration("start_after").unwrap_or_default(),
     })
@@ -78,15 +97,18 @@ pub fn read_options(
     at: impl Fn(&str) -> PathBuf,
 ) -> Option<Box<ProbeOptions>> {
     let http = |key: &str| {
-        let table = settings.table(key).filter(|table| table.get("http").is_some())?;
+        let table =
+            settings.table(key).filter(|table| table.get("http").or(table.get("corbaloc")).is_some())?;
         Some(http_options::read(table, &at))
     };
-    let mut options = ProbeOptions::default();
-    if matches!(ready, Some(Probe::Http { .. })) {
+    let mut options = ProbeOptions { memory: memory_mark(settings), ..ProbeOptions::default() };
+    let action = settings.table("health").and_then(|table| table.keyword("action"));
+    options.reports_only = action == Some("report") && (health.is_some() || options.memory.is_some());
+    if matches!(ready, Some(Probe::Http { .. } | Probe::Corbaloc(_))) {
         options.ready = http("ready").unwrap_or_default();
     }
     if let Some(health) = health.filter(|health| !matches!(health.check, Check::Watchdog(_))) {
-        if matches!(health.check, Check::Probe(Probe::Http { .. })) {
+        if matches!(health.check, Check::Probe(Probe::Http { .. } | Probe::Corbaloc(_))) {
             options.health = http("health").unwrap_or_else(|| options.ready.clone());
         }
         // An inherited `retry_every` must not slow down a service that is checked more often than that.
@@ -124,6 +146,9 @@ pub fn check_health_table(vars: &mut Variables, written: &Table, settings: &Deco
             report.error(span, format!("`{key}` cannot be \"0ms\""));
         }
     }
+    if let (Some(TypedValue::Size(0)), Some(span)) = (settings.get("memory"), settings.span("memory")) {
+        report.error(span, "`memory` cannot be 0");
+    }
     if let Some(file) = written.entry("file").filter(|_| whole && !written.has("max_age")) {
         report
             .error(file.key_span, "`health.file` needs `max_age`")
@@ -157,7 +182,22 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
     let Some(table) = settings.table("health") else { return };
     let ready = settings.table("ready");
     let again = ready.is_some_and(|ready| keys::repeatable_probes().any(|key| ready.get(key).is_some()));
-    if !again && !table.entries.iter().any(|entry| keys::is_probe(entry.key)) {
+    let mark = memory_mark(settings);
+    if let (Some(mark), Some(TypedValue::Size(max)), Some(span)) =
+        (mark, settings.get("memory_max"), table.span("memory"))
+        && mark.bytes >= *max
+    {
+        vars.report
+            .warning(
+                span,
+                format!(
+                    "{path}: `health.memory` is not below `memory_max`, so the kernel kills the service first"
+                ),
+            )
+            .hint("lower the mark, so that the service can grow while its restart is pending");
+    }
+    if !again && table.get("memory").is_none() && !table.entries.iter().any(|entry| keys::is_probe(entry.key))
+    {
         vars.report
             .error(
                 entry.key_span,
@@ -170,7 +210,8 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
     }
     if let (Some(_), Some(written)) = (table.get("watchdog"), entry.value.table()) {
         for key in ["every", "retry_every", "class", "timeout", "misses"] {
-            if let Some(entry) = written.entry(key) {
+            let times_the_mark = mark.is_some() && matches!(key, "every" | "class" | "misses");
+            if let Some(entry) = written.entry(key).filter(|_| !times_the_mark) {
                 vars.report.error(
                     entry.key_span,
                     format!("{path}: `{key}` has no effect with `watchdog`: no probe is run"),

@@ -1,4 +1,5 @@
-//! Reads and checks the keys `headers`, `ca_file` and `insecure_skip_verify` of an `http` probe.
+//! Reads and checks the keys `headers`, `ca_file` and `insecure_skip_verify` of an `http` probe, and `operation` of a
+//! `corbaloc` probe.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -43,8 +44,15 @@ pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>
     Some(TypedValue::Pairs(headers))
 }
 
-/// Checks the TLS keys of a `ready` or `health` table against its URL and against each other.
+/// Checks the `operation` of a `ready` or `health` table, and its TLS keys against its URL and against each other.
 pub fn check(vars: &mut Variables, table: &DecodedTable) {
+    if let (Some(name), Some(span)) = (table.text("operation"), table.span("operation"))
+        && (name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))
+    {
+        vars.report
+            .error(span, format!("{name:?} is not the name of a CORBA operation"))
+            .hint("write the name without parentheses or arguments, such as \"ping\" or \"_get_state\"");
+    }
     let ca_file = table.span("ca_file");
     let skip = table.span("insecure_skip_verify").filter(|_| table.boolean("insecure_skip_verify"));
     if table.text("http").is_some_and(|url| url.starts_with("http://")) {
@@ -67,5 +75,6 @@ pub fn read(table: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> HttpOptions {
         },
         ca_file: table.text("ca_file").map(|path| at(&path)),
         skip_verify: table.boolean("insecure_skip_verify"),
+        operation: table.text("operation"),
     }
 }

@@ -13,6 +13,7 @@ pub(super) mod http_options;
 pub mod resources;
 pub mod sandbox;
 pub(super) mod schedule;
+pub(super) mod scheduling;
 pub mod sockets;
 pub mod unit;
 pub(super) mod worker;

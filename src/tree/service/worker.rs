@@ -15,6 +15,7 @@ use super::health;
 use super::resources::{self, Resources};
 use super::sandbox::Sandbox;
 use super::schedule;
+use super::scheduling;
 use super::sockets;
 use crate::plan::programs::{self, DEFAULT_PATH, Executor};
 use crate::plan::{
@@ -115,6 +116,7 @@ pub fn worker(
         sockets::worker(reader, own, &settings, &plan, mode);
         plan.identity.limits.extend(resources::substitutes(&plan));
         advice::worker(&mut reader.vars.report, own, &settings, &plan, mode);
+        scheduling::check(&mut reader.vars.report, own, &settings, &plan);
         paths::advise(&mut reader.vars, own, &settings, &plan);
     }
     plan.runbook = read_runbook(&mut reader.vars, own, &settings, &path);
@@ -356,6 +358,7 @@ fn identity(settings: &DecodedTable) -> Identity {
             .text("cpu_affinity")
             .and_then(|text| quantities::cpus(&text).ok())
             .unwrap_or_default(),
+        scheduling: scheduling::read(settings),
     }
 }
 

@@ -59,6 +59,13 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
         let text = "it has `limit.min_uptime`, and systemd cannot treat a short run as a failed start; the modes auto and supervised can".to_owned();
         return Err(Error::Impossible { path: node.path.clone(), text });
     }
+    for node in &layout.nodes {
+        let (NodeKind::Worker(worker) | NodeKind::Template(worker)) = &node.kind else { continue };
+        if let Some(why) = plan.workers.get(worker.key.0 as usize).and_then(super::readiness::needs_daemon) {
+            let text = format!("{why}; the modes auto and supervised can");
+            return Err(Error::Impossible { path: node.path.clone(), text });
+        }
+    }
     let mut rendering = Rendering::default();
     for at in 0..layout.nodes.len() {
         render_node(plan, options, &layout, at, &mut rendering);

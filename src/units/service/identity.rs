@@ -37,6 +37,7 @@ impl Writer<'_> {
             let cpus = show_cpus(&identity.cpu_affinity);
             self.set("CPUAffinity", cpus, "cpu_affinity", "The CPUs on which the service may run.");
         }
+        self.add_scheduling();
         let oom = identity.oom_score_adjust;
         if let Some(oom) = oom.filter(|oom| *oom >= 0 || !self.omit_in_user_scope("oom_score_adjust")) {
             self.set(
@@ -66,6 +67,39 @@ impl Writer<'_> {
                 ("", "The working directory.")
             };
             self.set("WorkingDirectory", format!("{may_miss}{value}"), "working_directory", rule);
+        }
+    }
+
+    /// Writes the CPU and I/O scheduling. A user manager gets these lines too, because it fails the start if Linux refuses them.
+    fn add_scheduling(&mut self) {
+        let scheduling = self.plan.identity.scheduling;
+        if let Some(cpu) = scheduling.cpu {
+            self.set(
+                "CPUSchedulingPolicy",
+                cpu.policy_name(),
+                "cpu_scheduling_policy",
+                "The CPU scheduling policy.",
+            );
+            if cpu.is_real_time() {
+                let rule = "The real-time priority.";
+                self.set("CPUSchedulingPriority", cpu.priority.to_string(), "cpu_scheduling_priority", rule);
+            }
+            if cpu.reset_on_fork {
+                let rule = "New processes and threads do not inherit a real-time policy.";
+                self.set("CPUSchedulingResetOnFork", "yes", "cpu_scheduling_reset_on_fork", rule);
+            }
+        }
+        if let Some(io) = scheduling.io {
+            self.set(
+                "IOSchedulingClass",
+                io.class_name(),
+                "io_scheduling_class",
+                "The I/O scheduling class.",
+            );
+            if let Some(priority) = io.priority {
+                let rule = "The I/O priority within the class.";
+                self.set("IOSchedulingPriority", priority.to_string(), "io_scheduling_priority", rule);
+            }
         }
     }
 

@@ -3,7 +3,8 @@
 use crate::tree::{self, keys::samples};
 use crate::units::{self, Mode, Options};
 
-/// The keys that do not affect how a unit runs. Only woodward shows a `runbook`. External children and `limit.min_uptime` are refused as native units,
+/// The keys that do not affect how a unit runs. Only woodward shows a `runbook`.
+/// External children, `health.memory` and `limit.min_uptime` are refused as native units,
 /// the deviation of `max_size` also covers `keep`, and the other keys are resolved when the tree is planned.
 const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "each",
@@ -12,6 +13,8 @@ const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "runbook",
     "lost_timeout",
     "ready.service",
+    "ready.device",
+    "health.memory",
     "limit.min_uptime",
     "output.keep",
     "stderr.keep",

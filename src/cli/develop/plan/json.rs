@@ -65,6 +65,7 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
                 if let Some(external) = planned.and_then(External::of) {
                     entry["external"] = json!(true);
                     external.provider.into_iter().for_each(|path| entry["provider"] = json!(path));
+                    external.device.into_iter().for_each(|path| entry["device"] = json!(path));
                 }
                 entry["ready_when"] = json!(ready_when(planned, child, &plan.secrets));
                 entry["console"] = json!(planned.is_some_and(|planned| planned.console.is_some()));

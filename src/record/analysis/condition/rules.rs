@@ -353,6 +353,9 @@ fn lost_provider(row: &Row) -> Option<Verdict> {
 
 fn failing_checks(row: &Row) -> Option<Verdict> {
     let health = row.health.as_ref()?;
+    if let Some(reading) = health.above_memory_mark() {
+        return Some(Verdict::new(Degraded, format!("Its {reading}.")));
+    }
     let (count, what) = match health.not_run() {
         0 => (health.failing(), "failed"),
         count => (count, "could not be run"),

@@ -35,6 +35,14 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
         if let Some(not) = describe_blocker(known, row) {
             return format!("{path} {not}");
         }
+        if let Some(health) = row.health.as_ref().filter(|_| row.state == State::Up) {
+            if let Some(reading) = health.above_memory_mark() {
+                return format!("{path} is running, but its {reading}");
+            }
+            if health.failing() > 0 && row.restarts == 0 {
+                return format!("{path} is running, but fails its health check: {}", health.why());
+            }
+        }
         let calm = row.state == State::Up && row.restarts == 0;
         if calm
             && chain.own_events().all(|fact| !fact.is(FactKind::Ended))

@@ -13,6 +13,7 @@
 //! * systemd skips `ExecStop=` after a watchdog failure, so this process runs the stop command (`$WOODWARD_STOP_SCRIPT`).
 //! * The unit needs no `WatchdogSec=`, so the service gets no `WATCHDOG_USEC` that it could mistake for its
 //!   own.
+//! * A check that only reports never arms the watchdog.
 //! * The watchdog is not triggered while the unit is stopping, because a service that is shutting down need
 //!   not respond.
 
@@ -48,7 +49,10 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         return arm_watchdog(prober, health.start_after, every).await;
     }
     let detection_time = health.start_after + health.every * health.misses + health.timeout + LEEWAY;
-    prober.notify(&format!("WATCHDOG_USEC={}", detection_time.as_micros()));
+    let (reports_only, mut is_reported) = (prober.options.reports_only, false);
+    if !reports_only {
+        prober.notify(&format!("WATCHDOG_USEC={}", detection_time.as_micros()));
+    }
     let mut watch = Watch::new(health, std::process::id(), clock::now()).retrying(prober.options.retry_every);
     let last_observation = LastObservation::default();
     let mut open: Option<(u32, CheckFuture<'_>)> = None;
@@ -99,10 +103,21 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         for action in actions {
             match action {
                 WatchAction::StartCheck(n) => {
-                    open = Some((n, start_check(&health.check, &prober.options.health, &last_observation)))
+                    open = Some((
+                        n,
+                        start_check(
+                            &health.check,
+                            &prober.options.health,
+                            &last_observation,
+                            prober.main_pid(),
+                        ),
+                    ))
                 }
                 WatchAction::CancelCheck => open = None,
                 WatchAction::Passed => {
+                    if std::mem::take(&mut is_reported) {
+                        print_stderr("<5>its health check succeeds again");
+                    }
                     if !why.is_empty() {
                         why.clear();
                         prober.notify("STATUS=");
@@ -115,6 +130,11 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                 }
                 WatchAction::Starved(figures) => {
                     print_stderr(format_args!("{FAILING_PREFIX}{why}; starved, one grace period: {figures}"))
+                }
+                WatchAction::Unhealthy if reports_only => {
+                    if !std::mem::replace(&mut is_reported, true) {
+                        print_stderr(format_args!("<4>unhealthy: {why}; it keeps running"));
+                    }
                 }
                 WatchAction::Unhealthy => {
                     if trigger_watchdog(prober, &why, health.misses).await.is_break() {
@@ -243,10 +263,11 @@ fn start_check<'a>(
     check: &'a Check,
     options: &'a HttpOptions,
     last_observation: &'a LastObservation,
+    main_pid: Option<i32>,
 ) -> CheckFuture<'a> {
     Box::pin(async move {
         match check {
-            Check::Probe(probe) => probe_once(probe, options).await,
+            Check::Probe(probe) => probe_once(probe, options, main_pid).await,
             Check::Fresh { path, max_age } => still_fresh(path, *max_age, last_observation).await,
             Check::Watchdog(_) => Ok(()),
         }
@@ -291,10 +312,10 @@ mod tests {
         let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
         let check = Check::Fresh { path: beat.path().to_owned(), max_age: minute };
         let last_observation = LastObservation::default();
-        assert_eq!(start_check(&check, &HttpOptions::default(), &last_observation).await, Ok(()));
+        assert_eq!(start_check(&check, &HttpOptions::default(), &last_observation, None).await, Ok(()));
         let written = beat.as_file().metadata().unwrap().modified().unwrap();
         beat.as_file().set_modified(written - hour).unwrap();
         last_observation.set_forward(hour);
-        assert_eq!(start_check(&check, &HttpOptions::default(), &last_observation).await, Ok(()));
+        assert_eq!(start_check(&check, &HttpOptions::default(), &last_observation, None).await, Ok(()));
     }
 }

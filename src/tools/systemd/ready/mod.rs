@@ -126,6 +126,9 @@ struct ReadinessArgs {
     /// Accept any server certificate
     #[arg(long, requires = "http", conflicts_with = "ca_file")]
     insecure_skip_verify: bool,
+    /// Call this operation on the CORBA object, instead of only locating it
+    #[arg(long, value_name = "NAME", requires = "corbaloc")]
+    operation: Option<String>,
     /// Require the file to contain this text
     #[arg(long, value_name = "TEXT", requires = "file")]
     contains: Option<String>,
@@ -173,6 +176,12 @@ struct HealthArgs {
     /// Like --insecure-skip-verify, for health checks
     #[arg(long, requires = "health_http", conflicts_with = "health_ca_file")]
     health_insecure_skip_verify: bool,
+    /// Like --operation, for health checks
+    #[arg(long, value_name = "NAME", requires = "health_corbaloc")]
+    health_operation: Option<String>,
+    /// Have systemd stop an unhealthy service, or only report it in the journal and the unit's status
+    #[arg(long, value_name = "ACTION", default_value = "restart", value_parser = ["restart", "report"], conflicts_with = "watchdog")]
+    health_action: String,
     /// Maximum age of the --health-file
     #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
     max_age: Option<Duration>,
@@ -251,11 +260,19 @@ fn probe_options(ready: &ReadinessArgs, checks: &HealthArgs) -> Result<ProbeOpti
     let http =
         |variables: &[String], ca_file: &Option<PathBuf>, skip_verify| -> Result<HttpOptions, Failure> {
             let headers = variables.iter().map(header).collect::<Result<_, _>>()?;
-            Ok(HttpOptions { headers, ca_file: ca_file.clone(), skip_verify })
+            Ok(HttpOptions { headers, ca_file: ca_file.clone(), skip_verify, operation: None })
         };
     Ok(ProbeOptions {
-        ready: http(&ready.header_from, &ready.ca_file, ready.insecure_skip_verify)?,
-        health: http(&checks.health_header_from, &checks.health_ca_file, checks.health_insecure_skip_verify)?,
+        ready: HttpOptions {
+            operation: ready.operation.clone(),
+            ..http(&ready.header_from, &ready.ca_file, ready.insecure_skip_verify)?
+        },
+        health: HttpOptions {
+            operation: checks.health_operation.clone(),
+            ..http(&checks.health_header_from, &checks.health_ca_file, checks.health_insecure_skip_verify)?
+        },
+        reports_only: checks.health_action == "report",
+        memory: None,
         retry_every: checks.retry_every.filter(|time| *time < checks.every),
     })
 }

@@ -59,6 +59,10 @@ fn exited_message(pid: Option<i32>) -> String {
 }
 
 impl Prober {
+    pub(super) fn main_pid(&self) -> Option<i32> {
+        self.main.as_ref().map(Process::pid)
+    }
+
     /// Returns the file descriptors that must stay open in the sidecar.
     pub(super) fn descriptors(&self) -> Vec<RawFd> {
         let main = self.main.as_ref().map(Process::descriptor);
@@ -147,19 +151,33 @@ impl Prober {
                 poll_until_ready(ATTEMPT_TIMEOUT, attempt, on_failure).await;
             }
             (Some(probe @ Probe::Exec(_)), _) => {
-                poll_until_ready(COMMAND_TIMEOUT, || probe_once(probe, &self.options.ready), on_failure).await
+                poll_until_ready(
+                    COMMAND_TIMEOUT,
+                    || probe_once(probe, &self.options.ready, self.main_pid()),
+                    on_failure,
+                )
+                .await
             }
             (Some(probe), _) => {
-                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(probe, &self.options.ready), on_failure).await
+                poll_until_ready(
+                    ATTEMPT_TIMEOUT,
+                    || probe_once(probe, &self.options.ready, self.main_pid()),
+                    on_failure,
+                )
+                .await
             }
         }
     }
 }
 
-/// Runs a probe once.
-pub(super) async fn probe_once(probe: &Probe, options: &HttpOptions) -> Result<(), NotReady> {
+/// Runs a probe once. A command gets `main_pid` as `MAINPID`.
+pub(super) async fn probe_once(
+    probe: &Probe,
+    options: &HttpOptions,
+    main_pid: Option<i32>,
+) -> Result<(), NotReady> {
     match probe {
-        Probe::Exec(command) => sidecar::run(command).await.map_err(NotReady::new),
+        Probe::Exec(command) => sidecar::run_probe(command, main_pid).await.map_err(NotReady::new),
         _ => match readiness::try_network_probe(probe, options).await {
             Some(answer) => answer,
             None => Err(NotReady::new("the probe cannot be run".to_owned())),

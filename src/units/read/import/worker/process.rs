@@ -8,6 +8,7 @@ use super::run::DIRECTORIES;
 use super::{Assignment, ServiceImporter};
 use crate::plan::credentials;
 use crate::plan::sandbox::CAPABILITIES;
+use crate::plan::scheduling::{CpuScheduling, IoScheduling};
 use crate::tree::write::{list, string, table};
 use crate::units::read::text::BLANKS;
 use crate::units::read::values;
@@ -34,6 +35,7 @@ impl ServiceImporter<'_> {
             }
         }
         self.import_cpu_affinity();
+        self.import_scheduling();
         if let Some(directory) = self.take("WorkingDirectory") {
             if directory.value.starts_with('-') && !self.generated {
                 self.ledger.remark(directory, "in a tree, the start fails if the directory is missing");
@@ -89,6 +91,37 @@ impl ServiceImporter<'_> {
         }
         if !all.is_empty() {
             self.set("cpu_affinity", string(&quantities::show_cpus(&Vec::from_iter(all))));
+        }
+    }
+
+    fn import_scheduling(&mut self) {
+        let number = |max: u8| move |text: &str| text.parse::<u8>().ok().filter(|number| *number <= max);
+        let cpu = self.take_parsed("CPUSchedulingPolicy", |name| CpuScheduling::new(name, None, false));
+        if let Some(cpu) = cpu {
+            self.set("cpu_scheduling_policy", string(cpu.policy_name()));
+        }
+        if !cpu.is_some_and(CpuScheduling::is_real_time) {
+            self.note("CPUSchedulingPriority", "only the policies fifo and rr have priorities");
+        } else if let Some(priority) = self.take_parsed("CPUSchedulingPriority", number(99)) {
+            self.set("cpu_scheduling_priority", priority.max(1).to_string());
+        }
+        if self.take_parsed("CPUSchedulingResetOnFork", values::boolean) == Some(true) {
+            self.set("cpu_scheduling_reset_on_fork", "true");
+        }
+        let io = self.take_parsed("IOSchedulingClass", |name| match name {
+            "1" => IoScheduling::new("realtime", None),
+            // systemd treats the class `none` as best-effort.
+            "none" | "0" | "2" => IoScheduling::new("best-effort", None),
+            "3" => IoScheduling::new("idle", None),
+            _ => IoScheduling::new(name, None),
+        });
+        if let Some(io) = io {
+            self.set("io_scheduling_class", string(io.class_name()));
+        }
+        if io.is_some_and(|io| io.priority.is_none()) {
+            self.note("IOSchedulingPriority", "the class idle has no priorities");
+        } else if let Some(priority) = self.take_parsed("IOSchedulingPriority", number(7)) {
+            self.set("io_scheduling_priority", priority.to_string());
         }
     }
 
