@@ -292,6 +292,7 @@ fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
     Ok(running::rollback::Args {
         tree: operands.pop(),
         to: line.text("to"),
+        rollout: None,
         dry_run: line.has("dry-run"),
         message: line.text("message"),
         no_wait: line.has("no-wait"),

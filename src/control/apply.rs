@@ -11,7 +11,7 @@ use woodward_engine::Reply;
 use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
-use super::revisions::{parse_terms, problem, refused, resolve_tree, respond, runtime};
+use super::revisions::{parse_terms, problem, refused, resolve_tree, respond, runtime, take_rollout};
 use super::server::{Peer, ServerState, resolve_one};
 use crate::runtime::apply::{Operation, Refused, Wanted};
 use crate::runtime::changes::{Following, Outcome, Terms, Update};
@@ -22,7 +22,7 @@ fn usage(why: &str) -> Problem {
     Problem::with_code(Code::Usage, format!("cannot apply: {why}"))
 }
 
-/// `POST /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&tree=&remove=&rollback=&timeout=&dry_run=&expect=&no_wait=`.
+/// `POST /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&tree=&remove=&rollback=&rollout=&timeout=&dry_run=&expect=&no_wait=`.
 pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -36,8 +36,9 @@ pub(super) async fn apply<H: DaemonApi>(
     let (rollback, save, undo) = (params.flag("rollback")?, params.flag("save")?, params.flag("undo")?);
     let unset: Vec<String> = params.take_prefixed("unset").into_iter().map(|(name, _)| name).collect();
     let (tree, remove) = (params.take("tree"), params.take("remove"));
+    let rollout = take_rollout(&mut params)?;
     let (mut terms, wait) = parse_terms(&peer, params)?;
-    terms.rollback = rollback;
+    (terms.rollback, terms.rollout) = (rollback, rollout);
     if rollback && !wait {
         return Err(usage(
             "`rollback` cannot be combined with `no_wait`, because a rollback depends on the result",

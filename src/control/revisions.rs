@@ -58,16 +58,18 @@ pub(super) fn resolve_tree(daemon: &impl DaemonApi, name: Option<&str>) -> Resul
     })
 }
 
-/// `GET /v1/revisions?tree=&number=`.
+/// `GET /v1/revisions?tree=&number=&removed=`.
 pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
 ) -> Result<Response, Problem> {
     let (name, number) =
         (params.take("tree"), params.parsed("number", "a number", |text| text.parse().ok())?);
+    let with_removed = params.flag("removed")?;
     params.finish()?;
     let runtime = runtime(&server.daemon)?;
     let trees = match name {
+        None if number.is_none() && with_removed => runtime.trees_with_revisions(),
         None if number.is_none() => {
             server.daemon.heads().iter().map(|plan| plan.tree.id.to_string()).collect()
         }
@@ -88,7 +90,7 @@ pub(super) async fn list<H: DaemonApi>(
     Ok(json(StatusCode::OK, &all))
 }
 
-/// `POST /v1/rollback?tree=&to=&timeout=&dry_run=&expect=&no_wait=`.
+/// `POST /v1/rollback?tree=&to=&rollout=&timeout=&dry_run=&expect=&no_wait=`.
 pub(super) async fn roll_back<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -96,10 +98,19 @@ pub(super) async fn roll_back<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let (name, to) =
         (params.take("tree"), params.parsed("to", "the number of a revision", |text| text.parse().ok())?);
+    let rollout = take_rollout(&mut params)?;
     let (terms, wait) = parse_terms(&peer, params)?;
+    let terms = Terms { rollout, ..terms };
     let tree = resolve_tree(&server.daemon, name.as_deref())?;
     let following = runtime(&server.daemon)?.submit(Operation::Rollback { tree, to }, terms.clone());
     respond(server.daemon, following, terms, wait).await
+}
+
+pub(super) fn take_rollout(params: &mut Params) -> Result<Option<String>, Problem> {
+    params.parsed("rollout", "up to 64 letters, digits and hyphens", |text| {
+        let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        (is_plain && (1..=64).contains(&text.len())).then(|| text.to_owned())
+    })
 }
 
 /// Parses the parameters that all changes have. Also returns whether the client waits for the outcome.

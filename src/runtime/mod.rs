@@ -273,13 +273,17 @@ impl Handle {
         use crate::record::condition::{ExternalStatus, Externals, json_array};
         let external = |worker: &running_plan::WorkerRef| {
             let provider = worker.external()?.provider.clone();
-            Some((worker.path.to_string(), ExternalStatus { external: true, provider, runbook: None }))
+            Some((
+                worker.path.to_string(),
+                ExternalStatus { external: true, provider, ..ExternalStatus::default() },
+            ))
         };
         let mut externals: Externals =
             self.plans.load().iter().flat_map(|plan| &plan.workers).filter_map(external).collect();
         for (path, link) in self.runbooks() {
             externals.entry(path).or_default().runbook = Some(link);
         }
+        self.add_revisions(&mut externals);
         let dropped = |path: &str| self.record().dropped(path);
         if self.clock_jump().is_some() {
             let view = self.view();

@@ -424,7 +424,7 @@ fn a_node_that_never_reached_etcd_can_be_shut_down() {
     let refused = node.client(&["start", "g"]);
     let why = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
-        why.contains("cannot find g here: g: on no node") && why.contains("woodward cluster why g"),
+        refused.status.code() == Some(75) && why.contains("has not read the cluster state from etcd yet"),
         "{why}"
     );
     let ended = node.client(&["shutdown"]);

@@ -72,11 +72,18 @@ fn a_directory_has_a_file_for_each_host_and_a_rollback_restores_the_old_file() {
 
     write(&operator.bed, "trees/c/t.toml", &good);
     let ran = operator.run(1, &["apply", "trees", "-H", "all", "--rollback", "--json"]);
-    assert_eq!(ran.results(), "a done, b failed, c skipped");
-    assert_eq!(hosts.each_ref().map(|host| host.read("tree.toml")), [&good, OLD, OLD]);
+    assert_eq!(ran.results(), "a undone, b failed, c skipped");
+    assert_eq!(hosts.each_ref().map(|host| host.read("tree.toml")), [OLD; 3]);
+    assert_eq!(hosts[0].row("t")["revision"], 3);
 
-    let ran = operator.run(1, &["apply", "trees/b/t.toml", "-H", "b"]);
-    ran.shows("a rollback would leave the new files installed on b").shows("apply PREVIOUS_FILE -H b");
+    // Without `--rollback`, the operator decides. The third host was not reached, and must not go back.
+    operator.run(1, &["apply", "trees", "-H", "all"]).shows("go back with woodward rollback -H all");
+    operator.run(0, &["status", "-H", "all"]).shows("the last rollout is live on a, but has failed on b");
+    assert_eq!(
+        operator.run(0, &["apply", "--undo", "-H", "all", "--json"]).results(),
+        "a done, b done, c skipped"
+    );
+    assert_eq!(hosts.each_ref().map(|host| host.read("tree.toml")), [OLD; 3]);
 }
 
 /// Returns a tree whose migration waits for the file `RELEASE.go`, and whose service waits for `RELEASE.ready` or `RELEASE.crash`.
@@ -200,9 +207,9 @@ fn a_rollback_compares_hosts_by_digest() {
 
     // The rollout of v3 has reached only the first host, so the second must not go back to v1.
     deploy("v3", "a");
-    operator
-        .run(64, &["rollback", "-H", "all"])
-        .shows(&format!("a would run digest {digest}, but b would run"));
+    operator.run(0, &["status", "-H", "all"]).shows("t differs between hosts that had the same revision");
+    let plan = operator.run(0, &["rollback", "-H", "all", "--dry-run"]);
+    plan.shows("a skipped the check passed").shows("b skipped the last rollout did not change this host");
     operator.run(64, &["rollback", "-H", "all", "--to", "2"]).shows("--digest");
     operator.run(64, &["rollback", "-H", "all", "--digest", "0123456789abcdef"]).shows("no revision");
     operator.run(64, &["rollback", "other", "-H", "all"]).shows("none of the hosts runs this tree");

@@ -3,8 +3,11 @@
 mod apply;
 mod changes;
 mod consoles;
+mod groups;
+mod logins;
 mod order;
 mod queries;
+mod rollouts;
 pub mod ssh;
 
 /// A tree with one service that prints a line.

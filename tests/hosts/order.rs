@@ -5,7 +5,7 @@ use crate::support::bed::Bed;
 use crate::support::etcd::Etcd;
 use crate::support::wait;
 
-const CENTRAL: &str = r#"
+pub(super) const CENTRAL: &str = r#"
 id = "acs"
 [failover]
 nodes = ["gas01", "gas02"]
@@ -16,7 +16,7 @@ id      = "manager"
 command = "sleep 1000"
 "#;
 
-const ANTENNA: &str = r#"
+pub(super) const ANTENNA: &str = r#"
 id = "antenna"
 [[child]]
 id    = "manager"
@@ -27,7 +27,7 @@ id      = "container"
 command = "sleep 1000"
 "#;
 
-fn node(operator: &Operator, etcd: &Etcd, name: &str, tree: &str) -> Bed {
+pub(super) fn node(operator: &Operator, etcd: &Etcd, name: &str, tree: &str) -> Bed {
     let mut host = Bed::new();
     host.settings(&format!("node = \"{name}\"\netcd = \"{}\"\n", etcd.url(0)));
     let file = host.write("acs.toml", tree);
@@ -37,7 +37,7 @@ fn node(operator: &Operator, etcd: &Etcd, name: &str, tree: &str) -> Bed {
     host
 }
 
-fn is_up(host: &Bed, path: &str) -> bool {
+pub(super) fn is_up(host: &Bed, path: &str) -> bool {
     host.status().iter().any(|row| row["path"] == path && row["state"] == "up")
 }
 
@@ -114,7 +114,12 @@ fn a_standby_detaches_and_reports_lost_quorum() {
         });
     }
     let ran = operator.run(0, &["status", "-H", "central"]);
-    ran.shows("gas02 unknown - acs cannot run here: no quorum");
+    ran.shows("gas02 unknown - 1").shows("acs cannot run here: no quorum");
+    gas01.wait("the service to be killed", |host| host.state("acs") == "stopped");
+    for path in ["acs", "acs/manager"] {
+        let why = operator.run(0, &["why", path, "-H", "gas01"]);
+        assert!(!why.shows("because this node lost its lease").stdout.contains("on request"), "{why:?}");
+    }
     operator.run(1, &["start", "-H", "central"]).shows("gas01 failed cannot start acs: no quorum");
     gas02.client_ok(&["shutdown"]);
 }

@@ -64,7 +64,7 @@ fn a_host_without_a_usable_woodward_gets_a_clear_message() {
         .shows("old unknown cannot reach old: its woodward is too old");
     let idle = Bed::new();
     operator.add("idle", &idle);
-    operator.run(69, &["status", "-H", "idle,bare"]).shows("idle stopped - woodward is not running");
+    operator.run(69, &["status", "-H", "idle,bare"]).shows("idle stopped - - woodward is not running");
 
     let silent = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     operator.configure("silent", &format!("Port {}", silent.local_addr().expect("it is bound").port()));

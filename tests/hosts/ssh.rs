@@ -17,7 +17,7 @@ use crate::support::wait;
 pub struct Operator {
     pub bed: Bed,
     sshd: Child,
-    port: u16,
+    pub port: u16,
 }
 
 /// The exit code and the output of a command.

@@ -128,7 +128,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
     Ok(Code::Done)
 }
 
-fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
+pub(super) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
     let subject =
         if request.selection.all { "all trees".to_owned() } else { request.selection.paths.join(", ") };
     let wait = WaitMonitor::start(&format!("{} {subject}", request.command), &args.timeout);

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use super::act::{
-    ChildRequest, RequestArgs, check_template_selection, parse_template_argument, send_request,
-};
+use super::act::{ChildRequest, RequestArgs, check_template_selection, parse_template_argument, send_all};
 use super::selection::Selection;
+use crate::cli::deploy::cluster::start_unplaced_group;
+use crate::util::report::{self, Code};
 
 /// Start services and wait until they are ready
 #[derive(clap::Args)]
@@ -24,5 +24,12 @@ pub fn run(args: Args) -> ExitCode {
     if let Err(failure) = check_template_selection(&args.who, &args.args) {
         return failure.report();
     }
-    send_request(&args.request, &ChildRequest { command: "start", selection: &args.who, query: args.args })
+    let request = ChildRequest { command: "start", selection: &args.who, query: args.args };
+    report::end(send_all(&args.request, &request).or_else(|failure| match args.who.paths.as_slice() {
+        // A daemon has no row for a failover group that it has never run.
+        [group] if failure.code == Code::Usage && request.query.is_empty() => {
+            start_unplaced_group(group, args.request).unwrap_or(Err(failure))
+        }
+        _ => Err(failure),
+    }))
 }

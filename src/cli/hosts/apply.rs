@@ -1,24 +1,20 @@
 //! `apply -H`: sends each host its files, checks them on all hosts, and only then applies them host by host.
-//! `rollback -H` is checked and carried out in the same way.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use super::change::{Change, Step, print_output};
-use super::invocation::Invocation;
-use super::revisions;
-use super::site::{Running, Site, concurrently};
+use super::change::{Change, Step};
+use super::rollout::{self, Planned};
+use super::site::{Site, Surveyed};
+use super::{revisions, rollback};
 use crate::control::hosts::bundle::Bundle;
-use crate::control::hosts::protocol::{Request, Survey};
-use crate::control::message::Problem;
+use crate::control::hosts::protocol::{Preview, Query, Request, Revert, Survey};
 use crate::daemon::trees::{literal_tree_id, variable};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::report::{Code, Failure};
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
-    let is_rollback = site.invocation.command == "rollback";
-    let names_tree = is_rollback || site.invocation.has("undo");
-    let source = site.invocation.arguments.first().filter(|_| !names_tree).map(Path::new);
+    let is_undo = site.invocation.has("undo");
+    let source = site.invocation.arguments.first().filter(|_| !is_undo).map(Path::new);
     if let Some((source, Err(error))) = source.map(|source| (source, source.metadata())) {
         let why = crate::tree::describe_io_error(&error);
         return Err(Failure::new(Code::Config, format!("cannot read {}: {why}", source.display()))
@@ -32,106 +28,96 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             "install the files on the hosts first, and then run both the dry run and the apply without FILE",
         ));
     }
-    let hosts =
-        if names_tree { revisions::survey(site).await? } else { site.survey(&site.query(&[])).await? };
-    let mut targets =
-        if is_rollback { revisions::rollback_targets(site, &hosts).await? } else { BTreeMap::new() };
-    let mut change = Change::new(site, &hosts);
-    let mut checks = Vec::new();
-    for (number, host) in hosts.iter().enumerate() {
-        let Ok((link, survey)) = &host.answer else { continue };
-        if names_tree && revisions::lacks_tree(site, host) {
-            change.skip(number, "no such tree runs on this host");
-            continue;
-        }
-        let invocation = match targets.remove(&host.name) {
-            None => site.invocation.clone(),
-            Some(Ok(revision)) => site.invocation.clone().with("to", Some(revision.to_string())),
-            Some(Err(problem)) => {
-                change.fail(number, problem);
-                continue;
-            }
-        };
-        let steps = steps(site, invocation, source, &host.name, survey)?;
-        if steps.is_empty() {
-            change.skip(number, "the directory has no file for this host");
-            continue;
-        }
-        let (name, link) = (host.name.clone(), link.clone());
-        checks.push(async move {
-            let mut text = String::new();
-            for (check, _) in &steps {
-                let (more, problem) = Running::start(&name, &link, check).await.finish().await;
-                text += &more;
-                if let Some(problem) = problem {
-                    return (number, text, Err(problem));
-                }
-            }
-            (number, text, Ok::<_, Problem>(steps))
-        });
+    let hosts = revisions::survey(site).await?;
+    // Each host has another last apply, so undoing that one would leave the site mixed.
+    if is_undo && !site.is_single && !site.invocation.has("expect") && rollout::last(site, &hosts).is_some() {
+        return rollback::of_surveyed(site, &hosts).await;
     }
-    if let Some(source) = source.filter(|_| checks.is_empty() && !change.has_problem()) {
+    let mut planned = Vec::new();
+    for (number, host) in hosts.iter().enumerate().filter(|(_, host)| !revisions::lacks_tree(site, host)) {
+        if let Some(survey) = host.survey() {
+            planned.extend(steps(site, source, number, &host.name, survey)?);
+        }
+    }
+    let hosts = rollout::preview(site, &hosts, &planned).await;
+    let mut change = Change::new(site, &hosts);
+    if let Some(source) = source.filter(|_| planned.is_empty() && !change.has_problem()) {
         return Err(Failure::usage(format!(
             "cannot apply {}: it has no file for any of the hosts",
             source.display()
         ))
         .hint("put each host's tree files into a subdirectory that has the host's name"));
     }
-    let is_dry = site.invocation.has("dry-run");
-    for (number, text, checked) in concurrently(checks.into_iter()).await {
-        // Without files, the check prints the same forecast as the apply.
-        if is_dry || source.is_some() {
-            print_output(&hosts[number].name, &text, site.json);
-        }
-        match checked {
-            Ok(_) if is_dry => change.skip(number, "the check passed; this is a dry run"),
-            Ok(steps) => {
-                for (_, step) in steps {
-                    // A standby node cannot try a file, so it gets only files that worked on the group's node.
-                    let is_late = hosts[number].survey().is_some_and(|survey| is_standby(survey, &step));
-                    change.add(usize::from(is_late), number, step);
-                }
-            }
-            Err(problem) => change.fail(number, problem),
+    let why_idle =
+        if is_undo { "no such tree runs on this host" } else { "the directory has no file for this host" };
+    (0..hosts.len()).for_each(|number| change.skip(number, why_idle));
+    let id = (!is_undo && !site.invocation.has("remove")).then(|| rollout::identify(site, &hosts));
+    for one in &mut planned {
+        let has_revisions = hosts[one.host].survey().is_some_and(|survey| survey.revisions.is_some());
+        if let (Some(id), true, Request::Run(command) | Request::Apply(_, command)) =
+            (&id, has_revisions, &mut one.step.request)
+        {
+            command.args.insert(1, format!("--rollout={id}"));
         }
     }
-    if is_dry || change.has_problem() && !site.keep_going {
-        return Ok(change.finish("nothing was changed, because the check did not pass on every host"));
+    // Without files, the check prints the same forecast as the apply.
+    let prints_checks = source.is_some() || site.invocation.has("dry-run");
+    rollout::schedule(site, &hosts, planned, &mut change, false, prints_checks).await;
+    if site.invocation.has("dry-run") || change.has_problem() && !site.keep_going {
+        return Ok(change.finish(rollout::CHECK_FAILED));
     }
-    Ok(change.run(site.parallel.unwrap_or(1)).await)
+    let mut outcome = change.execute(site.parallel.unwrap_or(1), site.keep_going).await;
+    let rolls_back = site.invocation.has("rollback") && !site.keep_going && change.has_problem();
+    if let Some(id) = id.filter(|_| rolls_back && outcome.is_ok()) {
+        let query = Query { with_rows: true, with_revisions: true, ..site.query(&[]) };
+        let now = site.survey_again(&hosts, |_| query.clone()).await;
+        // A lost connection or a later deploy says nothing against the release.
+        let is_definite = change.problems().any(|problem| problem.code != Code::TryAgain.number());
+        if is_definite || failures(&now, &id) > failures(&hosts, &id) {
+            outcome = rollback::after_failure(site, &now, &id, &mut change).await.and(outcome);
+        }
+    }
+    Ok(change.conclude(outcome))
 }
 
-/// Returns whether the step is about failover groups, and the host runs none of them.
-fn is_standby(survey: &Survey, step: &Step) -> bool {
-    let id = match &step.request {
-        Request::Apply(bundle, _) => bundle.id.as_deref(),
-        _ => None,
-    };
-    let groups = || survey.groups.iter().filter(|group| id.is_none_or(|id| group.name == id));
-    groups().next().is_some() && !groups().any(|group| survey.owns(group))
+/// Counts the revisions of a rollout that have failed.
+fn failures(hosts: &[Surveyed], id: &str) -> usize {
+    let all = super::site::surveys(hosts).flat_map(|survey| survey.revisions.iter().flatten());
+    all.filter(|it| it.rollout.as_deref() == Some(id) && matches!(it.state.as_str(), "failed" | "refused"))
+        .count()
 }
 
 /// Returns the check and the apply of each tree file for a host.
 fn steps(
     site: &Site,
-    invocation: Invocation,
     source: Option<&Path>,
+    number: usize,
     host: &str,
     survey: &Survey,
-) -> Result<Vec<(Request, Step)>, Failure> {
-    let Some(source) = source else {
-        let arguments = &site.invocation.arguments;
-        let mut words = vec![invocation.command.clone()];
-        let options = ["undo", "remove"].into_iter().filter(|option| invocation.has(option));
-        words.extend(options.map(|option| format!("--{option}")).chain(arguments.iter().cloned()));
-        words.extend(invocation.values("to").map(|number| format!("--to {number}")));
-        let description = words.join(" ");
-        let request = Request::Run(site.command(invocation.words(arguments)));
-        let check = Request::Run(site.command(invocation.with("dry-run", None).words(arguments)));
-        return Ok(vec![(check, Step { description, request })]);
-    };
+) -> Result<Vec<Planned>, Failure> {
+    let invocation = site.invocation.clone().keeping(|option| option != "rollout");
     let vars: Vec<(String, String)> =
         invocation.values("var").filter_map(|text| variable(text).ok()).collect();
+    let Some(source) = source else {
+        let (arguments, removed) = (&invocation.arguments, invocation.values("remove").next());
+        let mut words = vec![invocation.command.clone()];
+        let options = ["undo", "remove"].into_iter().filter(|option| invocation.has(option));
+        words.extend(options.map(|option| format!("--{option}")));
+        let tree = removed.map(str::to_owned).or(arguments.first().cloned());
+        words.extend(tree.clone());
+        let command = site.command(invocation.words(arguments));
+        let request = match removed.filter(|_| survey.revisions.is_some()) {
+            Some(tree) => Request::Revert(
+                Revert { tree: tree.to_owned(), to: None, socket: site.query(&[]).socket },
+                command,
+            ),
+            None => Request::Run(command),
+        };
+        let preview = (words.len() == 1).then_some(Preview::Reread(vars));
+        let check = Request::Run(site.command(invocation.clone().with("dry-run", None).words(arguments)));
+        let step = Step { description: words.join(" "), request };
+        return Ok(vec![Planned { host: number, tree, preview, check, step }]);
+    };
     let mut bundles = Vec::new();
     for file in files_for(source, host, survey)? {
         let bundle = Bundle::collect(&file, &survey.host, &vars)?;
@@ -144,7 +130,13 @@ fn steps(
     let command = site.command(invocation.keeping(|option| option != "socket").words(&[]));
     let step = |(file, bundle): &(PathBuf, Bundle)| {
         let request = Request::Apply(bundle.clone(), command.clone());
-        (Request::Check(bundle.clone()), Step { description: format!("apply {}", file.display()), request })
+        Planned {
+            host: number,
+            tree: bundle.id.clone(),
+            preview: Some(Preview::Files(bundle.clone())),
+            check: Request::Check(bundle.clone()),
+            step: Step { description: format!("apply {}", file.display()), request },
+        }
     };
     // Files that include each other are all checked, so that the host reports the error.
     let has_root = bundles.iter().any(|(_, bundle)| !is_included(&bundle.name));

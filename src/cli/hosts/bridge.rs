@@ -26,7 +26,8 @@ use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::deploy::{Deploy, Outcome};
 use crate::control::hosts::install::Installation;
 use crate::control::hosts::mux::Mux;
-use crate::control::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request};
+use crate::control::hosts::protocol::{self, Command, GREETING, HEARTBEAT_INTERVAL, Output, Request, Revert};
+use crate::control::hosts::revert::Retiring;
 use crate::control::message::Problem;
 use crate::record::format::span;
 use crate::util::report::{self, Code, Failure};
@@ -102,6 +103,7 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
             Request::Run(command) => execute(command, &sender).await,
             Request::Check(bundle) => check(bundle, &sender).await,
             Request::Apply(bundle, command) => apply(bundle, command, &sender, deploying).await,
+            Request::Revert(target, command) => revert(target, command, &sender, deploying).await,
             Request::Survey(_) | Request::Connect(_) => return,
         };
         if let Err(problem) = &code {
@@ -187,7 +189,7 @@ async fn check(bundle: Bundle, outputs: &mpsc::Sender<Output>) -> Result<u8, Pro
     Ok(0)
 }
 
-/// Starts a deploy and waits for its exit code. The deploy goes on if this future is dropped or `--timeout` expires.
+/// Stores and applies the files of a bundle.
 async fn apply(
     bundle: Bundle,
     mut command: Command,
@@ -195,13 +197,69 @@ async fn apply(
     deploying: Arc<RwLock<()>>,
 ) -> Result<u8, Problem> {
     let rolls_back = command.args.iter().any(|arg| arg == "--rollback");
-    // Without `--rollback`, the timeout would end the command before the outcome is known.
-    let option = command.args.iter().position(|arg| !rolls_back && arg.starts_with("--timeout="));
-    let timeout = option.and_then(|at| duration(command.args.remove(at).split_once('=')?.1).ok());
-    let (outputs, guard) = (outputs.clone(), deploying.read_owned().await);
+    // With `--rollback`, the daemon enforces the timeout.
+    let timeout = if rolls_back { None } else { take_timeout(&mut command) };
+    let outputs = outputs.clone();
+    let work = async move {
+        let (files, lock) = blocking(move || Deploy::begin(&bundle)).await?;
+        let Installation { socket, file, .. } = &files.installation;
+        command.args.insert(command.args.len().min(1), format!("--socket={}", socket.display()));
+        command.args.push(file.display().to_string());
+        deploy(files, lock, command, rolls_back, &outputs).await
+    };
+    detached(work, timeout, deploying).await
+}
+
+/// Rolls a tree back or removes it, together with its files.
+async fn revert(
+    target: Revert,
+    mut command: Command,
+    outputs: &mpsc::Sender<Output>,
+    deploying: Arc<RwLock<()>>,
+) -> Result<u8, Problem> {
+    let (timeout, outputs) = (take_timeout(&mut command), outputs.clone());
+    let work = async move {
+        if target.to.is_none() {
+            let retiring = blocking(move || Ok(Retiring::find(&target))).await?;
+            let code = execute(command, &outputs).await?;
+            let message = match retiring {
+                _ if code != 0 => None,
+                Some(retiring) => blocking(move || retiring.finish()).await?,
+                None => Some("warning: the tree's file stays, because this user cannot find it".to_owned()),
+            };
+            if let Some(message) = message {
+                let _ = outputs.send(Output::Stderr(message)).await;
+            }
+            return Ok(code);
+        }
+        let Some((files, lock)) = blocking(move || Deploy::begin_rollback(&target)).await? else {
+            // The daemon reports which files differ.
+            return execute(command, &outputs).await;
+        };
+        for warning in &files.installation.summary {
+            let _ = outputs.send(Output::Stderr(format!("warning: {warning}"))).await;
+        }
+        deploy(files, lock, command, false, &outputs).await
+    };
+    detached(work, timeout, deploying).await
+}
+
+/// Removes `--timeout`, which would end the command before the outcome is known, and returns its value.
+fn take_timeout(command: &mut Command) -> Option<Duration> {
+    let at = command.args.iter().position(|arg| arg.starts_with("--timeout="))?;
+    duration(command.args.remove(at).split_once('=')?.1).ok()
+}
+
+/// Starts a deploy and waits for its exit code. The deploy goes on if this future is dropped or the timeout expires.
+async fn detached(
+    work: impl Future<Output = Result<u8, Problem>> + Send + 'static,
+    timeout: Option<Duration>,
+    deploying: Arc<RwLock<()>>,
+) -> Result<u8, Problem> {
+    let guard = deploying.read_owned().await;
     let task = tokio::spawn(async move {
         let _guard = guard;
-        deploy(bundle, command, rolls_back, &outputs).await
+        work.await
     });
     let timeout = timeout.unwrap_or(Duration::MAX);
     let Ok(result) = tokio::time::timeout(timeout, task).await else {
@@ -211,17 +269,14 @@ async fn apply(
     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-/// Stores the files, applies them, and restores the previous files unless the new ones are to stay.
+/// Runs the command that puts stored files into effect, and restores the previous files unless the new ones are to stay.
 async fn deploy(
-    bundle: Bundle,
-    mut command: Command,
+    deploy: Deploy,
+    lock: std::fs::File,
+    command: Command,
     rolls_back: bool,
     outputs: &mpsc::Sender<Output>,
 ) -> Result<u8, Problem> {
-    let (deploy, lock) = blocking(move || Deploy::begin(&bundle)).await?;
-    let Installation { socket, file, .. } = &deploy.installation;
-    command.args.insert(command.args.len().min(1), format!("--socket={}", socket.display()));
-    command.args.push(file.display().to_string());
     let (sender, mut receiver) = mpsc::channel(1);
     let relay = async move {
         let mut lock = Some(lock);

@@ -41,6 +41,8 @@ struct Progress {
     problem: Option<Problem>,
     /// Why the host has nothing to do.
     note: Option<String>,
+    /// Whether its change was rolled back after a failure on another host.
+    is_undone: bool,
 }
 
 impl<'a> Change<'a> {
@@ -78,26 +80,55 @@ impl<'a> Change<'a> {
         self.progress.iter().any(|progress| progress.problem.is_some())
     }
 
+    pub(super) fn problems(&self) -> impl Iterator<Item = &Problem> {
+        self.progress.iter().filter_map(|progress| progress.problem.as_ref())
+    }
+
     /// Prints the plan, changes `parallel` hosts at a time, and prints the results.
     pub(super) async fn run(mut self, parallel: usize) -> Code {
+        let outcome = self.execute(parallel, self.site.keep_going).await;
+        self.conclude(outcome)
+    }
+
+    /// Prints the plan and carries it out. Returns why any steps were skipped, or the signal that has interrupted it.
+    pub(super) async fn execute(&mut self, parallel: usize, keep_going: bool) -> Result<String, Signal> {
         let signals = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM]).ok();
         self.print_plan(parallel);
         let outcome = tokio::select! {
             // Ctrl-C also ends ssh, which must not be reported as a lost connection.
             biased;
             Some(signal) = next_signal(signals.as_ref()) => Err(signal),
-            why_skipped = self.run_stages(parallel) => Ok(why_skipped),
+            why_skipped = self.run_stages(parallel, keep_going) => Ok(why_skipped),
         };
-        drop(signals);
+        self.mark_interrupted();
+        outcome
+    }
+
+    /// Prints the results of [`Change::execute`], and returns the exit code.
+    pub(super) fn conclude(self, outcome: Result<String, Signal>) -> Code {
         match outcome {
             Ok(why_skipped) => self.finish(&why_skipped),
             Err(signal) => {
-                self.mark_interrupted();
                 self.finish("the command was interrupted");
                 let _ = std::io::Write::flush(&mut std::io::stdout());
                 // A shell ends its script only if the command dies of the signal.
                 let _ = raise(signal);
                 Code::TryAgain
+            }
+        }
+    }
+
+    /// Takes over the results of the rollback that has followed this change, on the same hosts.
+    pub(super) fn absorb_rollback(&mut self, rollback: Change<'_>) {
+        for (own, back) in self.progress.iter_mut().zip(rollback.progress) {
+            match (back.problem, &mut own.problem) {
+                (None, _) => own.is_undone = back.planned > 0 && back.done == back.planned,
+                (Some(also), Some(problem)) if also.error == problem.error => {}
+                (Some(also), Some(problem)) => problem.error += &format!("\nnot rolled back: {}", also.error),
+                (Some(problem), None) => {
+                    own.problem =
+                        Some(Problem { error: format!("not rolled back: {}", problem.error), ..problem });
+                }
             }
         }
     }
@@ -114,19 +145,20 @@ impl<'a> Change<'a> {
     }
 
     /// Runs the stages, and returns why any remaining steps were skipped.
-    async fn run_stages(&mut self, parallel: usize) -> String {
+    async fn run_stages(&mut self, parallel: usize, keep_going: bool) -> String {
         let mut first_failure: Option<usize> = None;
         let mut failed = vec![false; self.hosts.len()];
         for stage in std::mem::take(&mut self.stages).into_values() {
             let (mut waiting, mut running) = (stage.into_iter(), JoinSet::new());
             loop {
                 while running.len() < parallel
-                    && (first_failure.is_none() || self.site.keep_going)
+                    && (first_failure.is_none() || keep_going)
                     && let Some((number, steps)) = waiting.next()
                 {
                     if let (Ok((link, _)), false) = (&self.hosts[number].answer, failed[number]) {
-                        let work =
-                            perform(self.hosts[number].name.clone(), link.clone(), steps, self.site.json);
+                        let (name, selection) =
+                            (self.hosts[number].name.clone(), self.site.selection.clone());
+                        let work = perform(name, link.clone(), steps, self.site.json, selection);
                         running.spawn(async move { (number, work.await) });
                         self.progress[number].is_running = true;
                     }
@@ -187,12 +219,15 @@ impl<'a> Change<'a> {
         let (style, width) = (Style::for_stdout(), self.name_width());
         let mut text = if self.site.json { String::new() } else { "\n".to_owned() };
         let mut hints = Vec::new();
-        for (host, Progress { planned, done, problem, note, .. }) in self.hosts.iter().zip(&self.progress) {
+        for (host, Progress { planned, done, problem, note, is_undone, .. }) in
+            self.hosts.iter().zip(&self.progress)
+        {
             let (result, colour, reason) = match problem {
                 Some(problem) if host.answer.is_err() || problem.code == Code::TryAgain.number() => {
                     ("unknown", Colour::Yellow, problem.error.clone())
                 }
                 Some(problem) => ("failed", Colour::BoldRed, problem.error.clone()),
+                None if *is_undone => ("undone", Colour::Yellow, format!("rolled back {why_skipped}")),
                 None if *planned == 0 => {
                     ("skipped", Colour::Dim, note.clone().unwrap_or_else(|| why_skipped.to_owned()))
                 }
@@ -248,21 +283,26 @@ pub(super) fn print_output(host: &str, text: &str, json: bool) {
 }
 
 /// Runs the steps of one host until one fails. Returns how many succeeded, and the problem.
-async fn perform(host: String, link: Link, steps: Vec<Step>, json: bool) -> (usize, Option<Problem>) {
+async fn perform(
+    host: String,
+    link: Link,
+    steps: Vec<Step>,
+    json: bool,
+    selection: String,
+) -> (usize, Option<Problem>) {
     for (done, step) in steps.iter().enumerate() {
         let mut running = Running::start(&host, &link, &step.request).await;
         while let Some(line) = running.line().await {
             print_output(&host, &line, json);
         }
         if let (_, Some(mut problem)) = running.finish().await {
-            // The daemon does not know that its files were replaced.
+            // The daemon does not know of the other hosts, nor that its files were replaced.
             if matches!(step.request, Request::Apply(..))
                 && let Some(hint) = problem.hint.as_mut()
                 && ["apply --undo", "woodward rollback"].iter().any(|command| hint.contains(command))
             {
                 *hint = format!(
-                    "a rollback would leave the new files installed on {host}; fix the cause and apply again, \
-                     or go back by applying the previous file: woodward apply PREVIOUS_FILE -H {host}"
+                    "fix the cause and apply again, or go back with woodward rollback -H {selection}"
                 );
             }
             return (done, Some(problem));

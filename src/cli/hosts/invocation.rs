@@ -3,9 +3,14 @@
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
+use crate::os::clock;
+use crate::record::format::rfc3339;
+use crate::util::values::moments::moment;
+
 /// A command with its options and arguments, without the options that belong to `-H`.
 #[derive(Clone)]
 pub(super) struct Invocation {
+    /// The name of the command, followed by those of its subcommands.
     pub command: String,
     /// The long name and the value of each option that was given.
     options: Vec<(String, Option<String>)>,
@@ -16,10 +21,15 @@ impl Invocation {
     pub(super) fn new(command: &str, matches: &ArgMatches) -> Invocation {
         let mut invocation =
             Invocation { command: command.to_owned(), options: Vec::new(), arguments: Vec::new() };
-        let Some(mut definition) = crate::cli::parser().find_subcommand(command).cloned() else {
+        let mut names = command.split(' ');
+        let Some(mut top) = names.next().and_then(|name| crate::cli::parser().find_subcommand(name).cloned())
+        else {
             return invocation;
         };
-        definition.build();
+        top.build();
+        let Some(definition) = names.try_fold(&top, |above, name| above.find_subcommand(name)) else {
+            return invocation;
+        };
         for arg in definition.get_arguments().filter(|arg| arg.get_help_heading() != Some(super::HEADING)) {
             let id = arg.get_id().as_str();
             if !matches.ids().any(|given| given == id)
@@ -32,6 +42,9 @@ impl Invocation {
             match arg.get_long().map(str::to_owned) {
                 None => invocation.arguments.extend(values),
                 Some(name) if !arg.get_action().takes_values() => invocation.options.push((name, None)),
+                Some(name) if matches!(name.as_str(), "since" | "until") => {
+                    invocation.options.extend(values.map(|value| (name.clone(), Some(in_utc(value)))));
+                }
                 Some(name) => invocation.options.extend(values.map(|value| (name.clone(), Some(value)))),
             }
         }
@@ -67,5 +80,14 @@ impl Invocation {
         });
         let command = self.command.split(' ').map(str::to_owned);
         command.chain(options).chain(["--".to_owned()]).chain(arguments.iter().cloned()).collect()
+    }
+}
+
+/// Converts a time that depends on the time zone, because the host's zone may differ from the operator's.
+fn in_utc(time: String) -> String {
+    let now = clock::wall();
+    match moment(&time, now, clock::zone) {
+        Ok(at) if moment(&time, now, |_| 0).ok() != moment(&time, now, |_| 3600).ok() => rfc3339(at),
+        _ => time,
     }
 }

@@ -84,7 +84,7 @@ fn check(
             Err(problem.clone())
         }
         _ if host.survey().is_some_and(is_only_standby) => return None,
-        _ => host.for_query(asked)?,
+        _ => host.for_query(asked, false)?,
     };
     let start = start.map(|(link, paths)| (link, Request::Run(site.command(invocation.words(&paths)))));
     let host = host.name.clone();

@@ -6,11 +6,15 @@
 mod apply;
 pub(super) mod bridge;
 mod change;
+mod cluster;
+mod drift;
 mod invocation;
 mod is_up;
 mod output;
 mod plan;
 mod revisions;
+mod rollback;
+mod rollout;
 mod site;
 mod status;
 mod survey;
@@ -37,12 +41,14 @@ const CHANGES: [&str; 11] = [
 const CONSOLES: [&str; 2] = ["top", "web"];
 /// The commands that run here and connect the terminal to a service on one host.
 const SESSIONS: [&str; 2] = ["attach", "exec"];
+/// The command whose subcommands run on one node of a cluster.
+const CLUSTER: &str = "cluster";
 
 /// The heading of the options that this module adds. They are not passed to the hosts.
 const HEADING: &str = "Other hosts";
 
 fn supports(command: &str) -> bool {
-    [&QUERIES[..], &CHANGES, &CONSOLES, &SESSIONS].iter().any(|names| names.contains(&command))
+    [&QUERIES[..], &CHANGES, &CONSOLES, &SESSIONS, &[CLUSTER]].iter().any(|names| names.contains(&command))
 }
 
 /// Adds `-H` and its companions to a command that supports them.
@@ -51,11 +57,15 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
     if !supports(name) {
         return command;
     }
-    let option =
-        |id: &'static str, help: &'static str| Arg::new(id).long(id).help(help).help_heading(HEADING);
+    let option = |id: &'static str, help: &'static str| {
+        Arg::new(id).long(id).help(help).help_heading(HEADING).global(name == CLUSTER)
+    };
     let companion = |id, help| option(id, help).requires("host");
     let host = match SESSIONS.contains(&name) {
         true => option("host", "Connect to this host through ssh").value_name("HOST"),
+        false if name == CLUSTER => {
+            option("host", "Run through ssh on one cluster node among these hosts").value_name("HOSTS")
+        }
         false => option(
             "host",
             "Run through ssh on these hosts: names, groups, patterns or `all`, separated by commas",
@@ -110,7 +120,11 @@ pub(super) fn intercept(matches: &ArgMatches) -> Next {
         return Next::RunHere(None);
     };
     woodward_keeper::first::unblock();
-    run(Invocation::new(name, matches), matches).unwrap_or_else(|failure| Next::Exit(failure.report()))
+    let (mut name, mut matches) = (name.to_owned(), matches);
+    while let Some((below, given)) = matches.subcommand() {
+        (name, matches) = (format!("{name} {below}"), given);
+    }
+    run(Invocation::new(&name, matches), matches).unwrap_or_else(|failure| Next::Exit(failure.report()))
 }
 
 fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
@@ -136,7 +150,9 @@ fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
             "why" => output::explain(&site).await,
             "incidents" => output::incidents(&site).await,
             "revisions" => revisions::list(&site).await,
-            "apply" | "rollback" => apply::run(&site).await,
+            "apply" => apply::run(&site).await,
+            "rollback" => rollback::run(&site).await,
+            _ if name.starts_with(CLUSTER) => cluster::run(&site).await,
             _ => plan::run(&site).await,
         }
     });

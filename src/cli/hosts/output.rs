@@ -15,11 +15,11 @@ use crate::control::hosts::protocol::Request;
 use crate::control::message::Problem;
 use crate::record::Line;
 use crate::record::fact::FactLine;
-use crate::record::format::printable;
+use crate::record::format::{printable, span};
 use crate::record::incidents::{DEFAULT_COUNT, Incidents};
 use crate::ui::incidents;
 use crate::ui::style::Style;
-use crate::util::report::{self, Code, Failure};
+use crate::util::report::{self, Code, Failure, print_stderr};
 
 /// With `--follow`, the lines that arrive within this time are sorted together.
 const BATCH_TIME: Duration = Duration::from_millis(100);
@@ -36,7 +36,7 @@ async fn start(
 ) -> Vec<(String, Result<Running, Problem>)> {
     let mut all = Vec::new();
     for host in hosts {
-        let running = match host.for_query(&invocation.arguments) {
+        let running = match host.for_query(&invocation.arguments, site.reads_history()) {
             None => continue,
             Some(Err(problem)) => Err(problem),
             Some(Ok((link, paths))) => {
@@ -82,7 +82,7 @@ pub(super) fn print_pages(site: &Site, all: &[(String, Response)]) -> Code {
 /// Runs `why`.
 pub(super) async fn explain(site: &Site) -> Result<Code, Failure> {
     let hosts = site.survey(&site.query(&site.invocation.arguments)).await?;
-    let answering = hosts.iter().filter(|host| host.for_query(&site.invocation.arguments).is_some());
+    let answering = hosts.iter().filter(|host| host.for_query(&site.invocation.arguments, false).is_some());
     if site.invocation.has("svg") && answering.count() > 1 {
         return Err(Failure::usage("cannot draw the incidents of several hosts in one picture")
             .hint("name one host with -H"));
@@ -160,8 +160,9 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
         (false, true) => Printer::Logs(logs::printer::Printer::new(false, &[])),
         (false, false) => Printer::Events(events::Printer::for_stdout()),
     };
+    let ahead: Vec<i64> = sources.iter().map(|(name, _)| check_clock(&hosts, name)).collect();
     if invocation.has("follow") {
-        problems.extend(follow(site, sources, &mut printer).await);
+        problems.extend(follow(site, sources, &ahead, &mut printer).await);
         return Ok(exit_code(problems.iter()));
     }
     let has_range = invocation.has("since") || invocation.has("until");
@@ -170,7 +171,9 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
     // Each host's lines are in order, so only the next line of each has to be in memory.
     let (mut next, mut last) = (BinaryHeap::new(), VecDeque::new());
     for (number, (_, running)) in sources.iter_mut().enumerate() {
-        next.extend(running.line().await.map(|line| Reverse((timestamp(&line), number, line))));
+        next.extend(
+            running.line().await.map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
+        );
     }
     while let Some(Reverse((_, number, line))) = next.pop() {
         match limit {
@@ -180,7 +183,13 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
                 last.drain(..last.len().saturating_sub(limit));
             }
         }
-        next.extend(sources[number].1.line().await.map(|line| Reverse((timestamp(&line), number, line))));
+        next.extend(
+            sources[number]
+                .1
+                .line()
+                .await
+                .map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
+        );
     }
     last.iter().for_each(|(number, line)| printer.print(&sources[*number].0, line));
     printer.flush();
@@ -194,7 +203,12 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
 }
 
 /// Prints lines as they arrive, until every host has ended. Returns the problems of the hosts.
-async fn follow(site: &Site, sources: Vec<(String, Running)>, printer: &mut Printer) -> Vec<Problem> {
+async fn follow(
+    site: &Site,
+    sources: Vec<(String, Running)>,
+    ahead: &[i64],
+    printer: &mut Printer,
+) -> Vec<Problem> {
     let (sender, mut receiver) = mpsc::channel::<(usize, Result<String, Problem>)>(MAX_BATCH);
     let mut names = Vec::new();
     for (number, (host, mut running)) in sources.into_iter().enumerate() {
@@ -219,7 +233,8 @@ async fn follow(site: &Site, sources: Vec<(String, Running)>, printer: &mut Prin
         // A host's own lines keep their order, even if its clock was set back.
         let mut latest = vec![0; names.len()];
         let mut key = |(number, item): &(usize, Result<String, Problem>)| {
-            latest[*number] = item.as_deref().map_or(u64::MAX, timestamp).max(latest[*number]);
+            latest[*number] =
+                item.as_deref().map_or(u64::MAX, |line| timestamp(line, ahead[*number])).max(latest[*number]);
             latest[*number]
         };
         let mut timed: Vec<_> = batch.drain(..).map(|item| (key(&item), item)).collect();
@@ -239,12 +254,28 @@ async fn follow(site: &Site, sources: Vec<(String, Running)>, printer: &mut Prin
     problems
 }
 
-fn timestamp(line: &str) -> u64 {
+/// Returns by how many milliseconds a host's clock is ahead, and warns if it is wrong.
+fn check_clock(hosts: &[Surveyed], name: &str) -> i64 {
+    let survey = hosts.iter().find(|host| host.name == name).and_then(Surveyed::survey);
+    let ahead = survey.map_or(0, |survey| survey.clock_ahead);
+    if ahead != 0 {
+        let time = span(Duration::from_secs((ahead.unsigned_abs() + 500) / 1000));
+        let side = if ahead > 0 { "ahead of" } else { "behind" };
+        print_stderr(format_args!(
+            "warning: the clock of {name} is {time} {side} this machine's; the order of the lines is corrected, but their timestamps are not"
+        ));
+    }
+    ahead
+}
+
+/// Returns the time of a line by this machine's clock.
+fn timestamp(line: &str, ahead: i64) -> u64 {
     #[derive(serde::Deserialize)]
     struct Timed {
         at: u64,
     }
-    serde_json::from_str::<Timed>(line).map_or(0, |timed| timed.at)
+    serde_json::from_str::<Timed>(line)
+        .map_or(0, |timed| timed.at.saturating_add_signed(ahead.saturating_neg()))
 }
 
 enum Printer {

@@ -2,12 +2,15 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use serde_json::Value;
+
 use super::change::{Change, Step};
 use super::invocation::Invocation;
 use super::site::{Site, Surveyed, includes_node};
 use crate::control::hosts::order::{Levels, Unit};
 use crate::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
 use crate::control::message::Problem;
+use crate::record::format::{is_within, parent};
 use crate::util::report::{Code, Failure};
 
 /// The plan names at most this many paths of a step.
@@ -25,7 +28,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
         _ => &arguments[..],
     };
-    let is_ordered = matches!(command.as_str(), "start" | "stop" | "shutdown");
+    let is_ordered = matches!(command.as_str(), "start" | "stop" | "restart" | "shutdown");
     let hosts = site.survey(&Query { with_rows: is_ordered, ..site.query(paths) }).await?;
     let mut change = Change::new(site, &hosts);
     let mut running = Vec::new();
@@ -54,6 +57,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     }
     match command.as_str() {
         "start" | "stop" => start_or_stop(site, &hosts, &running, &mut change),
+        "restart" => restart(site, &running, &mut change),
         "shutdown" => shut_down(site, &running, &mut change),
         _ => running.iter().for_each(|(number, survey)| {
             let found = survey.paths();
@@ -191,6 +195,72 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
         // A probe may wait for any of these trees, so none of them may hold up another.
         change.merge_stages_from(levels.first_probing);
     }
+}
+
+/// Restarts providers before their dependents. A service that could not start again is left running.
+fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
+    let levels = Levels::new(running);
+    let selected = |survey: &Survey| match site.invocation.arguments.is_empty() {
+        true => {
+            let owned = survey.groups.iter().filter(|group| survey.owns(group)).map(|group| &group.name);
+            survey.trees.iter().chain(owned).cloned().collect()
+        }
+        false => survey.paths(),
+    };
+    let all: Vec<Vec<String>> = running.iter().map(|(_, survey)| selected(survey)).collect();
+    for (&(number, survey), paths) in running.iter().zip(&all) {
+        let is_restarted = |provider: &str| {
+            running.iter().zip(&all).any(|((_, other), paths)| {
+                paths.iter().any(|path| is_within(provider, path))
+                    && other.rows.iter().any(|row| row["path"] == provider && row["external"] != true)
+            })
+        };
+        let blocked = paths.iter().find_map(|path| {
+            let mut down = unready_externals(&survey.rows, path).into_iter();
+            Some((path, down.find(|row| !row["provider"].as_str().is_some_and(is_restarted))?))
+        });
+        if let Some((path, row)) = blocked.filter(|_| !site.invocation.has("no-wait")) {
+            let external = row["path"].as_str().unwrap_or_default();
+            let error =
+                format!("cannot restart {path}: it could not start again, because {external} is not ready");
+            let hint = "start the provider first, or add --no-wait to stop the service now and start it when that is back";
+            change.fail(number, Problem::with_code(Code::Failed, error).hint(hint));
+        } else if let Some(level) = paths.iter().map(|path| levels.of(&Unit::of(number, survey, path))).max()
+        {
+            change.add(level, number, step(site, &site.invocation, &survey.paths()));
+        }
+    }
+}
+
+/// Returns the external children that are not ready, and that the running child `path` would wait for after a stop.
+fn unready_externals<'r>(rows: &'r [Value], path: &str) -> Vec<&'r Value> {
+    let path_of = |row: &Value| row["path"].as_str().unwrap_or_default().to_owned();
+    let index = |path: &str| rows.iter().position(|row| row["path"] == path);
+    let Some(at) = index(path).filter(|at| rows[*at]["state"] == "up" && rows[*at]["external"] != true)
+    else {
+        return Vec::new();
+    };
+    let above = parent(path);
+    let mut needed = vec![at];
+    if above.and_then(index).is_some_and(|above| rows[above]["order"] == "dependencies") {
+        let mut next = 0;
+        while let Some(&row) = needed.get(next) {
+            for id in rows[row]["after"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+                let sibling = index(&format!("{}/{id}", above.unwrap_or_default()));
+                needed.extend(sibling.filter(|sibling| !needed.contains(sibling)));
+            }
+            next += 1;
+        }
+    } else {
+        needed
+            .extend((0..at).filter(|earlier| above.is_some() && parent(&path_of(&rows[*earlier])) == above));
+    }
+    let unready =
+        rows.iter().enumerate().filter(|(_, row)| row["external"] == true && row["state"] == "starting");
+    unready
+        .filter(|(at, row)| needed.contains(at) || is_within(&path_of(row), path))
+        .map(|(_, row)| row)
+        .collect()
 }
 
 /// Shuts down dependents before providers, and standby nodes before the nodes that would hand their groups to them.

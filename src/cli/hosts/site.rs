@@ -12,9 +12,10 @@ use tokio::sync::Semaphore;
 use tokio::task::spawn;
 
 use super::invocation::Invocation;
+use crate::cli::control::selection::is_pattern;
 use crate::control::hosts::link::{Link, Transport};
 use crate::control::hosts::names::{self, is_node};
-use crate::control::hosts::protocol::{self, Command, Group, Output, Query, Request, Survey};
+use crate::control::hosts::protocol::{self, Command, Group, Match, Output, Query, Request, Survey};
 use crate::control::message::Problem;
 use crate::daemon::trees::cannot_read_settings;
 use crate::record::format::printable;
@@ -28,6 +29,8 @@ use crate::util::report::{Code, Failure, print_stderr};
 pub(super) struct Site {
     pub invocation: Invocation,
     pub hosts: Vec<String>,
+    /// The value of `-H`, quoted for a shell.
+    pub selection: String,
     /// Whether `-H` is the name of one host, rather than a group or a pattern that happens to select one.
     pub is_single: bool,
     pub transport: Transport,
@@ -39,6 +42,8 @@ pub(super) struct Site {
     /// The name under which requests are recorded on the hosts.
     pub operator: String,
     groups: Groups,
+    /// The hosts that `!` leaves out.
+    excluded: Vec<String>,
 }
 
 /// A host and its answer to the survey.
@@ -64,6 +69,7 @@ impl Site {
             .map_or_else(|| format!("uid {uid}"), |user| user.name);
         Ok(Site {
             invocation,
+            selection: crate::util::values::shell_quote(&[selectors.join(",")]),
             is_single: hosts.len() == 1 && hosts == selectors,
             hosts,
             transport: Transport::new(
@@ -75,6 +81,7 @@ impl Site {
             json: flag("json"),
             digest: matches.try_get_one::<String>("digest").ok().flatten().cloned(),
             operator: format!("{user}@{}", Options::of_this_process().host),
+            excluded: names::excluded(&selectors, &groups),
             groups,
         })
     }
@@ -109,7 +116,7 @@ impl Site {
     /// hosts answer and none has one of the paths.
     pub(super) async fn survey(&self, query: &Query) -> Result<Vec<Surveyed>, Failure> {
         let mut hosts = self.survey_each(&self.hosts, query).await;
-        let mut owners = Vec::new();
+        let (mut owners, is_query) = (Vec::new(), super::QUERIES.contains(&self.invocation.command.as_str()));
         for number in 0..query.paths.len() {
             let is_found = surveys(&hosts)
                 .any(|survey| survey.matches.get(number).is_some_and(|one| !one.paths.is_empty()));
@@ -125,17 +132,32 @@ impl Site {
                         .find(|host| is_node(host, node))
                         .map_or(node, String::as_str)
                         .to_owned();
-                    if !includes_node(&hosts, node)
-                        && !owners.contains(&name)
-                        && check_host_name(&name).is_ok()
+                    if includes_node(&hosts, node)
+                        || owners.contains(&name)
+                        || check_host_name(&name).is_err()
                     {
+                        continue;
+                    }
+                    // An excluded host may be known here by another name than its node's, so no change takes that risk.
+                    if !self.excluded.iter().any(|host| !is_query || is_node(host, node)) {
                         owners.push(name);
+                    } else if !elsewhere.is_empty() && !self.reads_history() {
+                        let asked = &query.paths[number];
+                        let error =
+                            format!("cannot reach {asked}: it runs on {node}, which is not among the hosts");
+                        let hint = format!(
+                            "name that host with -H {name}, or move the failover group to another node"
+                        );
+                        return Err(Failure::new(Code::Failed, error).hint(hint));
                     }
                 }
             }
         }
         let added = self.survey_each(&owners, &Query { only_groups: true, ..query.clone() }).await;
         hosts.extend(added.into_iter().filter(|host| host.answer.is_err() || !host.paths().is_empty()));
+        if !is_query {
+            self.prefer_providers(&mut hosts, &query.paths);
+        }
         if hosts.iter().any(|host| host.problem().is_some()) {
             return Ok(hosts);
         }
@@ -144,12 +166,14 @@ impl Site {
             let is_group =
                 matches().any(|one| one.elsewhere.iter().any(|group| group == asked.trim_matches('/')));
             let command = self.invocation.command.as_str();
-            if matches().any(|one| !one.paths.is_empty()) || is_group && matches!(command, "start" | "stop") {
+            let is_here =
+                |one: &Match| !one.paths.is_empty() || self.reads_history() && !one.earlier.is_empty();
+            if matches().any(is_here) || is_group && matches!(command, "start" | "stop") {
                 continue;
             }
             match surveys(&hosts).find_map(|survey| survey.stopped_group(survey.matches.get(number)?)) {
                 // The group's nodes still have its history.
-                Some(_) if super::QUERIES.contains(&command) => {}
+                Some(_) if is_query => {}
                 Some(Group { name, .. }) => {
                     let message =
                         format!("cannot {command} {asked}: the failover group {name} runs on no node");
@@ -169,18 +193,62 @@ impl Site {
         Ok(hosts)
     }
 
+    /// Returns whether the command shows the past, which a node also has of a failover group that it no longer runs.
+    pub(super) fn reads_history(&self) -> bool {
+        matches!(self.invocation.command.as_str(), "logs" | "events" | "incidents" | "why")
+            && !self.invocation.has("svg")
+    }
+
+    /// Drops the external children from the matches of a path that also names a real service. They follow it by themselves.
+    fn prefer_providers(&self, hosts: &mut [Surveyed], paths: &[String]) {
+        for (number, asked) in paths.iter().enumerate() {
+            let is_real = surveys(hosts)
+                .filter_map(|survey| survey.matches.get(number))
+                .any(|one| one.paths.len() > one.external.len());
+            // A pattern that starts services must also start the external children that they wait for.
+            if !is_real || is_pattern(asked) && matches!(self.invocation.command.as_str(), "start" | "stop") {
+                continue;
+            }
+            for (_, survey) in hosts.iter_mut().filter_map(|host| host.answer.as_mut().ok()) {
+                if let Some(Match { paths, external, .. }) = survey.matches.get_mut(number) {
+                    paths.retain(|path| !external.contains(path));
+                }
+            }
+        }
+    }
+
     async fn survey_each(&self, names: &[String], query: &Query) -> Vec<Surveyed> {
-        let limit = self.parallel.filter(|_| super::QUERIES.contains(&self.invocation.command.as_str()));
-        let slots = Arc::new(Semaphore::new(limit.unwrap_or(names.len())));
-        let survey = |name: &String| {
-            let (name, transport, query, slots) =
-                (name.clone(), self.transport.clone(), query.clone(), slots.clone());
+        self.ask(names.iter().map(|name| (name.clone(), None, query.clone())).collect()).await
+    }
+
+    /// Surveys the hosts once more, each with the query for its index. Hosts that did not answer keep their problem.
+    pub(super) async fn survey_again(
+        &self,
+        hosts: &[Surveyed],
+        query: impl Fn(usize) -> Query,
+    ) -> Vec<Surveyed> {
+        let requests = hosts.iter().enumerate().filter_map(|(number, host)| {
+            let (link, _) = host.answer.as_ref().ok()?;
+            Some((host.name.clone(), Some(link.clone()), query(number)))
+        });
+        let mut answers = self.ask(requests.collect()).await.into_iter();
+        let renew = |host: &Surveyed| match &host.answer {
+            Ok(_) => answers.next(),
+            Err(problem) => Some(Surveyed { name: host.name.clone(), answer: Err(problem.clone()) }),
+        };
+        hosts.iter().filter_map(renew).collect()
+    }
+
+    async fn ask(&self, requests: Vec<(String, Option<Link>, Query)>) -> Vec<Surveyed> {
+        let slots = Arc::new(Semaphore::new(self.parallel.unwrap_or(requests.len())));
+        let survey = |(name, link, query): (String, Option<Link>, Query)| {
+            let (transport, slots) = (self.transport.clone(), slots.clone());
             async move {
                 let _slot = slots.acquire().await;
-                Surveyed { answer: transport.survey(&name, None, &query).await, name }
+                Surveyed { answer: transport.survey(&name, link, &query).await, name }
             }
         };
-        concurrently(names.iter().map(survey)).await
+        concurrently(requests.into_iter().map(survey)).await
     }
 }
 
@@ -222,8 +290,12 @@ impl Surveyed {
     }
 
     /// Returns the connection and the arguments for a command that reads about `asked`. Returns `None` if the host has none
-    /// of those paths.
-    pub(super) fn for_query(&self, asked: &[String]) -> Option<Result<(Link, Vec<String>), Problem>> {
+    /// of those paths. With `with_earlier`, the paths of failover groups that run elsewhere count too.
+    pub(super) fn for_query(
+        &self,
+        asked: &[String],
+        with_earlier: bool,
+    ) -> Option<Result<(Link, Vec<String>), Problem>> {
         match &self.answer {
             Err(problem) => Some(Err(problem.clone())),
             // Without a daemon, the command on the host still finds the paths in the history.
@@ -233,8 +305,11 @@ impl Surveyed {
             Ok((link, survey)) => {
                 let stopped =
                     asked.iter().zip(&survey.matches).filter(|(_, one)| survey.stopped_group(one).is_some());
-                let paths: Vec<String> =
+                let mut paths: Vec<String> =
                     survey.paths().into_iter().chain(stopped.map(|(path, _)| path.clone())).collect();
+                let moved =
+                    survey.matches.iter().filter(|one| with_earlier && survey.stopped_group(one).is_none());
+                paths.extend(moved.flat_map(|one| one.earlier.clone()));
                 (!paths.is_empty()).then(|| Ok((link.clone(), paths)))
             }
         }
@@ -301,7 +376,10 @@ pub(super) fn hint_for(host: &str, problem: &Problem) -> Option<String> {
     let command = hint.strip_prefix("woodward ").and_then(|rest| rest.split(' ').next());
     Some(match command {
         _ if names_host(host, problem) || hint.contains(" -H ") => hint,
-        Some(command) if super::supports(command) && hint.split(' ').count() <= 3 => {
+        Some(command)
+            if super::supports(command)
+                && hint.split(' ').count() <= 3 + usize::from(command == super::CLUSTER) =>
+        {
             format!("{hint} -H {host}")
         }
         _ => format!("on {host}: {hint}"),
@@ -316,7 +394,7 @@ fn names_host(host: &str, problem: &Problem) -> bool {
 }
 
 /// Returns a host's problem as a failure that names the host.
-fn failure_of(host: &str, problem: &Problem) -> Failure {
+pub(super) fn failure_of(host: &str, problem: &Problem) -> Failure {
     let message = match names_host(host, problem) {
         true => problem.error.clone(),
         false => prefixed(host, &problem.error).trim_end().to_owned(),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::task::spawn;
 
-use super::output;
 use super::site::{Site, Surveyed, exit_code, hint_for};
+use super::{drift, output};
 use crate::control::hosts::link::longer_delay;
 use crate::control::hosts::protocol::Query;
 use crate::record::condition::{Condition, Verdict};
@@ -20,7 +20,8 @@ use crate::util::sync::Locked;
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
-    let query = Query { with_rows: site.json, ..site.query(&site.invocation.arguments) };
+    let query =
+        Query { with_rows: site.json, with_revisions: true, ..site.query(&site.invocation.arguments) };
     let hosts = site.survey(&query).await?;
     if site.invocation.has("watch") {
         return watch(site, hosts, query).await;
@@ -28,7 +29,11 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     if !site.json && (site.is_single || site.invocation.has("all")) {
         return Ok(output::pages(site, &hosts).await);
     }
-    report::print(&if site.json { format!("{:#}\n", as_json(&hosts, &query)) } else { table(&hosts) });
+    report::print(&if site.json {
+        format!("{:#}\n", as_json(site, &hosts, &query))
+    } else {
+        table(site, &hosts)
+    });
     Ok(exit_code(hosts.iter().filter_map(Surveyed::problem)))
 }
 
@@ -51,7 +56,7 @@ async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, 
         });
     }
     loop {
-        redraw(&table(&hosts.locked()));
+        redraw(&table(site, &hosts.locked()));
         tokio::time::sleep(WATCH_INTERVAL).await;
     }
 }
@@ -73,7 +78,18 @@ fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, Verdict)> {
     rows
 }
 
-fn table(hosts: &[Surveyed]) -> String {
+/// Returns the number and the short digest of a host's revision, or the number for each of several trees.
+fn revision(host: &Surveyed) -> String {
+    let all: Vec<_> = host.survey().into_iter().flat_map(|survey| survey.in_effect()).collect();
+    let text = match all[..] {
+        [] => "-".to_owned(),
+        [only] => format!("{} {:.8}", only.number, only.digest),
+        _ => all.iter().map(|one| format!("{}:{}", one.tree, one.number)).collect::<Vec<_>>().join(" "),
+    };
+    printable(&text).into_owned()
+}
+
+fn table(site: &Site, hosts: &[Surveyed]) -> String {
     let (rows, style) = (by_urgency(hosts), Style::for_stdout());
     let up = |verdict: &Verdict| {
         let count = verdict.services.filter(|count| count.total > 0);
@@ -81,12 +97,15 @@ fn table(hosts: &[Surveyed]) -> String {
     };
     let name_width = rows.iter().map(|(host, _)| host.name.len()).fold(4, usize::max);
     let up_width = rows.iter().map(|(_, verdict)| up(verdict).len()).fold(2, usize::max);
-    let heading = format!("{:<name_width$}  CONDITION  {:>up_width$}  DETAILS", "HOST", "UP");
+    let width = rows.iter().map(|(host, _)| revision(host).len()).fold(8, usize::max);
+    let heading =
+        format!("{:<name_width$}  CONDITION  {:>up_width$}  {:<width$}  DETAILS", "HOST", "UP", "REVISION");
     let mut text = style.paint(Colour::Dim, &heading) + "\n";
     for (host, verdict) in &rows {
         let condition = style.paint(colour(verdict.condition), &format!("{:<9}", verdict.condition.name()));
         let reason = style.for_locale(&printable(&verdict.reason.replace('\n', " ")));
-        text += &format!("{:<name_width$}  {condition}  {:>up_width$}  {reason}\n", host.name, up(verdict));
+        let (name, up, revision) = (&host.name, up(verdict), revision(host));
+        text += &format!("{name:<name_width$}  {condition}  {up:>up_width$}  {revision:<width$}  {reason}\n");
     }
     let counts: Vec<String> = rows
         .chunk_by(|(_, a), (_, b)| a.condition == b.condition)
@@ -94,6 +113,7 @@ fn table(hosts: &[Surveyed]) -> String {
         .collect();
     text +=
         &format!("\n{} host{}: {}\n", rows.len(), if rows.len() == 1 { "" } else { "s" }, counts.join(", "));
+    text += &drift::lines(&drift::all(site, hosts));
     if let Some((host, _)) = rows.first().filter(|(_, verdict)| verdict.condition != Condition::Healthy) {
         let hint = host.answer.as_ref().err().and_then(|problem| hint_for(&host.name, problem));
         text += &format!("hint: {}\n", hint.unwrap_or_else(|| format!("woodward status -H {}", host.name)));
@@ -101,7 +121,8 @@ fn table(hosts: &[Surveyed]) -> String {
     text
 }
 
-fn as_json(hosts: &[Surveyed], query: &Query) -> Value {
+fn as_json(site: &Site, hosts: &[Surveyed], query: &Query) -> Value {
+    let notes = drift::all(site, hosts);
     let object = |(host, verdict): (&Surveyed, Verdict)| {
         let paths = host.paths();
         let is_selected = |row: &&Value| {
@@ -110,7 +131,9 @@ fn as_json(hosts: &[Surveyed], query: &Query) -> Value {
         };
         let rows: Vec<&Value> =
             host.survey().into_iter().flat_map(|survey| &survey.rows).filter(is_selected).collect();
+        let revisions: Vec<_> = host.survey().into_iter().flat_map(|survey| survey.in_effect()).collect();
         json!({
+            "revisions": revisions, "notes": drift::about(&notes, &host.name),
             "host": host.name, "condition": verdict.condition, "condition_reason": verdict.reason,
             "services": verdict.services, "rows": rows, "problem": host.problem(),
         })

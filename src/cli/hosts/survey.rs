@@ -1,15 +1,21 @@
 //! Answers a [`Query`] about this host. It runs in the bridge.
 
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
+
 use serde::Deserialize;
 use serde_json::Value;
 
 use crate::cli::control::selection::Selection;
 use crate::control::client::Client;
 use crate::control::cluster::condition::ClusterReport;
-use crate::control::hosts::protocol::{Group, Match, Query, Survey, tree_of};
+use crate::control::hosts::preview;
+use crate::control::hosts::protocol::{Group, Match, Query, Revision, Survey, tree_of};
 use crate::control::message::Problem;
 use crate::control::offline;
+use crate::control::places::Host;
 use crate::control::target::{self, Target, invalid_response};
+use crate::os::clock;
 use crate::record::condition::{Condition, Count, Report, Status, Verdict};
 use crate::record::format::is_within;
 use crate::runtime::view::Kind;
@@ -29,9 +35,19 @@ pub(super) fn survey(query: &Query) -> Survey {
                 survey.problem = Some(problem);
             }
             for asked in &query.paths {
-                let found = find(&client, &mut survey, asked, query.only_groups);
+                let mut found = find(&client, &mut survey, asked, query.only_groups);
+                let is_external =
+                    |path: &&String| report.externals.get(*path).is_some_and(|row| row.external);
+                found.external = found.paths.iter().filter(is_external).cloned().collect();
                 survey.matches.push(found);
             }
+            if query.with_revisions {
+                survey.revisions = read_revisions(&client);
+            }
+            preview::describe(query, &mut survey);
+        }
+        Err(problem) if problem.code == Code::NoDaemon.number() && socket.is_none() => {
+            survey.problem = Some(denied_access(&places).unwrap_or(problem));
         }
         Err(problem) => survey.problem = Some(problem),
     }
@@ -45,7 +61,30 @@ pub(super) fn survey(query: &Query) -> Survey {
     if query.with_rows {
         survey.rows = rows;
     }
+    survey.now = Some(clock::wall());
     survey
+}
+
+/// Returns an error if a daemon may be running that this user has no access to.
+fn denied_access(places: &Host) -> Option<Problem> {
+    let is_denied = |error: std::io::Error| error.kind() == ErrorKind::PermissionDenied;
+    let socket =
+        places.sockets().into_iter().find(|socket| UnixStream::connect(socket).is_err_and(is_denied));
+    let path =
+        socket.or_else(|| places.searched().into_iter().find(|dir| dir.read_dir().is_err_and(is_denied)))?;
+    let error = format!("cannot access {}: it belongs to another user", path.display());
+    Some(Problem::with_code(Code::NotPermitted, error).hint(
+        "log in as root or as a member of socket_group, or set remote_program = \"sudo -n woodward\" on your machine",
+    ))
+}
+
+/// Returns `None` if a daemon is too old to have revisions.
+fn read_revisions(client: &Client) -> Option<Vec<Revision>> {
+    let mut all = Vec::new();
+    for endpoint in client.endpoints() {
+        all.extend(client.get::<Vec<Revision>>(endpoint, "/v1/revisions?removed=true").ok()?);
+    }
+    Some(all)
 }
 
 fn read_daemons(
@@ -61,6 +100,12 @@ fn read_daemons(
         if let Ok(cluster) = client.get::<ClusterReport>(endpoint, "/v1/cluster") {
             let sheet = &cluster.sheet;
             survey.node = Some(sheet.node.clone());
+            survey.members = sheet.nodes.iter().map(|node| node.name.clone()).collect();
+            if sheet.is_unread() && crate::ui::cluster::outage(sheet).is_none() {
+                let error = "cannot tell where the failover groups run: this node has not read etcd yet";
+                survey.problem =
+                    Some(Problem::with_code(Code::TryAgain, error).hint("try again in a moment"));
+            }
             let outage = crate::ui::cluster::outage(sheet)
                 .map(|(why, remedy)| Problem::with_code(Code::Failed, why).hint(remedy));
             for part in
@@ -113,7 +158,10 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
         .extend(group_of(asked).filter(|group| !survey.owns(group)).map(|group| group.name.clone()));
     for path in paths {
         match group_of(&path) {
-            Some(group) if !survey.owns(group) => found.elsewhere.push(group.name.clone()),
+            Some(group) if !survey.owns(group) => {
+                found.elsewhere.push(group.name.clone());
+                found.earlier.push(path);
+            }
             None if only_groups => {}
             _ => found.paths.push(path),
         }

@@ -149,6 +149,7 @@ fn details(revision: &Listed) -> String {
         ("result", result(revision)),
         ("rollback", rollback),
         ("digest", digest.clone()),
+        ("rollout", revision.rollout.clone().unwrap_or_default()),
     ];
     text.extend(
         fields

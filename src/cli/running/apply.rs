@@ -65,6 +65,9 @@ pub struct Args {
     /// Use only the daemon of the `woodward run` with this process ID
     #[arg(long, value_name = "PID")]
     keeper: Option<i32>,
+    /// The rollout of -H that this apply is part of
+    #[arg(long, hide = true, value_name = "ID")]
+    rollout: Option<String>,
     #[command(flatten)]
     target: Target,
 }
@@ -208,6 +211,7 @@ fn uri(args: &Args, dry_run: bool) -> String {
     if let Some(text) = &args.message {
         uri.push_str(&format!("&text={}", encode(text)));
     }
+    uri.extend(args.rollout.iter().map(|id| format!("&rollout={}", encode(id))));
     if args.save {
         uri.push_str("&save=true");
     }

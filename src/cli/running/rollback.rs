@@ -13,6 +13,7 @@ use crate::util::report::{self, Code, Failure};
 ///
 /// The daemon restores the stored files and variables of the revision, and does
 /// not change the files on disk. Repeating the command does not go back further.
+/// With -H, it undoes the last rollout, and restores the files on disk too.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
     /// The tree [default: the only running tree]
@@ -32,6 +33,9 @@ pub struct Args {
     pub(in crate::cli) no_wait: bool,
     #[cfg_attr(feature = "full", command(flatten))]
     pub(in crate::cli) timeout: Timeout,
+    /// The rollout of -H that this rollback undoes
+    #[cfg_attr(feature = "full", arg(long, hide = true, value_name = "ID"))]
+    pub(in crate::cli) rollout: Option<String>,
     /// Print the forecast, events and outcome as JSON lines
     #[cfg_attr(feature = "full", arg(long))]
     pub(in crate::cli) json: bool,
@@ -55,6 +59,7 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     }
     uri.extend(args.to.iter().map(|number| format!("&to={}", encode(number))));
     uri.extend(args.message.iter().map(|text| format!("&text={}", encode(text))));
+    uri.extend(args.rollout.iter().map(|id| format!("&rollout={}", encode(id))));
     let output = Output { json: args.json, wait: !args.no_wait, several_trees: false };
     send_and_follow(&client, vec![endpoint], &uri, &output, &wait)
 }

@@ -299,6 +299,11 @@ impl Sheet {
         }
     }
 
+    /// Returns whether the daemon has not heard from etcd since its start, and so does not know where the groups are.
+    pub(crate) fn is_unread(&self) -> bool {
+        self.engine.is_none() && self.revision == 0
+    }
+
     /// Returns whether a group is up as far as this node can tell: its owner is alive and reports it as
     /// active.
     pub fn is_up(&self, part: &Part) -> bool {

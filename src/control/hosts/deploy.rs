@@ -13,6 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::bundle::Bundle;
 use super::install::{Destination, FileSet, Installation, cannot_write};
+use super::protocol::Revert;
+use super::revert;
 use crate::control::message::Problem;
 use crate::os::clock;
 use crate::util::atomic_file;
@@ -45,7 +47,21 @@ impl Deploy {
     /// Checks and stores the files. Other deploys wait until the returned lock is dropped.
     pub(crate) fn begin(bundle: &Bundle) -> Result<(Deploy, File), Problem> {
         let lock = lock(&Destination::find(bundle)?.run)?;
-        let deploy = Deploy { installation: Installation::prepare(bundle)? };
+        Deploy::store(Installation::prepare(bundle)?, lock)
+    }
+
+    /// Like [`Deploy::begin`], with the files of a stored revision. Returns `None` if this user cannot read them.
+    pub(crate) fn begin_rollback(revert: &Revert) -> Result<Option<(Deploy, File)>, Problem> {
+        let Some(destination) = Destination::of_running(revert.socket.clone())?.remove(&revert.tree) else {
+            return Ok(None);
+        };
+        let lock = lock(&destination.run)?;
+        let restored = revert::restore(destination, revert)?;
+        restored.map(|(installation, _)| Deploy::store(installation, lock)).transpose()
+    }
+
+    fn store(installation: Installation, lock: File) -> Result<(Deploy, File), Problem> {
+        let deploy = Deploy { installation };
         let Installation { old, new, .. } = &deploy.installation;
         let overtaken = deploy.newest();
         let mut previous = old.clone();

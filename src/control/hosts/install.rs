@@ -14,7 +14,7 @@ use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 
 use super::bundle::{Bundle, normalize};
-use crate::control::client::Client;
+use crate::control::client::{Client, Endpoint};
 use crate::control::message::Problem;
 use crate::control::target;
 use crate::plan::{Plan, diff};
@@ -43,7 +43,7 @@ pub(crate) struct Installation {
     pub(super) run: PathBuf,
     pub(super) tree: String,
     /// The hash of the tree's files.
-    version: u64,
+    pub(super) version: u64,
     /// All files of the bundle, the ones that differ from the disk, and the contents that these replace.
     pub(super) staged: FileSet,
     pub(super) new: FileSet,
@@ -53,6 +53,10 @@ pub(crate) struct Installation {
 impl Installation {
     /// Finds the place for `bundle` and checks the tree there, with the daemon's variables and environment.
     pub(crate) fn prepare(bundle: &Bundle) -> Result<Installation, Problem> {
+        Installation::with_plan(bundle).map(|(installation, _)| installation)
+    }
+
+    pub(super) fn with_plan(bundle: &Bundle) -> Result<(Installation, Plan), Problem> {
         let Destination { socket, run, trees, applied, file } = Destination::find(bundle)?;
         let staged = stage(bundle, &file, &trees)?;
         let source = applied.sources().iter().find(|source| source.file == file);
@@ -108,7 +112,7 @@ impl Installation {
             summary.push(format!("{} is up to date", file.display()));
         }
         let (tree, version) = (plan.tree.id.to_string(), plan.version);
-        Ok(Installation { socket, file, summary, run, tree, version, staged, new, old })
+        Ok((Installation { socket, file, summary, run, tree, version, staged, new, old }, plan))
     }
 
     /// Returns whether the daemon's configuration was read from these files.
@@ -120,25 +124,44 @@ impl Installation {
 
 /// A daemon, and the place of a tree's file.
 pub(super) struct Destination {
-    socket: PathBuf,
+    pub socket: PathBuf,
     pub run: PathBuf,
     /// The daemon's `trees` setting.
     trees: PathBuf,
-    applied: Applied,
-    file: PathBuf,
+    pub applied: Applied,
+    pub file: PathBuf,
 }
 
 impl Destination {
+    /// Returns the place of each running tree whose daemon's run state is readable, by the tree's ID.
+    pub(super) fn of_running(socket: Option<PathBuf>) -> Result<BTreeMap<String, Destination>, Problem> {
+        let socket = socket.or_else(|| target::Target::any().socket());
+        let client = Client::find(socket.as_deref(), &target::host())?;
+        let mut all = BTreeMap::new();
+        for endpoint in client.endpoints() {
+            let (run, trees) = directories(&client, endpoint)?;
+            let Some(applied) = Applied::kept(&run) else { continue };
+            for source in applied.sources() {
+                let destination = Destination {
+                    socket: endpoint.socket.clone(),
+                    run: run.clone(),
+                    trees: trees.clone(),
+                    applied: applied.clone(),
+                    file: source.file.clone(),
+                };
+                all.insert(source.id.clone(), destination);
+            }
+        }
+        Ok(all)
+    }
+
     pub(super) fn find(bundle: &Bundle) -> Result<Destination, Problem> {
         let socket = bundle.socket.clone().or_else(|| target::Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
         let name = bundle.name.display();
         let mut all = Vec::new();
         for endpoint in client.endpoints() {
-            let settings: Vec<Setting> = client.get(endpoint, "/v1/settings")?;
-            let path =
-                |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
-            let (run, trees) = (path("run state").unwrap_or_default(), path("trees").unwrap_or_default());
+            let (run, trees) = directories(&client, endpoint)?;
             let Some(applied) = Applied::kept(&run) else {
                 if bundle.id.as_ref().is_some_and(|id| !endpoint.daemon.trees.contains(id))
                     && client.endpoints().len() > 1
@@ -177,6 +200,13 @@ impl Destination {
     }
 }
 
+/// Returns a daemon's run state and its `trees` setting.
+fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf), Problem> {
+    let settings: Vec<Setting> = client.get(endpoint, "/v1/settings")?;
+    let path = |key: &str| settings.iter().find(|one| one.key == key).map(|one| PathBuf::from(&one.value));
+    Ok((path("run state").unwrap_or_default(), path("trees").unwrap_or_default()))
+}
+
 /// Returns the files as they should be when the bundle's tree file is stored as `file`.
 fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem> {
     let dir = file.parent().unwrap_or(file);
@@ -196,7 +226,7 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
                 Problem::with_code(Code::Config, error).hint("move included files into a subdirectory")
             );
         }
-        if path.parent().and_then(Path::extension).is_some_and(|extension| extension == "d") {
+        if is_layer(&path) {
             layers.push(path.clone());
         }
         let bytes = Base64::decode_vec(&content.base64).map_err(|error| {
@@ -206,15 +236,21 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
     }
     // A layer takes effect by existing. So layers that were copied earlier must go when their originals have gone, while the
     // host's own layers stay.
-    let manifest = real_path(&manifest_path(file));
-    let earlier =
-        input::read(&manifest).ok().and_then(|bytes| serde_json::from_slice::<Vec<PathBuf>>(&bytes).ok());
-    for layer in earlier.unwrap_or_default() {
+    for layer in copied_layers(file) {
         staged.0.entry(layer).or_insert(None);
     }
-    let list = serde_json::to_vec(&layers).ok().filter(|_| !layers.is_empty());
-    staged.0.insert(manifest, list.map(|list| (list, 0o644)));
+    staged.list_layers(file, &layers);
     Ok(staged)
+}
+
+pub(super) fn is_layer(path: &Path) -> bool {
+    path.parent().and_then(Path::extension).is_some_and(|extension| extension == "d")
+}
+
+/// Returns the layers that were copied for a tree file.
+pub(super) fn copied_layers(file: &Path) -> Vec<PathBuf> {
+    let list = input::read(&manifest_path(file)).ok();
+    list.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// Returns the path of the file that lists the layers that were copied for a tree file.
@@ -227,7 +263,7 @@ fn hidden_sibling(file: &Path, extension: &str) -> PathBuf {
 }
 
 /// Resolves the symbolic links in the part of `path` that exists.
-fn real_path(path: &Path) -> PathBuf {
+pub(super) fn real_path(path: &Path) -> PathBuf {
     let resolve = |above: &Path| Some(above.canonicalize().ok()?.join(path.strip_prefix(above).ok()?));
     normalize(&path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned()))
 }
@@ -257,7 +293,7 @@ fn describe_services(old: Option<&Plan>, new: &Plan) -> Vec<String> {
     [lines, removed].concat()
 }
 
-fn read_if_exists(path: &Path) -> io::Result<Option<(Vec<u8>, u32)>> {
+pub(super) fn read_if_exists(path: &Path) -> io::Result<Option<(Vec<u8>, u32)>> {
     match input::read(path) {
         Ok(bytes) => Ok(Some((bytes, path.metadata()?.mode() & 0o777))),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -275,6 +311,12 @@ pub(super) fn cannot_write(path: &Path, error: &io::Error) -> Problem {
 }
 
 impl FileSet {
+    /// Adds the list of the layers that were copied for a tree file.
+    pub(super) fn list_layers(&mut self, file: &Path, layers: &[PathBuf]) {
+        let list = serde_json::to_vec(layers).ok().filter(|_| !layers.is_empty());
+        self.0.insert(real_path(&manifest_path(file)), list.map(|list| (list, 0o644)));
+    }
+
     /// Makes the disk match this set. It tries every file, and returns the first error.
     pub(super) fn write(&self) -> Result<(), Problem> {
         let results = self.0.iter().map(|(path, content)| {

@@ -7,9 +7,12 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, DuplexStream};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, pipe};
+use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, spawn};
 use tokio::time::timeout;
 
@@ -17,6 +20,7 @@ use super::Process;
 use super::mux::Mux;
 use super::protocol::{self, GREETING, HEARTBEAT_INTERVAL, Query, Request, Survey};
 use crate::control::message::Problem;
+use crate::os::clock;
 use crate::record::format::{printable, span};
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
@@ -28,6 +32,25 @@ const MAX_PREAMBLE: u64 = 1 << 20;
 const MAX_ERRORS: usize = 4096;
 /// The time that ssh gets to exit after it has closed the connection.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The options that keep the user's configuration for interactive logins out of the connection. scp sets them too.
+const SSH_OPTIONS: [&str; 3] =
+    ["-oClearAllForwardings=yes", "-oRemoteCommand=none", "-oPermitLocalCommand=no"];
+/// How the lines begin with which ssh reports a closed connection without giving a cause.
+const CLOSED: [&str; 5] = [
+    "kex_exchange_identification:",
+    "banner exchange:",
+    "Connection closed by",
+    "Connection reset by",
+    "stdio forwarding failed",
+];
+/// Begins the reason for a connection that the server closed before the login.
+const DROPPED: &str = "the server closed the connection before the login";
+/// How many dropped connections are retried at a time. By default, sshd drops some while ten logins are under way.
+const RETRY_SLOTS: usize = 5;
+/// The delays before the retries of a dropped connection, in milliseconds.
+const RETRY_DELAYS: [u64; 5] = [100, 300, 600, 1200, 2400];
+/// A host's clock counts as wrong if it is off by more milliseconds than this.
+const CLOCK_TOLERANCE: u64 = 2000;
 
 /// Returns the time to wait after another failed connection. Many failed logins in a row would get the operator banned.
 pub(crate) fn longer_delay(delay: Duration) -> Duration {
@@ -41,6 +64,7 @@ pub(crate) struct Transport {
     program: Vec<String>,
     /// The time after which a silent host counts as unknown.
     timeout: Duration,
+    retries: Arc<Semaphore>,
 }
 
 impl Transport {
@@ -58,6 +82,7 @@ impl Transport {
             ssh: words("ssh_command", &settings.ssh_command)?,
             program: words("remote_program", &settings.remote_program)?,
             timeout: timeout.unwrap_or(settings.host_timeout.0),
+            retries: Arc::new(Semaphore::new(RETRY_SLOTS)),
         })
     }
 
@@ -68,13 +93,41 @@ impl Transport {
         link: Option<Link>,
         query: &Query,
     ) -> Result<(Link, Survey), Problem> {
+        let mut answer = self.survey_once(host, link, query).await;
+        let mut slot = None;
+        for delay in RETRY_DELAYS {
+            if !answer.as_ref().is_err_and(|problem| problem.error.contains(DROPPED)) {
+                break;
+            }
+            if slot.is_none() {
+                slot = self.retries.acquire().await.ok();
+            }
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+            answer = self.survey_once(host, None, query).await;
+        }
+        answer
+    }
+
+    async fn survey_once(
+        &self,
+        host: &str,
+        link: Option<Link>,
+        query: &Query,
+    ) -> Result<(Link, Survey), Problem> {
         let ask = async {
             let link = match link.filter(|link| link.lost.get().is_none()) {
                 Some(link) => link,
                 None => self.connect(host).await?,
             };
+            let asked = clock::wall();
             let survey = protocol::read(&mut link.request(&Request::Survey(query.clone())).await).await;
-            let survey = survey.map_err(|error| link.problem(&error))?;
+            let mut survey: Survey = survey.map_err(|error| link.problem(&error))?;
+            // The host reads its clock last, but the response may have been slow.
+            let answered = clock::wall();
+            let plausible = asked.saturating_sub(CLOCK_TOLERANCE)..=answered + CLOCK_TOLERANCE;
+            if let Some(now) = survey.now.filter(|now| !plausible.contains(now)) {
+                survey.clock_ahead = now.wrapping_sub(answered) as i64;
+            }
             Ok((link, survey))
         };
         timeout(self.timeout, ask).await.unwrap_or_else(|_| {
@@ -121,7 +174,15 @@ impl Transport {
     fn spawn(&self, host: &str) -> io::Result<(Ssh, UnixStream)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let (errors, error_writer) = io::pipe()?;
-        let child = std::process::Command::new(&self.ssh[0])
+        let mut command = std::process::Command::new(&self.ssh[0]);
+        if self.ssh[0].rsplit('/').next() == Some("ssh") {
+            command.args(SSH_OPTIONS);
+        }
+        if self.ssh.iter().any(|word| word.ends_with("BatchMode=yes")) {
+            // Options do not reach the ssh that ProxyJump starts, but the environment does.
+            command.env("SSH_ASKPASS", "false").env("SSH_ASKPASS_REQUIRE", "force");
+        }
+        let child = command
             .args(&self.ssh[1..])
             .arg(host)
             .args(&self.program)
@@ -162,7 +223,11 @@ impl Transport {
             _ => {
                 let words = [&self.ssh[..], &[host.to_owned()], &self.program[..]].concat();
                 let command = shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default();
-                (message.to_owned(), format!("check that this works without a prompt: {command} --version"))
+                let why = match CLOSED.iter().any(|start| message.starts_with(start)) {
+                    true => format!("{DROPPED} ({message})"),
+                    false => message.to_owned(),
+                };
+                (why, format!("check that this works without a prompt: {command} --version"))
             }
         };
         Problem::with_code(Code::NoDaemon, format!("cannot reach {host}: {why}")).hint(hint)
@@ -188,18 +253,43 @@ struct Ssh {
 }
 
 impl Ssh {
-    /// Returns the exit code and the last error message.
+    /// Returns the exit code and the last error message that names a cause.
     async fn finish(&mut self) -> (Option<i32>, String) {
         let status = self.process.exit_status(EXIT_TIMEOUT).await;
         // A proxy command may keep the pipe open.
         let _ = timeout(EXIT_TIMEOUT, &mut self.reading).await;
         let stderr = String::from_utf8_lossy(&self.stderr.locked()).into_owned();
-        let message = match (stderr.lines().map(str::trim).rfind(|line| !line.is_empty()), status) {
+        let lines = || {
+            let is_error = |line: &&str| !line.is_empty() && !line.starts_with("Warning: Permanently added");
+            stderr.lines().map(str::trim).filter(is_error)
+        };
+        // Behind a jump host, the cause is followed by the complaints of the outer ssh.
+        let cause = lines().rfind(|line| !CLOSED.iter().any(|start| line.starts_with(start)));
+        let message = match (cause.or_else(|| lines().next()), status) {
             (Some(line), _) => printable(line).into_owned(),
             (None, Some(status)) => format!("the connection was closed ({status})"),
             (None, None) => "the connection was closed".to_owned(),
         };
         (status.and_then(|status| status.code()), message)
+    }
+}
+
+impl Drop for Ssh {
+    fn drop(&mut self) {
+        // The ssh of a jump host would otherwise keep waiting for its server.
+        if let Some(child) = &mut self.process.0
+            && matches!(child.try_wait(), Ok(None))
+        {
+            kill_descendants(child.id());
+        }
+    }
+}
+
+fn kill_descendants(pid: u32) {
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    for child in children.split_whitespace().filter_map(|child| child.parse::<u32>().ok()) {
+        kill_descendants(child);
+        let _ = kill(Pid::from_raw(child as i32), Signal::SIGKILL);
     }
 }
 

@@ -17,8 +17,10 @@ pub(crate) mod link;
 pub(crate) mod mux;
 pub(crate) mod names;
 pub(crate) mod order;
+pub(crate) mod preview;
 pub(crate) mod protocol;
 mod rename;
+pub(crate) mod revert;
 
 use std::process::{Child, ExitStatus};
 use std::time::Duration;

@@ -35,6 +35,12 @@ pub(crate) fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<Strin
     Ok(hosts)
 }
 
+/// Returns the hosts that the selectors with `!` leave out.
+pub(crate) fn excluded(selectors: &[String], groups: &Groups) -> Vec<String> {
+    let negated = selectors.iter().filter_map(|selector| selector.trim().strip_prefix('!'));
+    negated.flat_map(|selector| expand(selector, groups).unwrap_or_default()).collect()
+}
+
 fn expand(selector: &str, groups: &Groups) -> Result<Vec<String>, Failure> {
     if selector == ALL {
         return Ok(groups.hosts().cloned().collect());

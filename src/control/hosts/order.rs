@@ -35,7 +35,7 @@ impl Unit {
 }
 
 impl Levels {
-    /// Computes the levels from the `provider` fields in the status rows of the hosts.
+    /// Computes the levels from the `provider` fields in the status rows of the hosts, and in their planned rows.
     pub(crate) fn new(surveys: &[(usize, &Survey)]) -> Levels {
         let mut numbers: HashMap<Unit, usize> = HashMap::new();
         let mut number = |unit: Unit| {
@@ -49,7 +49,7 @@ impl Levels {
             for group in &survey.groups {
                 groups.entry(&group.name).or_default().push(number(Unit::of(host, survey, &group.name)));
             }
-            for row in &survey.rows {
+            for row in survey.rows.iter().chain(&survey.planned) {
                 let path = row["path"].as_str().unwrap_or_default();
                 let unit = number(Unit::of(host, survey, path));
                 match row["provider"].as_str() {
@@ -73,6 +73,42 @@ impl Levels {
     pub(crate) fn of(&self, unit: &Unit) -> usize {
         self.levels.get(unit).copied().unwrap_or(0)
     }
+}
+
+/// A step of a rollout: the index of a host, its survey, and the tree that changes, or `None` for all its trees.
+pub(crate) type Target<'a> = (usize, &'a Survey, Option<&'a str>);
+
+/// Returns the stage of each step of a rollout. Providers come before their dependents, or after them if `is_reversed`.
+///
+/// A standby node cannot try a release, so it directly follows the node that runs its group. A failure elsewhere then cannot
+/// leave the two with different releases.
+pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed: bool) -> Vec<usize> {
+    let level = |&(host, survey, tree): &Target<'_>| {
+        let all = survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name));
+        let of = |tree: &str| levels.of(&Unit::of(host, survey, tree));
+        let level = tree.map_or_else(|| all.map(|tree| of(tree)).max().unwrap_or(0), of);
+        if is_reversed { usize::MAX - level } else { level }
+    };
+    let groups = |&(host, survey, tree): &Target<'_>, owned: bool| -> Vec<Unit> {
+        let changed = survey.groups.iter().filter(|group| tree.is_none_or(|tree| group.name == tree));
+        changed
+            .filter(|group| survey.owns(group) == owned)
+            .map(|group| Unit::of(host, survey, &group.name))
+            .collect()
+    };
+    let owned: Vec<Vec<Unit>> = steps.iter().map(|step| groups(step, true)).collect();
+    let mut keys = Vec::new();
+    for (number, step) in steps.iter().enumerate() {
+        let standing_by = groups(step, false);
+        let owners = (0..steps.len()).filter(|other| owned[*other].iter().any(|it| standing_by.contains(it)));
+        keys.push(match owners.map(|owner| (level(&steps[owner]), owner, true)).max() {
+            _ if !owned[number].is_empty() => (level(step), number, false),
+            Some(after_owner) => after_owner,
+            None => (level(step), usize::MAX, false),
+        });
+    }
+    let distinct: BTreeSet<(usize, usize, bool)> = keys.iter().copied().collect();
+    keys.iter().map(|key| distinct.range(..*key).count()).collect()
 }
 
 /// Returns the length of the longest chain of dependencies below each node, with each cycle counted as one node. The

@@ -2,6 +2,7 @@
 //!
 //! The two ends may be different releases, so fields may only be added, and need defaults.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,6 +36,55 @@ pub(crate) enum Request {
     Check(Bundle),
     /// Stores the files, and runs the command with the stored tree file as its last argument.
     Apply(Bundle, Command),
+    /// Runs a command that rolls a tree back or removes it, and makes the files on disk follow. Only a host that reports
+    /// its revisions knows this request.
+    Revert(Revert, Command),
+}
+
+/// The state that a tree returns to.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Revert {
+    pub tree: String,
+    /// The number of a revision, or `None` if the tree is removed.
+    pub to: Option<u64>,
+    /// The `--socket` option.
+    pub socket: Option<PathBuf>,
+}
+
+/// A configuration that a tree is about to get.
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Preview {
+    Files(Bundle),
+    /// The files on the host's disk, for every tree, with these `--var` options.
+    Reread(Vec<(String, String)>),
+    Revision(Revert),
+}
+
+/// The fields of `GET /v1/revisions` that hosts are compared by. A later release may have further states and causes.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Revision {
+    pub tree: String,
+    pub number: u64,
+    pub digest: String,
+    pub state: String,
+    pub cause: String,
+    pub in_effect: bool,
+    pub rollback_to: Option<u64>,
+    pub fallback: Option<u64>,
+    pub rollout: Option<String>,
+    pub notices: Vec<String>,
+}
+
+impl Revision {
+    pub(crate) fn took_effect(&self) -> bool {
+        !matches!(self.state.as_str(), "refused" | "preparing")
+    }
+
+    pub(crate) fn was_live(&self) -> bool {
+        matches!(self.state.as_str(), "live" | "replaced")
+    }
 }
 
 /// A woodward command to run on the host. No shell sees its arguments.
@@ -68,6 +118,9 @@ pub(crate) struct Query {
     /// Whether paths outside failover groups are ignored.
     pub only_groups: bool,
     pub with_rows: bool,
+    pub with_revisions: bool,
+    /// The configurations to describe in [`Survey::planned`].
+    pub previews: Vec<Preview>,
 }
 
 /// What runs on a host.
@@ -92,6 +145,19 @@ pub(crate) struct Survey {
     pub rows: Vec<Value>,
     /// Why the survey is incomplete: no daemon is running, one does not answer, or a path is ambiguous.
     pub problem: Option<Problem>,
+    /// The nodes of the host's cluster.
+    pub members: Vec<String>,
+    /// The revisions of each tree, newest first. It is `None` unless they were requested and every daemon has them.
+    pub revisions: Option<Vec<Revision>>,
+    /// For each previewed tree that is valid, a hash of its files.
+    pub versions: BTreeMap<String, u64>,
+    /// The paths and providers of the previewed trees, in the form of status rows.
+    pub planned: Vec<Value>,
+    /// The host's wall clock, in milliseconds since the Unix epoch.
+    pub now: Option<u64>,
+    /// By how many milliseconds that clock is ahead of ours, or 0 if it may be right.
+    #[serde(skip)]
+    pub clock_ahead: i64,
 }
 
 /// A failover group as one of its nodes sees it.
@@ -115,6 +181,10 @@ pub(crate) struct Match {
     pub paths: Vec<String>,
     /// The failover groups that contain the path and do not run on this host.
     pub elsewhere: Vec<String>,
+    /// The full paths in those groups. This host has their history from the times when it ran them.
+    pub earlier: Vec<String>,
+    /// Those of `paths` that are external children.
+    pub external: Vec<String>,
     /// The error to show if no other host has the path either.
     pub missing: Option<Problem>,
 }
@@ -123,6 +193,11 @@ impl Survey {
     /// Returns whether this host runs the group.
     pub(crate) fn owns(&self, group: &Group) -> bool {
         group.owner.is_some() && group.owner == self.node
+    }
+
+    /// Returns the revision in effect of each tree.
+    pub(crate) fn in_effect(&self) -> impl Iterator<Item = &Revision> {
+        self.revisions.iter().flatten().filter(|revision| revision.in_effect)
     }
 
     /// Returns the failover group of a match if no node runs that group.

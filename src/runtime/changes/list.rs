@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::machine::{Cause, Machine, Revision, Stage};
 use super::report;
 use super::store::{Snapshot, Store, digest_of};
+use crate::record::condition::Externals;
 use crate::record::format::rfc3339;
 use crate::runtime::applied::Applied;
 use crate::runtime::{Handle, values};
@@ -40,6 +41,9 @@ pub(crate) struct Listed {
     /// The exit code of the command that has asked for it, once it has an outcome.
     pub code: Option<u8>,
     pub rolled_back_by: Option<u64>,
+    /// The revision that undoes this one. It is `None` if the tree did not run before.
+    pub fallback: Option<u64>,
+    pub rollout: Option<String>,
     /// For the revision in effect, what would be lost or different after a reboot.
     pub notices: Vec<String>,
     /// The difference from the revision before it. It is filled only if one revision is requested.
@@ -75,6 +79,8 @@ fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
         code: (!revision.is_under_way())
             .then(|| fault.as_ref().map_or(0, |fault| report::code_of(fault).number())),
         rolled_back_by: revision.rolled_back_by,
+        fallback: revision.fallback,
+        rollout: origin.rollout,
         notices: Vec::new(),
         difference: Vec::new(),
     }
@@ -106,6 +112,22 @@ fn compare(store: &Store, applied: &Applied, tree: &str, identities: [&str; 2]) 
 impl Handle {
     pub(crate) fn has_revisions(&self, tree: &str) -> bool {
         self.changes.stored().ledgers.contains_key(tree)
+    }
+
+    /// Returns the trees that have revisions, including the removed ones.
+    pub(crate) fn trees_with_revisions(&self) -> Vec<String> {
+        self.changes.stored().ledgers.keys().cloned().collect()
+    }
+
+    /// Adds the revision in effect to the status rows of the roots.
+    pub(in crate::runtime) fn add_revisions(&self, extras: &mut Externals) {
+        for (tree, ledger) in &self.changes.stored().ledgers {
+            if let Some(current) = ledger.current() {
+                let extra = extras.entry(tree.clone()).or_default();
+                extra.revision = Some(current.number);
+                extra.revision_digest = Some(digest_of(&current.configuration.identity).to_owned());
+            }
+        }
     }
 
     /// Returns the revisions of a tree, newest first, or only the one with this `number`.

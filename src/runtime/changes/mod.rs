@@ -8,7 +8,7 @@ pub(crate) mod machine;
 mod next_start;
 mod progress;
 mod report;
-pub(super) mod store;
+pub(crate) mod store;
 mod watch;
 
 use std::collections::{HashMap, VecDeque};
@@ -60,6 +60,8 @@ pub(crate) struct Terms {
     pub timeout: Option<Duration>,
     /// The variables to save if the change succeeds.
     pub save: Vec<(String, String)>,
+    /// The ID of the rollout to store with the revisions.
+    pub rollout: Option<String>,
 }
 
 /// News about a change.
@@ -275,6 +277,7 @@ impl Handle {
                     by: terms.who.by.clone(),
                     message: terms.who.text.clone(),
                     at: clock::wall(),
+                    rollout: terms.rollout.clone(),
                 },
                 rollback: terms.rollback,
                 timeout,
@@ -299,7 +302,7 @@ impl Handle {
         let applied = self.applied.load();
         let is_cold = !applied.is_continued();
         let (cause, by) = if is_cold { (Cause::Run, "run") } else { (Cause::Found, "an earlier version") };
-        let origin = Origin { by: by.to_owned(), message: None, at: clock::wall() };
+        let origin = Origin { by: by.to_owned(), at: clock::wall(), ..Origin::default() };
         let describe = |snapshot: &Snapshot| Configuration {
             identity: snapshot.identity(),
             cause,
@@ -331,7 +334,8 @@ impl Handle {
             .changes
             .iter_mut()
             .for_each(|it| it.order.deadline = it.order.deadline.map(|at| at.max(soon)));
-        let events = vec![Event::Started { trees, origin, is_cold }];
+        let mut events = vec![Event::Started { trees, origin, is_cold }];
+        events.extend(self.fail_lost_deploys(&machine));
         let handle = self.clone();
         spawn(async move { handle.advance(machine, events, snapshots).await });
     }

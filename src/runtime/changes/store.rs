@@ -152,6 +152,39 @@ pub(in crate::runtime) struct Store {
     errors: Arc<Mutex<BTreeMap<String, String>>>,
 }
 
+/// The contents of `changes.json`.
+#[derive(Serialize, Deserialize)]
+struct RunFile<M> {
+    #[serde(flatten)]
+    machine: M,
+    /// The state directory, so that other processes can find all revisions.
+    state: Option<String>,
+}
+
+/// The variables and tree files of a revision.
+#[cfg(feature = "full")]
+pub(crate) struct StoredFiles {
+    pub source: Source,
+    pub files: BTreeMap<PathBuf, Vec<u8>>,
+}
+
+/// Reads the revisions of a tree from outside its daemon, whose run state is in `run`. Unreadable ones are left out.
+#[cfg(feature = "full")]
+pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles> {
+    let Ok(RunFile { machine, state }) = read_json::<RunFile<Machine>>(&run.join(MACHINE)) else {
+        return BTreeMap::new();
+    };
+    let store = Store::new(Some(run.to_owned()), state.as_deref().map(to_path), None);
+    let mut all = BTreeMap::new();
+    for revision in machine.ledgers.get(tree).into_iter().flat_map(|ledger| &ledger.revisions) {
+        let Ok(snapshot) = store.read_snapshot(tree, &revision.configuration.identity) else { continue };
+        let files = snapshot.files().into_iter().map(|(path, content)| (to_path(path), content.to_vec()));
+        let files = files.filter(|(path, _)| is_toml(path) || *path == snapshot.source.file).collect();
+        all.insert(revision.number, StoredFiles { source: snapshot.source.clone(), files });
+    }
+    all
+}
+
 fn read_json<T: DeserializeOwned>(file: &Path) -> io::Result<T> {
     Ok(serde_json::from_slice(&input::read_recording(file)?.into_bytes())?)
 }
@@ -273,7 +306,8 @@ impl Store {
     fn write_run_state(&self, machine: &Machine, snapshots: &[Snapshot]) -> io::Result<()> {
         let Some(run) = &self.run else { return Ok(()) };
         let replace = |file: &Path, json: Vec<u8>| atomic_file::replace_unsynced(file, json, PRIVATE);
-        replace(&run.join(MACHINE), serde_json::to_vec(machine)?)?;
+        let state = self.state.as_deref().map(from_path);
+        replace(&run.join(MACHINE), serde_json::to_vec(&RunFile { machine, state })?)?;
         for snapshot in snapshots {
             let tree = &snapshot.source.id;
             if let Some((directory, ledger)) = self.in_run(tree).zip(machine.ledgers.get(tree)) {

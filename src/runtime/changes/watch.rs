@@ -8,7 +8,7 @@ use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
 use super::Update;
-use super::machine::{Cause, Event, Fault, Subject, Verdict};
+use super::machine::{Cause, Event, Fault, Machine, Subject, Verdict};
 use super::progress::{ApplyExpectations, Progress, is_stopped_by_hand};
 use crate::record::Line;
 use crate::record::format::is_within;
@@ -76,6 +76,28 @@ impl Handle {
                 handle.feed(Event::Observed { tree, subject, verdict }).await;
             }
         });
+    }
+
+    /// Returns a failure for each unfinished deploy of a failover group that a new daemon has not adopted. A standby node
+    /// finishes a deploy at once, so these services were killed with the lease before they had proved themselves.
+    pub(super) fn fail_lost_deploys(&self, machine: &Machine) -> Vec<Event> {
+        let mut events = Vec::new();
+        for plan in self.plan_headers().iter().filter(|plan| plan.failover.is_some()) {
+            let tree = plan.tree.id.to_string();
+            let Some(ledger) = machine.ledgers.get(&tree).filter(|_| self.groups.epoch(&tree) == 0) else {
+                continue;
+            };
+            let why =
+                format!("the daemon was replaced during the deploy, and {tree} did not run here afterwards");
+            let fault = Fault::NotUp { why: why.clone(), history: why, path: tree.clone() };
+            for revision in ledger.revisions.iter().filter(|revision| revision.is_under_way()) {
+                if !matches!(revision.configuration.cause, Cause::Run | Cause::Found) {
+                    let subject = Subject::Revision(revision.number);
+                    events.push(Event::Observed { tree: tree.clone(), subject, verdict: Err(fault.clone()) });
+                }
+            }
+        }
+        events
     }
 
     /// Waits until the forecast is fulfilled or can no longer be fulfilled. Returns `None` if no verdict is needed any more.

@@ -27,6 +27,7 @@ use crate::util::report::{self, Code, Failure};
 pub use standby::{
     explain_not_found, locate_remote, locate_remote_in_any, refuse_on_standby, remote_group_lines,
 };
+pub(in crate::cli) use start_stop::start_unplaced_group;
 
 /// Inspect and control a failover cluster
 #[derive(clap::Args)]

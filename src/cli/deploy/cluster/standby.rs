@@ -60,6 +60,7 @@ pub fn explain_not_found(client: &Client, asked: &str, problem: Problem) -> Fail
     let failure = Failure::from(problem);
     match refuse_on_standby(client, &[asked], |path| format!("cannot find {path} here")) {
         Ok(()) => failure,
+        Err(unknown) if unknown.code == Code::TryAgain => unknown,
         Err(elsewhere) => Failure { code: failure.code, ..elsewhere },
     }
 }
@@ -74,6 +75,12 @@ pub fn refuse_on_standby(
     for sheet in endpoints.filter_map(|endpoint| cluster_status(client, endpoint)) {
         let found = paths.iter().find_map(|path| Some((path, remote_group_of(&sheet, path)?)));
         let Some((path, part)) = found else { continue };
+        if sheet.is_unread() {
+            let message = format!("{}: this node has not read the cluster state from etcd yet", lead(path));
+            return Err(
+                Failure::new(Code::TryAgain, message).hint("try again, or run woodward cluster status")
+            );
+        }
         let message = format!("{}: {}", lead(path), describe_location(part, sheet.at));
         let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
         return Err(Failure::new(Code::Failed, message).hint(match &part.node {

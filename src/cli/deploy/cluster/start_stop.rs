@@ -1,6 +1,8 @@
 //! `woodward cluster stop` and `woodward cluster start`: take a failover group down on all nodes, and bring it
 //! back.
 
+use std::time::Duration;
+
 use super::Connection;
 use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
@@ -70,6 +72,20 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     Err(Failure::new(Code::Failed, message).hint(format!(
         "either another operator started the group again, or {node} runs an older woodward; run `woodward stop {group}` on {node}"
     )))
+}
+
+/// Runs `cluster start` for `woodward start`. Returns `None` unless `group` is a failover group that is on no node.
+pub(in crate::cli) fn start_unplaced_group(
+    group: &str,
+    request: crate::cli::control::act::RequestArgs,
+) -> Option<Result<Code, Failure>> {
+    let member = Connection::find_daemon(&request.target).ok()?;
+    let group =
+        member.status.group(group.trim_matches('/')).filter(|part| part.node.is_none())?.group.clone();
+    // `start` has no time limit by default.
+    let timeout = request.timeout.timeout.unwrap_or(Duration::from_secs(u64::from(u32::MAX)));
+    let wait = WaitArgs { no_wait: request.no_wait, timeout };
+    Some(start(&StartArgs { group, wait, output: OutputArgs { json: request.json, target: request.target } }))
 }
 
 /// Runs `cluster start`.

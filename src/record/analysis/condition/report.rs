@@ -28,7 +28,8 @@ struct WithExternal<'a> {
     external: Option<&'a ExternalStatus>,
 }
 
-/// The additional fields in the row of a service with a runbook or of an external child, whose `kind` is `service`, which earlier clients can read.
+/// The additional fields in the row of a root, of a service with a runbook, or of an external child. The `kind` of an
+/// external child is `service`, which earlier clients can read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ExternalStatus {
@@ -39,6 +40,11 @@ pub(crate) struct ExternalStatus {
     /// The path of the provider, if the child is followed through etcd.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider: Option<String>,
+    /// The number of the tree's revision in effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub revision_digest: Option<String>,
 }
 
 /// The additional fields by path.

@@ -181,6 +181,10 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     if let Some(elsewhere) = crate::record::external::explain(cause, &chain.events) {
         return Some(format!("because {elsewhere}"));
     }
+    if let Some(lease) = chain.lease {
+        let why = lease.text.split_once(": ").map(|(_, why)| format!(": {why}")).unwrap_or_default();
+        return Some(format!("because this node lost its lease{why}"));
+    }
     let itself = cause.path == chain.path;
     let subject = if itself { "it" } else { cause.path.as_str() };
     let by = || cause.by_whom();

@@ -148,6 +148,8 @@ struct Chain<'a> {
     operator: Option<&'a FactLine>,
     /// The injected fault that led to the cause, if there was one.
     chaos: Option<&'a FactLine>,
+    /// The end of the lease that has stopped the failover group, if that is what happened.
+    lease: Option<&'a FactLine>,
 }
 
 impl<'a> Chain<'a> {
@@ -167,7 +169,7 @@ impl<'a> Chain<'a> {
         let any = |run: &'a [FactLine]| Some((run, run.iter().rfind(touched)?.incident));
         let last = runs().find_map(happened).or_else(|| runs().find_map(any));
         let Some((run, incident)) = last else {
-            return Chain { path, events: Vec::new(), operator: None, chaos: None };
+            return Chain { path, events: Vec::new(), operator: None, chaos: None, lease: None };
         };
         let events = match failure_that_ended(run, path) {
             // The last events of a tree can carry the incident of its first start, which explains nothing.
@@ -177,10 +179,11 @@ impl<'a> Chain<'a> {
             }
             None => run.iter().filter(|fact| fact.incident == incident).collect(),
         };
-        let chain = Chain { path, events, operator: None, chaos: None };
+        let chain = Chain { path, events, operator: None, chaos: None, lease: None };
         let chaos = chain.cause().and_then(|cause| injected_fault(run, cause));
         let operator = chain.cause().and_then(|cause| operator_action(run, cause));
-        Chain { operator, chaos, ..chain }
+        let lease = chain.cause().and_then(|cause| lost_lease(run, cause));
+        Chain { operator, chaos, lease, ..chain }
     }
 
     /// Returns the event that began the incident.
@@ -208,12 +211,13 @@ impl<'a> Chain<'a> {
                 FactKind::Restart => crate::record::fact::restart_clause(fact, &self.describe_siblings(at)),
                 // The preceding step shows that woodward did send the signal, as an injected fault.
                 FactKind::Ended if self.chaos.is_some() => fact.text.replace(", not sent by woodward", ""),
+                FactKind::TreeEnded if self.lease.is_some() => "tree ended: the lease was lost".to_owned(),
                 _ => fact.text.clone(),
             },
             fact: (**fact).clone(),
         };
         let told = self.events.iter().enumerate().filter(|(at, fact)| self.is_shown(*at, fact));
-        let earlier = self.operator.into_iter().chain(self.chaos).map(|fact| Step {
+        let earlier = self.operator.into_iter().chain(self.chaos).chain(self.lease).map(|fact| Step {
             after: 0,
             who: fact.path.clone(),
             text: fact.text.clone(),
@@ -384,6 +388,22 @@ fn injected_fault<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactL
             && fact.at <= cause.at
     };
     run.iter().rfind(done).filter(|_| killed)
+}
+
+/// Returns the end of the lease for which a failover group was stopped, if `cause` is that stop.
+fn lost_lease<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
+    /// Different tasks record the two events, in either order and at most this many milliseconds apart.
+    const NEAR: u64 = 5000;
+    let (before, after) = run.split_at(run.iter().position(|fact| fact.seq == cause.seq)?);
+    let is_same_run = |fact: &&FactLine| fact.path != cause.path || !fact.is(FactKind::Starting);
+    let mut around = before.iter().rev().take_while(is_same_run).chain(after.iter().take_while(is_same_run));
+    let is_stop = parent(&cause.path).is_none() && cause.is(FactKind::Asked);
+    around.find(|fact| {
+        is_stop
+            && fact.is(FactKind::TermOver)
+            && fact.path == cause.path
+            && fact.at.abs_diff(cause.at) <= NEAR
+    })
 }
 
 #[cfg(test)]

@@ -86,6 +86,9 @@ pub(crate) struct Origin {
     pub by: String,
     pub message: Option<String>,
     pub at: u64,
+    /// The rollout across hosts that the change is part of, or that it undoes.
+    #[serde(default)]
+    pub rollout: Option<String>,
 }
 
 /// One configuration of a tree, and how it came about.

@@ -1,0 +1,271 @@
+//! `rollback -H`: undoes the last rollout on the hosts that it has reached, or takes all hosts to a named revision.
+
+use nix::sys::signal::Signal;
+
+use super::change::{Change, Step, print};
+use super::invocation::Invocation;
+use super::revisions;
+use super::rollout::{self, Planned};
+use super::site::{Site, Surveyed, surveys};
+use crate::control::hosts::protocol::{Preview, Request, Revert, Revision};
+use crate::control::message::Problem;
+use crate::record::format::printable;
+use crate::util::report::{Code, Failure};
+
+/// What a rollback means for one tree on one host.
+enum Way {
+    /// The tree goes to this revision, or is removed.
+    Back(Option<u64>),
+    /// The tree stays as it is, for this reason.
+    Stay(&'static str),
+    Refused(Problem),
+}
+
+/// A way for each tree, with the index of its host.
+type Ways = Vec<(usize, String, Way)>;
+
+pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
+    of_surveyed(site, &revisions::survey(site).await?).await
+}
+
+pub(super) async fn of_surveyed(site: &Site, hosts: &[Surveyed]) -> Result<Code, Failure> {
+    let (ways, id) = choose(site, hosts)?;
+    let planned = steps(site, &ways, id, None);
+    let hosts = rollout::preview(site, hosts, &planned).await;
+    let change = prepare(site, &hosts, ways, planned).await;
+    if site.invocation.has("dry-run") || change.has_problem() && !site.keep_going {
+        return Ok(change.finish(rollout::CHECK_FAILED));
+    }
+    if let Some(id) = id.filter(|_| !site.json) {
+        print(&format!("undoing the rollout {}\n", printable(id)));
+    }
+    Ok(change.run(site.parallel.unwrap_or(1)).await)
+}
+
+/// Undoes a rollout that has just failed, on as many hosts as possible, and adds the results to `failed`.
+pub(super) async fn after_failure(
+    site: &Site,
+    hosts: &[Surveyed],
+    id: &str,
+    failed: &mut Change<'_>,
+) -> Result<(), Signal> {
+    let ways = each_tree(site, hosts, |ledger| undo(ledger, id));
+    let planned = steps(site, &ways, Some(id), Some("rollback of a failed rollout"));
+    let has_steps = !planned.is_empty();
+    let hosts = rollout::preview(site, hosts, &planned).await;
+    let mut change = prepare(site, &hosts, ways, planned).await;
+    let mut outcome = Ok(());
+    if has_steps {
+        if !site.json {
+            print(&format!("\nundoing the rollout {id}\n"));
+        }
+        outcome = change.execute(site.parallel.unwrap_or(1), true).await.map(drop);
+    }
+    failed.absorb_rollback(change);
+    outcome
+}
+
+fn each_tree(site: &Site, hosts: &[Surveyed], way: impl Fn(&[Revision]) -> Option<Way>) -> Ways {
+    let mut ways = Vec::new();
+    for (number, host) in hosts.iter().enumerate() {
+        for ledger in host.survey().into_iter().flat_map(|survey| rollout::ledgers(site, survey)) {
+            ways.extend(way(ledger).map(|way| (number, ledger[0].tree.clone(), way)));
+        }
+    }
+    ways
+}
+
+fn current(ledger: &[Revision]) -> Option<&Revision> {
+    ledger.iter().find(|revision| revision.in_effect)
+}
+
+/// Returns the way of each tree, and the rollout that this undoes.
+fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h str>), Failure> {
+    let hint = format!(
+        "compare the hosts with woodward revisions -H {}, and name a revision with --digest",
+        site.selection
+    );
+    if let Some(digest) = &site.digest {
+        // A refused revision has not had its migration, which a rollback does not run.
+        let find = |ledger: &[Revision]| {
+            let found = ledger.iter().find(|one| one.digest == *digest && one.took_effect());
+            current(ledger).and(found).map(|found| Way::Back(Some(found.number)))
+        };
+        let mut ways = each_tree(site, hosts, find);
+        for (number, host) in hosts.iter().enumerate() {
+            if !revisions::lacks_tree(site, host) && ways.iter().all(|(other, ..)| *other != number) {
+                let error =
+                    format!("cannot roll back: no revision with the digest {digest} has run on this host");
+                ways.push((number, String::new(), Way::Refused(Problem::with_code(Code::Usage, error))));
+            }
+        }
+        return Ok((ways, None));
+    }
+    let to = site.invocation.values("to").next();
+    if let Some(id) = rollout::last(site, hosts).filter(|_| to.is_none()) {
+        return Ok((each_tree(site, hosts, |ledger| undo(ledger, id)), Some(id)));
+    }
+    let running = || {
+        surveys(hosts).map(|survey| {
+            rollout::ledgers(site, survey)
+                .into_iter()
+                .filter(|ledger| current(ledger).is_some())
+                .collect::<Vec<_>>()
+        })
+    };
+    if running().any(|trees| trees.len() > 1) {
+        return Err(
+            Failure::usage("cannot tell which tree is meant").hint("name the tree: woodward rollback TREE")
+        );
+    }
+    if let Some(to) = to {
+        if hosts.len() > 1 {
+            let error = "cannot use --to with several hosts: each host numbers its revisions itself";
+            return Err(Failure::usage(error).hint(hint));
+        }
+        let error = |_| Failure::usage("cannot read the command line: --to needs the number of a revision");
+        let number: u64 = to.parse().map_err(error)?;
+        return Ok((each_tree(site, hosts, |ledger| current(ledger).map(|_| Way::Back(Some(number)))), None));
+    }
+    // The hosts were changed one by one, so each goes back by itself, unless that would make them differ.
+    let moves: Vec<_> =
+        running().flatten().filter_map(|ledger| current(ledger).zip(way_back(ledger))).collect();
+    for (from, to) in &moves {
+        let diverges = |(other_from, other_to): &(&Revision, &Revision)| {
+            [&from.digest, &to.digest].contains(&&other_from.digest) && other_to.digest != to.digest
+        };
+        if moves.iter().any(diverges) {
+            let error = format!("cannot roll back {}: the hosts would go to different revisions", from.tree);
+            return Err(Failure::usage(printable(&error).into_owned()).hint(hint));
+        }
+    }
+    let way = |ledger: &[Revision]| {
+        let error = format!("cannot roll back {}: no earlier revision was live", current(ledger)?.tree);
+        let refused = Way::Refused(Problem::with_code(Code::Usage, error));
+        Some(way_back(ledger).map_or(refused, |target| Way::Back(Some(target.number))))
+    };
+    Ok((each_tree(site, hosts, way), None))
+}
+
+/// Returns the revision that `rollback` on the host itself would restore.
+fn way_back(ledger: &[Revision]) -> Option<&Revision> {
+    let current = current(ledger)?;
+    match current.rollback_to {
+        Some(source) => ledger.iter().find(|revision| revision.number == source).or(Some(current)),
+        None => ledger.iter().find(|revision| revision.was_live() && revision.digest != current.digest),
+    }
+}
+
+/// Returns what undoes a rollout in one tree, or `None` if the rollout has not reached it.
+fn undo(ledger: &[Revision], id: &str) -> Option<Way> {
+    let is_own = |revision: &Revision| revision.rollout.as_deref() == Some(id);
+    let is_applied = |revision: &Revision| is_own(revision) && revision.cause == "apply";
+    let refused = |code, why: String| {
+        let problem = Problem::with_code(code, format!("cannot roll back {}: {why}", ledger[0].tree));
+        Some(Way::Refused(problem.hint("woodward revisions")))
+    };
+    if ledger.iter().any(|revision| is_own(revision) && revision.state == "preparing") {
+        return refused(Code::TryAgain, "the rollout is still being prepared on this host".to_owned());
+    }
+    let applied = ledger.iter().find(|revision| is_applied(revision) && revision.took_effect())?;
+    let before = ledger.iter().find(|it| it.number < applied.number && it.took_effect() && !is_applied(it));
+    // An apply that only starts a parked service again has a revision too.
+    if applied.fallback.is_some() && before.is_some_and(|before| before.digest == applied.digest) {
+        return None;
+    }
+    let target = ledger.iter().find(|revision| Some(revision.number) == applied.fallback);
+    Some(match current(ledger) {
+        None => Way::Stay("the tree has been removed"),
+        Some(now) if now.number == applied.number => Way::Back(applied.fallback),
+        Some(now) if is_own(now) && now.was_live() => Way::Stay("already rolled back"),
+        // A rollback on the host itself has left the files of the rollout.
+        Some(now) if target.is_some_and(|target| target.digest == now.digest) => Way::Back(applied.fallback),
+        // A reboot after a failed revision creates another one with the same files.
+        Some(now) if now.digest == applied.digest => Way::Back(applied.fallback),
+        Some(now) => {
+            return refused(Code::Failed, format!("revision {} has replaced the rollout", now.number));
+        }
+    })
+}
+
+fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> Vec<Planned> {
+    let mut shared: Invocation = site
+        .invocation
+        .clone()
+        .keeping(|option| matches!(option, "socket" | "message" | "no-wait" | "timeout" | "json"));
+    if let Some(message) = message {
+        shared = shared.with("message", Some(message.to_owned()));
+    }
+    let mut planned = Vec::new();
+    for (host, tree, way) in ways {
+        let Way::Back(to) = *way else { continue };
+        let (mut invocation, mut arguments) = (shared.clone(), Vec::new());
+        let description = match to {
+            Some(number) => {
+                "rollback".clone_into(&mut invocation.command);
+                invocation = invocation.with("to", Some(number.to_string()));
+                if let Some(id) = id {
+                    invocation = invocation.with("rollout", Some(id.to_owned()));
+                }
+                arguments.push(tree.clone());
+                format!("rollback {tree} --to {number}")
+            }
+            None => {
+                "apply".clone_into(&mut invocation.command);
+                invocation = invocation.with("remove", Some(tree.clone()));
+                format!("apply --remove {tree}")
+            }
+        };
+        let revert = Revert { tree: tree.clone(), to, socket: site.query(&[]).socket };
+        let request = Request::Revert(revert.clone(), site.command(invocation.words(&arguments)));
+        planned.push(Planned {
+            host: *host,
+            tree: Some(tree.clone()),
+            preview: Some(Preview::Revision(revert)),
+            check: Request::Run(site.command(invocation.with("dry-run", None).words(&arguments))),
+            step: Step { description, request },
+        });
+    }
+    planned
+}
+
+/// Checks and orders the steps, and gives the other hosts their results.
+async fn prepare<'a>(site: &'a Site, hosts: &'a [Surveyed], ways: Ways, planned: Vec<Planned>) -> Change<'a> {
+    let mut change = Change::new(site, hosts);
+    for (number, host) in hosts.iter().enumerate() {
+        let Some(survey) = host.survey() else { continue };
+        match &survey.problem {
+            Some(problem) => change.fail(number, problem.clone()),
+            None if revisions::lacks_tree(site, host) => {
+                change.skip(number, "no such tree runs on this host")
+            }
+            None if survey.revisions.is_none() => {
+                let error = "cannot roll back: the woodward of this host is too old to have revisions";
+                let hint = format!(
+                    "apply the previous files, or install this release and run woodward upgrade -H {}",
+                    host.name
+                );
+                change.fail(number, Problem::with_code(Code::Failed, error).hint(hint));
+            }
+            None => change.skip(number, "the last rollout did not change this host"),
+        }
+    }
+    for (number, _, way) in ways {
+        match way {
+            Way::Back(_) => {}
+            Way::Stay(why) => change.skip(number, why),
+            Way::Refused(problem) => change.fail(number, problem),
+        }
+    }
+    // Dependents go back first, unless they would then wait for a provider that only the rollback brings back.
+    let runs = |provider: &str| {
+        let mut rows = surveys(hosts).flat_map(|survey| &survey.rows);
+        rows.any(|row| row["path"] == provider && row["external"] != true && row["state"] == "up")
+    };
+    let is_reversed = surveys(hosts)
+        .flat_map(|survey| &survey.planned)
+        .filter_map(|row| row["provider"].as_str())
+        .all(runs);
+    rollout::schedule(site, hosts, planned, &mut change, is_reversed, site.invocation.has("dry-run")).await;
+    change
+}

@@ -1,0 +1,43 @@
+//! Describes the trees that a host is about to get, so that a rollout can be ordered by their dependencies.
+
+use serde_json::json;
+
+use super::install::{Destination, Installation};
+use super::protocol::{Preview, Query, Survey};
+use super::revert;
+use crate::plan::Plan;
+use crate::plan::external::External;
+use crate::tree::{self, Options};
+
+/// Fills in the versions and the planned rows. A tree that cannot be read is left out, and its check reports why.
+pub(crate) fn describe(query: &Query, survey: &mut Survey) {
+    for plan in query.previews.iter().flat_map(|preview| plans(preview, query)) {
+        survey.versions.insert(plan.tree.id.to_string(), plan.version);
+        survey.planned.extend(plan.supervisors.iter().map(|supervisor| json!({"path": supervisor.path})));
+        survey.planned.extend(plan.workers.iter().map(|worker| match External::of(worker) {
+            Some(external) => json!({"path": worker.path, "external": true, "provider": external.provider}),
+            None => json!({"path": worker.path}),
+        }));
+    }
+}
+
+fn plans(preview: &Preview, query: &Query) -> Vec<Plan> {
+    let running = || Destination::of_running(query.socket.clone()).unwrap_or_default();
+    match preview {
+        Preview::Files(bundle) => Installation::with_plan(bundle).into_iter().map(|(_, plan)| plan).collect(),
+        Preview::Reread(vars) => {
+            let reread = |Destination { applied, file, .. }: Destination| {
+                let mut all = applied.sources().iter().find(|source| source.file == file)?.vars.clone();
+                all.retain(|(name, _)| vars.iter().all(|(given, _)| given != name));
+                all.extend(vars.iter().cloned());
+                tree::read(&file, &Options { vars: all, ..applied.options() }).plan
+            };
+            running().into_values().filter_map(reread).collect()
+        }
+        Preview::Revision(target) => {
+            let restored =
+                running().remove(&target.tree).and_then(|place| revert::restore(place, target).ok()?);
+            restored.and_then(|(_, plan)| plan).into_iter().collect()
+        }
+    }
+}

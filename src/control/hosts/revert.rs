@@ -1,0 +1,110 @@
+//! Makes the files on a host follow a rollback or the removal of a tree, so that a reboot starts what runs.
+//!
+//! No edit is lost. A file is replaced or removed only if a stored revision has its present contents.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::install::{
+    Destination, FileSet, Installation, cannot_write, copied_layers, is_layer, read_if_exists, real_path,
+};
+use super::protocol::Revert;
+use crate::control::message::Problem;
+use crate::plan::Plan;
+use crate::runtime::changes::store::stored_files;
+use crate::tree::{self, Options};
+use crate::util::atomic_file;
+use crate::util::values::encoding::to_path;
+
+/// Returns the files of a revision as an installation, and their plan. Returns `None` if the revision cannot be read.
+pub(super) fn restore(
+    destination: Destination,
+    revert: &Revert,
+) -> Result<Option<(Installation, Option<Plan>)>, Problem> {
+    let Destination { socket, run, applied, .. } = destination;
+    let revisions = stored_files(&run, &revert.tree);
+    let Some(target) = revert.to.and_then(|number| revisions.get(&number)) else { return Ok(None) };
+    let file = target.source.file.clone();
+    let on_disk = |path: &Path| read_if_exists(path).map_err(|error| cannot_write(path, &error));
+    let is_stored = |path: &Path, bytes: &[u8]| {
+        revisions.values().any(|revision| revision.files.get(path).is_some_and(|stored| stored == bytes))
+    };
+    let read = |staged: &FileSet| {
+        let options = applied.options();
+        let files = options.files.clone().overlaid(Arc::new(staged.clone()));
+        let options = Options { vars: target.source.vars.clone(), files, ..options };
+        (tree::read(&file, &options).plan, options.files.used().paths())
+    };
+    // A file that has been deleted since gets the permissions of the tree file.
+    let mode = on_disk(&file)?.map_or(0o600, |(_, mode)| mode);
+    let (mut staged, mut summary) = (FileSet::default(), Vec::new());
+    for (path, bytes) in &target.files {
+        match on_disk(path)? {
+            Some((present, _)) if !is_stored(path, &present) => {
+                summary.push(format!("{} was edited on this host, and stays as it is", path.display()));
+            }
+            _ => drop(staged.0.insert(real_path(path), Some((bytes.clone(), mode)))),
+        }
+    }
+    // Layers, and the files that `each` matches, take effect by existing.
+    for path in read(&staged).1.iter().map(|path| to_path(path)) {
+        let is_later = summary.is_empty() && !target.files.contains_key(&path);
+        if is_later && on_disk(&path).ok().flatten().is_some_and(|(present, _)| is_stored(&path, &present)) {
+            staged.0.insert(real_path(&path), None);
+        }
+    }
+    let mut layers = copied_layers(&file);
+    layers.retain(|layer| !matches!(staged.0.get(layer), Some(None)));
+    let is_recreated = |path: &&PathBuf| is_layer(path) && !path.exists();
+    layers.extend(staged.0.keys().filter(is_recreated).cloned());
+    staged.list_layers(&file, &layers);
+    let (mut new, mut old) = (FileSet::default(), FileSet::default());
+    for (path, content) in staged.0.clone() {
+        let before = on_disk(&path)?;
+        if before.as_ref().map(|(bytes, _)| bytes) != content.as_ref().map(|(bytes, _)| bytes) {
+            old.0.insert(path.clone(), before);
+            new.0.insert(path, content);
+        }
+    }
+    let plan = read(&staged).0;
+    let (tree, version) = (revert.tree.clone(), plan.as_ref().map_or(0, |plan| plan.version));
+    Ok(Some((Installation { socket, file, summary, run, tree, version, staged, new, old }, plan)))
+}
+
+/// The file of a tree that is about to be removed.
+pub(crate) struct Retiring {
+    file: PathBuf,
+    /// Whether the next start reads the file because it is in the `trees` directory.
+    is_in_directory: bool,
+    /// Whether the command line of the run names the file. That command would fail without it.
+    is_named: bool,
+}
+
+impl Retiring {
+    /// Returns `None` if the tree does not run, or if this user cannot find out where its file is.
+    pub(crate) fn find(revert: &Revert) -> Option<Retiring> {
+        let Destination { applied, file, .. } =
+            Destination::of_running(revert.socket.clone()).ok()?.remove(&revert.tree)?;
+        let start = applied.start_command()?;
+        let is_in_directory = start.directory.as_deref().is_some_and(|trees| Some(trees) == file.parent());
+        Some(Retiring { is_in_directory, is_named: start.files.contains(&file), file })
+    }
+
+    /// Keeps the next start from reading the file. Returns a message for the operator.
+    pub(crate) fn finish(&self) -> Result<Option<String>, Problem> {
+        let file = self.file.display();
+        if !self.is_in_directory || !self.file.exists() {
+            let warning =
+                format!("warning: the tree returns at the next start, because woodward run names {file}");
+            return Ok((self.is_named && !self.is_in_directory).then_some(warning));
+        }
+        let removed = self.file.with_extension("toml.removed");
+        if let Some((bytes, mode)) =
+            read_if_exists(&self.file).map_err(|error| cannot_write(&self.file, &error))?
+        {
+            atomic_file::replace(&removed, bytes, mode).map_err(|error| cannot_write(&removed, &error))?;
+        }
+        atomic_file::remove(&self.file).map_err(|error| cannot_write(&self.file, &error))?;
+        Ok(Some(format!("moved {file} to {}", removed.display())))
+    }
+}

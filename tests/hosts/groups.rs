@@ -1,0 +1,115 @@
+//! Rollouts and cluster commands on a failover pair with a dependent, with a real etcd.
+
+use std::process::Stdio;
+
+use super::order::{ANTENNA, CENTRAL, is_up, node};
+use super::ssh::Operator;
+use crate::support::bed::{is_alive, kill};
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
+use crate::support::etcd::Etcd;
+use crate::support::wait;
+
+#[test]
+fn a_site_is_operated_from_one_terminal() {
+    let (operator, etcd) = (Operator::new("site = [\"dv01\", \"gas02\", \"gas01\"]"), Etcd::with_members(1));
+    let central = CENTRAL
+        .replace("gate = false", "gate = false\nfailback = \"manual\"")
+        .replace("\"sleep 1000\"", "[\"sh\", \"-c\", \"echo running on $WOODWARD_NODE; exec sleep 1000\"]");
+    let gas01 = node(&operator, &etcd, "gas01", &central);
+    gas01.wait("the group to run", |host| is_up(host, "acs/manager"));
+    let gas02 = node(&operator, &etcd, "gas02", &central);
+    let dv01 = node(&operator, &etcd, "dv01", ANTENNA);
+    operator.run(0, &["is-up", "-H", "all", "--wait", &format!("{}s", wait::timeout().as_secs())]);
+
+    // The release adds a provider and its dependent, which is named first.
+    let with_archive = format!("{central}[[child]]\nid = \"archive\"\ncommand = \"sleep 1000\"\n");
+    let dependent = ANTENNA.replace("acs/manager", "acs/archive");
+    for (name, tree) in [("gas01", &with_archive), ("gas02", &with_archive), ("dv01", &dependent)] {
+        std::fs::create_dir_all(operator.bed.path().join("new").join(name)).expect("a directory can be made");
+        operator.bed.write(&format!("new/{name}/t.toml"), tree);
+    }
+    assert_eq!(
+        operator.run(0, &["apply", "new", "-H", "all", "--json"]).plan(),
+        "1 gas01 apply new/gas01/t.toml, 2 gas02 apply new/gas02/t.toml, 3 dv01 apply new/dv01/t.toml"
+    );
+    operator.run(0, &["rollback", "-H", "gas02"]);
+    operator.run(0, &["status", "-H", "all"]).shows("acs differs between its nodes");
+    assert_eq!(
+        operator.run(0, &["rollback", "-H", "all", "--json"]).plan(),
+        "1 dv01 rollback antenna --to 1, 2 gas01 rollback acs --to 1"
+    );
+    assert_eq!([&gas01, &gas02, &dv01].map(|host| host.read("acs.toml")), [&central, &central, ANTENNA]);
+
+    let manager = gas01.pid("acs/manager");
+    operator.run(1, &["restart", "manager", "-H", "all,!gas01"]).shows("it runs on gas01");
+    assert_eq!(gas01.pid("acs/manager"), manager);
+    let plan = operator.run(0, &["restart", "manager", "-H", "all", "--json"]).plan();
+    assert_eq!(plan, "1 gas01 restart acs/manager");
+
+    operator.run(0, &["cluster", "move", "acs", "gas02", "-H", "all", "-m", "new disks"]);
+    assert!(is_up(&gas02, "acs/manager"));
+    operator.run(0, &["-H", "all", "cluster", "why", "acs"]).shows("new disks");
+    assert_eq!(
+        operator.run(0, &["cluster", "status", "--json", "-H", "all"]).json()["groups"][0]["node"],
+        "gas02"
+    );
+    operator.run(64, &["cluster", "drain", "gas03", "-H", "gas01"]).shows("gas01: cannot find gas03");
+    operator.run(0, &["logs", "acs/manager", "-H", "gas01"]).shows("running on gas01");
+
+    gas02.client_ok(&["stop", "acs/manager"]);
+    dv01.wait("the provider to be missed", |host| host.state("antenna/manager") == "starting");
+    operator.run(1, &["restart", "container", "-H", "dv01"]).shows("antenna/manager is not ready");
+    assert!(is_up(&dv01, "antenna/container"));
+}
+
+#[test]
+fn a_deploy_is_not_live_unchecked_after_a_daemon_crash() {
+    let (operator, etcd) = (Operator::new(""), Etcd::with_members(1));
+    let tree = CENTRAL.replace(r#""2s", hold = "15s", wait = "18s""#, r#""500ms", hold = "6s", wait = "7s""#);
+    let mut gas01 = node(&operator, &etcd, "gas01", &tree);
+    gas01.wait("the group to run", |host| is_up(host, "acs/manager"));
+    gas01.write("acs.toml", &format!("{tree}ready = {{ log = \"never\", within = \"1h\" }}\nnice = 1\n"));
+    let mut apply = gas01.command();
+    let mut apply = apply
+        .args(["apply", "--rollback"])
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .expect("it starts");
+    gas01.wait("the release to start", |host| {
+        host.state("acs/manager") == "starting" && host.row("acs/manager")["pid"].is_u64()
+    });
+    let state = |host: &crate::support::bed::Bed| {
+        let listed: serde_json::Value =
+            serde_json::from_str(&host.client_ok(&["revisions", "acs", "2", "--json"])).expect("it is JSON");
+        listed[0]["state"].as_str().expect("a state").to_owned()
+    };
+    let service = gas01.pid("acs/manager");
+    kill_the_daemon(&gas01);
+    assert_ne!(state(&gas01), "live");
+
+    // The lease expires while no daemon works, so the next daemon finds the node without its group.
+    let daemon = daemon_pid(&gas01).expect("a daemon runs");
+    kill(daemon, libc::SIGSTOP);
+    wait::until("the lease to expire", || !is_alive(service));
+    if daemon_pid(&gas01) == Some(daemon) {
+        kill(daemon, libc::SIGKILL);
+    }
+    gas01.wait("the previous release", |host| {
+        host.client(&["status", "--json"]).status.success() && is_up(host, "acs/manager")
+    });
+    assert_eq!(state(&gas01), "failed");
+    assert!(!apply.wait().expect("it exits").success());
+
+    // After a boot, the daemon has no row for a group that is stopped.
+    gas01.client_ok(&["cluster", "stop", "acs"]);
+    gas01.client_ok(&["shutdown", "--all"]);
+    gas01.wait_for_exit();
+    let file = gas01.write("acs.toml", &tree);
+    gas01.run(&[file]);
+    gas01.wait("the node to join", |host| {
+        String::from_utf8_lossy(&host.client(&["status"]).stdout).contains("stopped by")
+    });
+    gas01.client_ok(&["start", "acs"]);
+    assert!(is_up(&gas01, "acs/manager"));
+}
