@@ -429,7 +429,7 @@ fn a_runbook_must_be_a_web_address() {
     let file = bed.write("tree.toml", &DATABASE.replace("https://wiki.test/db", "wiki/db"));
     let output = bed.command().arg("check").arg(file).output().expect("woodward runs");
     assert!(
-        String::from_utf8_lossy(&output.stderr).contains("`runbook` is not an http or https URL"),
+        String::from_utf8_lossy(&output.stdout).contains("`runbook` is not an http or https URL"),
         "{output:?}"
     );
 }

@@ -141,3 +141,15 @@ fn one_cause_with_many_consequences_is_one_fault() {
     assert_eq!(faults(&[gave_up, db, row("t/a", State::Stopped, "exit 1")]), ["t tree_ended t/a"]);
     assert_eq!(faults(&[row("t/", State::Up, ""), row("t/a", State::Stopped, "stopped by ana")]), [""; 0]);
 }
+
+#[test]
+fn a_failing_check_and_a_skipped_run_are_faults() {
+    let health = HealthRecord::from(Health::default());
+    health.count_check(false);
+    let checked = Row { health: Some(health), ..row("t/a", State::Up, "") };
+    let job =
+        Row { waits_for: Some("schedule: every 1s".to_owned()), ..row("t/b", State::Up, "skipped a run") };
+    let (_, faults) = Conditions::with_faults([row("t/", State::Up, ""), checked, job].map(Cow::Owned), NOW);
+    let kinds: Vec<_> = faults.iter().map(|fault| (fault.kind.as_str(), fault.is_failure)).collect();
+    assert_eq!(kinds, [("sick", false), ("job_skipped", false)]);
+}
