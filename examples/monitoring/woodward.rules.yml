@@ -41,7 +41,10 @@ groups:
           description: "woodward why {{ $labels.path }}"
 
       - alert: WoodwardParked
-        expr: woodward_state{state="parked"} == 1
+        # A service with `retry_after` is not parked during a retry, which must not resolve the alert.
+        expr: >-
+          max_over_time(woodward_state{state="parked"}[5m]) == 1
+          unless on (instance, path) woodward_condition{condition="stopped"}
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.path }} exceeded its restart limit and is parked"
@@ -74,8 +77,8 @@ groups:
           description: "woodward why {{ $labels.path }}"
 
       - alert: WoodwardUnhealthy
-        expr: rate(woodward_child_health_checks_total{result="missed"}[10m]) > 0
-        for: 10m
+        # `increase` extrapolates, so two misses count as slightly more than 2.
+        expr: increase(woodward_child_health_checks_total{result="missed"}[10m]) >= 3
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.path }} repeatedly fails its health check"
@@ -94,6 +97,14 @@ groups:
         annotations:
           summary: "{{ $labels.path }} is losing lines of output"
           description: "Check log_rate_limit in its tree file, and whether the disk is full."
+
+      - alert: WoodwardAlertChannelDown
+        expr: woodward_alert_channel_up == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "woodward on {{ $labels.instance }} cannot deliver alerts through {{ $labels.channel }}"
+          description: "woodward test-alert"
 
       - alert: WoodwardHeldForLong
         expr: woodward_held == 1

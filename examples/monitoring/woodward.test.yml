@@ -119,3 +119,25 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, cluster: c, group: g }
             exp_annotations: { summary: g is not up on any node, description: woodward cluster why g }
+
+  - name: a retry does not resolve the alert of a parked service
+    interval: 1m
+    input_series:
+      - { series: 'woodward_state{instance="h", path="t/a", state="parked"}', values: "1 1 stale 1 1 stale" }
+    promql_expr_test:
+      - { expr: count(ALERTS), eval_time: 2m, exp_samples: [{ value: 1 }] }
+      - { expr: count(ALERTS), eval_time: 12m, exp_samples: [] }
+
+  - name: two isolated misses fire no alert, but repeated misses and a failing channel do
+    interval: 1m
+    input_series:
+      - { series: 'woodward_child_health_checks_total{instance="h", path="t/a", result="missed"}', values: "0 0 1x6 2x10" }
+      - { series: 'woodward_child_health_checks_total{instance="h", path="t/b", result="missed"}', values: "0+1x20" }
+      - { series: 'woodward_alert_channel_up{instance="h", channel="smtp"}', values: "0x20" }
+    promql_expr_test:
+      - expr: count(max_over_time(ALERTS{path="t/a"}[20m]))
+        eval_time: 20m
+        exp_samples: []
+      - expr: count(ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{ value: 2 }]
