@@ -267,7 +267,7 @@ deploy-proof: quick
 
 FILES ?= 100
 import-proof:
-	IMPORTS_SEED=$(SEED) IMPORTS_FILES=$(FILES) cargo test --package woodward --test main real::imports:: -- --nocapture
+	IMPORTS_SEED=$(SEED) IMPORTS_FILES=$(FILES) IMPORTS_SEQUENCES=$(FILES) cargo test --package woodward --test main real::imports:: -- --nocapture
 
 .PHONY: fuzz
 fuzz: FOR ?= 10m

@@ -68,8 +68,8 @@ pub mod embed;
 #[cfg(all(feature = "full", any(test, fuzzing)))]
 #[doc(hidden)]
 pub mod fuzz;
-#[cfg(feature = "full")]
 #[doc(hidden)]
+#[cfg_attr(not(feature = "full"), allow(dead_code))]
 pub mod import;
 #[cfg(feature = "full")]
 mod net;

@@ -18,6 +18,7 @@ mod docs;
 mod hosts;
 mod inspect;
 mod running;
+mod supervisor;
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -124,6 +125,10 @@ pub fn main() -> ExitCode {
     crate::os::memory::frugal();
     if let Some(code) = woodward_keeper::resume(crate::os::members) {
         return ExitCode::from(code);
+    }
+    crate::import::direct::enable();
+    if let Some(code) = supervisor::main() {
+        return code;
     }
     let words = move_socket(with_generator_command(std::env::args_os()).collect());
     let parsed = parser().try_get_matches_from(&words).and_then(|mut matches| {

@@ -27,6 +27,7 @@ mod running {
     pub(super) mod rollback;
     pub(super) mod run;
 }
+mod supervisor;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -74,6 +75,7 @@ attach, exec:   --timeout TIME
 All commands that talk to the daemon take --socket PATH. All but attach and
 exec take --json.
 
+Under the names supervisord and supervisorctl, it replaces these programs.
 This build has no other commands (apply, hold, plan, simulate, ...) and does
 not read settings files.
 ";
@@ -88,6 +90,10 @@ pub fn main() -> ExitCode {
     crate::os::memory::frugal();
     if let Some(code) = woodward_keeper::resume(crate::os::members) {
         return ExitCode::from(code);
+    }
+    crate::import::direct::enable();
+    if let Some(code) = supervisor::main() {
+        return code;
     }
     let name = args.pop_front().map(|arg| arg.to_string_lossy().into_owned()).unwrap_or_default();
     if name != "run" {

@@ -42,6 +42,7 @@
 //! | `GET /v1/revisions?tree=&number=` | The revisions of a tree, or one with its difference from the one before it |
 //! | `POST /v1/rollback?tree=&to=` | Like `apply`, for an earlier revision |
 //! | `POST /v1/set?path=&set.KEY=&save=` | Like `apply`, for the resource limits of a running service |
+//! | `GET`, `POST /v1/programs?tree=` | Lists or changes the groups of a `supervisord.conf` that runs without an import |
 //! | `POST /v1/upgrade` | Switches the daemon and the keeper to a new binary |
 //! | `POST /v1/signal`, `reload` `?path=…` | Sends a signal to a service, or makes it reload its configuration |
 //! | `POST /v1/attach?path=`, `/v1/exec?path=` | Upgrades the connection to the byte stream in `stream` |
@@ -72,6 +73,7 @@ pub mod message;
 pub(crate) mod offline;
 mod params;
 pub mod places;
+mod programs;
 #[cfg(feature = "full")]
 pub(crate) mod request_size;
 pub mod resolve;

@@ -20,7 +20,7 @@ use super::params::Params;
 use super::server::{
     Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries,
 };
-use super::{commands, follow, revisions, show};
+use super::{commands, follow, programs, revisions, show};
 use crate::runtime::Handle;
 use crate::util::input::limits::SMALL_REQUEST;
 use crate::util::report::Code;
@@ -146,6 +146,8 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
         ("GET", ["", "v1", "settings"]) => queries::settings(state, params).await,
         ("GET", ["", "v1", "revisions"]) => revisions::list(state, params).await,
         ("POST", ["", "v1", "rollback"]) => revisions::roll_back(state, ConnectInfo(peer), params).await,
+        ("GET", ["", "v1", "programs"]) => programs::list(state, params).await,
+        ("POST", ["", "v1", "programs"]) => programs::change(state, ConnectInfo(peer), params).await,
         ("GET", ["", "v1", "events"]) => follow::events(state, params).await,
         ("GET", ["", "v1", "logs"]) => follow::logs(state, params).await,
         ("GET", ["", "v1", "logs", "stores"]) => follow::log_stores(state, params).await,

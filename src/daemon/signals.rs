@@ -15,6 +15,8 @@
 //!
 //! When woodward is not an init process, it handles only SIGTERM, SIGINT, SIGPWR and SIGHUP, and forwards
 //! none of them.
+//!
+//! When it was started as `supervisord`, SIGHUP restarts all programs from the file, and SIGUSR2 reopens the log files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,7 +102,12 @@ pub(super) async fn handle_signals(
     loop {
         match signals.recv().await {
             Some(signal) if is_shutdown(signal) => break,
+            Some(libc::SIGUSR2) if handle.drop_in_tree().is_some() => handle.record().look_at_files(),
             Some(libc::SIGHUP) => {
+                if let Some(tree) = handle.drop_in_tree() {
+                    drop(spawn(reload_on_sighup(handle.clone(), tree)));
+                    continue;
+                }
                 if init {
                     forward(&handle, libc::SIGHUP).await;
                 }
@@ -162,6 +169,17 @@ fn stopping_services(handle: &Handle) -> String {
     match rows.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),
+    }
+}
+
+/// Handles SIGHUP as supervisord does, except that the programs keep running if the file is invalid.
+async fn reload_on_sighup(handle: Handle, tree: String) {
+    let result = match handle.reload_programs(tree, Who { by: "SIGHUP".to_owned(), text: None }).await {
+        Ok(reload) => reload.await,
+        Err(refusal) => Err(refusal),
+    };
+    if let Err(refusal) = result {
+        print_stderr(&refusal.failure.message);
     }
 }
 

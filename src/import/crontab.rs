@@ -164,7 +164,7 @@ fn guess_owner(asked: &Asked, lines: &[Line<'_>], out: &mut Imported) -> Owner {
     }
 }
 
-pub(super) fn home_of(user: &str) -> Option<String> {
+fn home_of(user: &str) -> Option<String> {
     Some(nix::unistd::User::from_name(user).ok()??.dir.to_string_lossy().into_owned())
 }
 

@@ -12,13 +12,17 @@
 //! but behave slightly differently are listed in [`Imported::notes`]. All errors in a file are reported
 //! together, and any error means that no tree is produced.
 
+#[cfg(feature = "full")]
 #[doc(hidden)]
 pub mod acs;
+#[cfg(feature = "full")]
 pub mod compose;
+#[cfg(feature = "full")]
 pub(crate) mod crontab;
+pub(crate) mod direct;
 mod dotenv;
 mod expansion;
-#[cfg(any(test, fuzzing))]
+#[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(crate) mod fuzz;
 mod ini;
 mod interpolation;

@@ -198,6 +198,15 @@ fn import_env_files(
                         let place = format!("{}:{}", file.display(), number + 1);
                         out.notes.push(Remark { place, what: String::new(), why });
                     }
+                    if pairs.iter().any(|(_, value)| value.is_empty()) && line.trim_end().ends_with('=') {
+                        let why =
+                            "this variable is set to an empty value, as in foreman; honcho leaves it unset"
+                                .into();
+                        let place = format!("{}:{}", file.display(), number + 1);
+                        if CHILDREN.check(out.notes.len()).is_ok() {
+                            out.notes.push(Remark { place, what: super::abbreviate(line), why });
+                        }
+                    }
                     all.extend(pairs);
                 }
             }

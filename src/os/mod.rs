@@ -51,7 +51,6 @@ pub use hosted::{declare_c_host, keeper_main};
 pub(crate) use keeper::hooks::Hook;
 pub(crate) use keeper::hosted;
 pub(crate) use keeper::socket::is_send_queue_empty;
-#[cfg(feature = "full")]
 pub use own_process::detach;
 pub use own_process::memory;
 pub(crate) use own_process::{run_state, runtime, signal_pipe, stop_signals};

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::store::Snapshot;
 use super::set;
+use crate::import::supervisord::direct::Programs;
 use crate::os::clock;
 use crate::plan::{Plan, WorkerPlan, diff};
 use crate::tree::files::{Files, Seen};
@@ -224,7 +225,9 @@ impl Applied {
     /// Returns whether any of the files has been edited or removed.
     pub(crate) fn differs_from_disk(&self) -> bool {
         let is_override = |path: &Path| self.set.keys().any(|file| set::layer_of(file) == path);
-        let mut files = self.seen.contents().map(|(path, content)| (to_path(path), content));
+        // The snapshot of a converted file has the tree's text, which is never that of the file.
+        let files = self.seen.contents().filter(|(_, content)| Programs::from_text(content).is_none());
+        let mut files = files.map(|(path, content)| (to_path(path), content));
         files
             .any(|(path, content)| !is_override(&path) && input::read(&path).ok().as_deref() != Some(content))
     }

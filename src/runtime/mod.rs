@@ -46,6 +46,7 @@ pub(crate) mod jobs;
 mod operator;
 #[cfg(feature = "full")]
 pub(crate) mod own_unit;
+pub(crate) mod programs;
 mod publish;
 pub(crate) mod readiness;
 mod rows;

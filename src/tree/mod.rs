@@ -41,20 +41,17 @@ pub use crate::util::diagnostic::{Diagnostic, Place, Severity};
 pub use crate::util::values::{encoding, moments, quantities};
 pub use expansion::expand::relative;
 pub use files::Files;
-#[cfg(feature = "full")]
 pub(crate) use service::environment_file;
 pub use service::{resources, sandbox, sockets, unit};
 pub use syntax::files;
 #[cfg(feature = "full")]
 pub(crate) use syntax::foreign::Foreign;
-#[cfg(feature = "full")]
 pub(crate) use syntax::layers::describe_io_error;
-#[cfg(feature = "full")]
-pub(crate) use syntax::write;
 pub use syntax::written_keys::WrittenKey;
 /// The name of [`WrittenKey`] in version 0.1.
 #[doc(hidden)]
 pub use syntax::written_keys::WrittenKey as Said;
+pub(crate) use syntax::{foreign, write};
 
 #[cfg(feature = "full")]
 pub(crate) use service::environment::is_secret_name;
@@ -174,6 +171,7 @@ fn read_without_tasks(path: &Path, options: &Options, record_keys: bool) -> Read
 fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: bool) -> Reading {
     vars.host.clone_from(&options.host);
     vars.files = options.files.clone();
+    vars.flags.clone_from(&options.vars);
     vars.report.strict = options.strict;
     vars.relocation = options.dir.as_ref().map(|dir| Relocation::new(path, dir));
     vars.environment.clone_from(&options.environment);
@@ -402,7 +400,7 @@ fn plan_root(
     };
     reader.check_size(tree, &level);
     let root = reader.supervisor(tree, &settings, &level);
-    if options.init && settings.duration("shutdown").is_none() {
+    if options.init && !reader.vars.is_converted && settings.duration("shutdown").is_none() {
         let message = format!(
             "{id} has no `shutdown`: an init process that does not stop in time is killed along with all its services"
         );

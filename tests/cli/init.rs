@@ -86,7 +86,8 @@ fn the_files_of_other_tools_get_an_import_command_that_works() {
         let import = ["import", format, name, "-o", "imported.toml"];
         let hint = format!("convert it with: woodward {}", import.join(" "));
         check(&bed, &["init"], 0, &[&hint]);
-        for command in ["run", "check"] {
+        // The other two formats are run without an import.
+        for command in ["run", "check"].into_iter().filter(|_| format == "compose") {
             let output = check(&bed, &[command, name], 78, &["not a tree file", &hint]);
             assert!(!output.contains("expected"), "{output}");
         }

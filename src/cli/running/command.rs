@@ -12,6 +12,7 @@ use crate::util::report::Failure;
 use crate::util::values::quantities;
 
 /// The options for supervising a single command.
+#[derive(Default)]
 #[cfg_attr(feature = "full", derive(clap::Args))]
 #[cfg_attr(feature = "full", group(skip))]
 #[cfg_attr(feature = "full", command(next_help_heading = "For run -- COMMAND"))]

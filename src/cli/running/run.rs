@@ -56,6 +56,23 @@ pub struct Args {
     pub(in crate::cli) command: command::Args,
 }
 
+impl Args {
+    /// Returns the arguments for running `trees` in the foreground.
+    pub(in crate::cli) fn for_trees(trees: Trees, set: Vec<Flag>) -> Args {
+        Args {
+            trees,
+            socket: None,
+            state: None,
+            set,
+            #[cfg(feature = "full")]
+            detach: false,
+            #[cfg(feature = "full")]
+            timeout: None,
+            command: command::Args::default(),
+        }
+    }
+}
+
 /// Runs the command.
 pub fn run(mut args: Args) -> ExitCode {
     if args.command.has_options_without_command() {
@@ -85,7 +102,8 @@ pub fn run(mut args: Args) -> ExitCode {
     ExitCode::from(woodward_keeper::run(config))
 }
 
-fn prepare(args: &mut Args) -> Result<(woodward_keeper::Config, Places), Failure> {
+/// Checks that the trees can be run, and returns the keeper's configuration.
+pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Config, Places), Failure> {
     args.socket = args.socket.take().or_else(socket_from_environment);
     let settings = settings::load(&args.set).map_err(cannot_run_with_settings)?;
     settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));

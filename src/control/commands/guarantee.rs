@@ -7,12 +7,13 @@
 use std::collections::{HashMap, HashSet};
 use std::iter::successors;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 use woodward_engine::trial::MIN_UPTIME;
 
 use super::super::message::Problem;
-use super::super::siblings::is_tried_on_start;
+use super::super::siblings::{is_tried_on_start, min_uptimes};
 use super::super::waiting::{Blocker, RowIndex, describe, is_in_transition};
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
@@ -33,6 +34,8 @@ pub(super) struct StartGuarantee {
     became_ready: HashMap<String, Instant>,
     /// The requested child became ready, and was then parked or had to wait for a dependency.
     went_down: bool,
+    /// A service with a `min_uptime` has started only when it has been ready for that long.
+    min_uptimes: HashMap<String, Duration>,
     plan: Option<Arc<Plan>>,
 }
 
@@ -68,6 +71,7 @@ impl StartGuarantee {
             exempt,
             became_ready: HashMap::new(),
             went_down: false,
+            min_uptimes: min_uptimes(plan.as_deref()),
             plan,
         }
     }
@@ -76,17 +80,24 @@ impl StartGuarantee {
     pub(super) fn record(&mut self, fact: &FactLine) {
         if fact.is(FactKind::Ready) {
             self.became_ready.insert(fact.path.clone(), Instant::now());
-        } else if fact.is(FactKind::Parked) || fact.blames_dependency() {
+        } else if fact.is(FactKind::Parked)
+            || fact.blames_dependency()
+            || fact.is(FactKind::StartFailed) && self.min_uptimes.contains_key(&fact.path)
+        {
             self.went_down |= self.became_ready.remove(&fact.path).is_some() && fact.path == self.path;
         }
     }
 
     /// Returns whether an exit of this service would still make its start a failure.
     fn is_too_young(&self, row: &Row, now: Instant) -> bool {
-        self.became_ready.get(&row.path).is_some_and(|&at| now.saturating_duration_since(at) <= MIN_UPTIME)
-            && row.state == State::Up
+        let Some(uptime) = self.became_ready.get(&row.path).map(|&at| now.saturating_duration_since(at))
+        else {
+            return false;
+        };
+        row.state == State::Up
             && row.kind != Kind::Supervisor
-            && is_tried_on_start(self.plan.as_deref(), &row.path)
+            && (self.min_uptimes.get(&row.path).is_some_and(|least| uptime <= *least)
+                || uptime <= MIN_UPTIME && is_tried_on_start(self.plan.as_deref(), &row.path))
     }
 
     /// Returns why the engine cannot answer: a requested child waits for a dependency that is stopped or parked.

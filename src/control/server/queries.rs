@@ -1,6 +1,6 @@
 //! Resolves paths, and handles the simple queries.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
 
 use http::StatusCode;
@@ -10,8 +10,10 @@ use super::{Path, Response, ServerState, State, json};
 use crate::control::api::DaemonApi;
 use crate::control::message::{Daemon, Found, Problem, Up};
 use crate::control::params::Params;
-use crate::control::resolve;
-use crate::record::format::is_within;
+use crate::control::{resolve, siblings};
+use crate::os::clock;
+use crate::record::format::{from_rfc3339, is_within};
+use crate::record::view::{self, Row};
 use crate::settings::Setting;
 use crate::util::report::Code;
 
@@ -115,10 +117,24 @@ pub(in crate::control) async fn up<H: DaemonApi>(
     let view = server.daemon.view();
     let top = resolve_one_or_all(&server.daemon, asked)?;
     let mut rows = view.rows().filter(|row| is_within(&row.path, &top)).peekable();
+    // A service whose last start has failed is not up again before its `min_uptime` has passed.
+    let mut min_uptimes = HashMap::new();
+    let mut is_unproven = |row: &Row| {
+        let has_failed = row.limit.is_some_and(|limit| limit.used > 0) && row.kind != view::Kind::Supervisor;
+        has_failed && row.state == view::State::Up && {
+            let tree = row.path.split('/').next().unwrap_or_default().to_owned();
+            let of_plan = || siblings::min_uptimes(server.daemon.plan_of(&row.path).as_deref());
+            let uptime = clock::wall().saturating_sub(from_rfc3339(&row.since).unwrap_or(0));
+            let least = min_uptimes.entry(tree).or_insert_with(of_plan).get(&row.path).copied();
+            least.is_some_and(|least| u128::from(uptime) < least.as_millis())
+        }
+    };
     let missing: Vec<String> = match rows.peek() {
         None if top.is_empty() => server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
         None => vec![top.clone()],
-        Some(_) => rows.filter(|row| !row.is_as_planned()).map(|row| row.path.clone()).collect(),
+        Some(_) => {
+            rows.filter(|row| !row.is_as_planned() || is_unproven(row)).map(|row| row.path.clone()).collect()
+        }
     };
     Ok(json(StatusCode::OK, &Up { up: missing.is_empty(), missing }))
 }

@@ -25,8 +25,8 @@ use crate::control::api::DaemonApi;
 use crate::control::bind::Listener;
 use crate::control::message::Problem;
 use crate::control::{
-    apply, chaos, cluster, commands, follow, impact, incidents, request_size, revisions, show, shutdown,
-    stream, test_alert, upgrade, uptime, usage,
+    apply, chaos, cluster, commands, follow, impact, incidents, programs, request_size, revisions, show,
+    shutdown, stream, test_alert, upgrade, uptime, usage,
 };
 use crate::util::report::Code;
 
@@ -67,6 +67,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/apply", post(apply::apply::<H>))
         .route("/v1/revisions", get(revisions::list::<H>))
         .route("/v1/rollback", post(revisions::roll_back::<H>))
+        .route("/v1/programs", get(programs::list::<H>).post(programs::change::<H>))
         .route("/v1/set", post(apply::set::<H>))
         .route("/v1/attach", post(stream::routes::upgrade::<H>))
         .route("/v1/exec", post(stream::routes::upgrade::<H>))

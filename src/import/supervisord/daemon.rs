@@ -47,8 +47,8 @@ impl<'a> Importer<'a> {
             self.convert_own_settings(section);
         }
         let mut environment = BTreeMap::from([("SUPERVISOR_ENABLED", "1")]);
-        environment
-            .extend(self.daemon.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let inherited = self.daemon.environment.iter().filter(|_| self.direct.is_none());
+        environment.extend(inherited.map(|(name, value)| (name.as_str(), value.as_str())));
         root.lines.insert(
             0,
             (
@@ -60,7 +60,14 @@ impl<'a> Importer<'a> {
 
     fn convert_process_attributes(&mut self, section: &'a Section, root: &mut Node) {
         let names = &Names::default();
-        if let Some(entry) = self.take(section, "user") {
+        let is_drop_in = self.direct.as_ref().is_some_and(|direct| direct.is_drop_in);
+        if is_drop_in {
+            self.excuse(
+                section,
+                "user nodaemon directory umask",
+                "the `supervisord` command has applied these",
+            );
+        } else if let Some(entry) = self.take(section, "user") {
             let user = self.expand_for_run(entry, names);
             if user != "root" && user != "0" {
                 root.set("defaults.user", string(&user));
@@ -74,6 +81,8 @@ impl<'a> Importer<'a> {
                 "directory umask",
                 "no effect, because supervisord applies these only when it becomes a daemon",
             );
+        } else if is_drop_in {
+            self.daemon.umask = Some(self.parse(section, "umask", names, DEFAULT_UMASK, parse_umask));
         } else {
             let umask = self.parse(section, "umask", names, DEFAULT_UMASK, parse_umask);
             root.set("defaults.umask", string(&format!("{umask:03o}")));

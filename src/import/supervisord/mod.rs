@@ -10,7 +10,9 @@
 //! silently.
 
 mod daemon;
+pub(crate) mod direct;
 mod output;
+pub(crate) mod own;
 mod program;
 mod report;
 mod source;
@@ -37,6 +39,12 @@ struct Importer<'a> {
     out: Imported,
     errors: Vec<String>,
     totals: Totals,
+    /// Set if the file is run without an import.
+    direct: Option<direct::Direct>,
+    /// The processes of each group.
+    processes: BTreeMap<String, Vec<direct::Process>>,
+    /// The differences in behaviour that are reported when the file is run without an import.
+    warnings: Vec<String>,
 }
 
 /// A child with the priority and the name by which supervisord sorts it.
@@ -50,7 +58,7 @@ pub fn import(request: &Asked) -> Result<Imported, Vec<String>> {
 }
 
 /// Converts sections that are already parsed. It follows no `[include]`.
-#[cfg(any(test, fuzzing))]
+#[cfg(all(feature = "full", any(test, fuzzing)))]
 pub(super) fn import_sections(request: &Asked, sections: Vec<Section>) -> Result<Imported, Vec<String>> {
     let mut source = Source::default();
     source.sections = sections;
@@ -64,15 +72,7 @@ fn convert(
     totals: Totals,
     errors: Vec<String>,
 ) -> Result<Imported, Vec<String>> {
-    let mut importer = Importer {
-        request,
-        source,
-        daemon: daemon::Inherited::default(),
-        ledger: report::Ledger::default(),
-        out: Imported::default(),
-        errors,
-        totals,
-    };
+    let mut importer = Importer::new(request, source, totals, errors);
     let root = importer.build_root();
     importer.errors.dedup();
     match importer.errors.is_empty() {
@@ -82,11 +82,32 @@ fn convert(
 }
 
 impl<'a> Importer<'a> {
-    fn build_root(&mut self) -> Node {
+    fn new(request: &'a Asked, source: &'a Source, totals: Totals, errors: Vec<String>) -> Importer<'a> {
+        Importer {
+            request,
+            source,
+            daemon: daemon::Inherited::default(),
+            ledger: report::Ledger::default(),
+            out: Imported::default(),
+            errors,
+            totals,
+            direct: None,
+            processes: BTreeMap::new(),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Returns the root without children.
+    fn new_root(&mut self) -> Node {
         let asked = self.request;
         let stem = asked.file.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
         let mut root = Node { id: id(&asked.id.clone().unwrap_or(stem)), ..Node::default() };
         self.convert_daemon_settings(&mut root);
+        root
+    }
+
+    fn build_root(&mut self) -> Node {
+        let (asked, mut root) = (self.request, self.new_root());
         let mut children = self.convert_children();
         if children.is_empty() && self.errors.is_empty() {
             self.error(
@@ -134,7 +155,8 @@ impl<'a> Importer<'a> {
                 continue;
             }
             let mut processes = self.convert_program(section, name);
-            if processes.len() == 1 {
+            // A process with another name needs a supervisor, because scripts also use the name of the program.
+            if matches!(processes.as_slice(), [((_, process), _)] if process == name) {
                 children
                     .extend(processes.pop().map(|((priority, _), node)| ((priority, name.to_owned()), node)));
             } else if let Some(&((priority, _), _)) = processes.first() {

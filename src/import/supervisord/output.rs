@@ -4,7 +4,7 @@ use super::Importer;
 use super::values::{Names, is_one_variable, parse_size};
 use crate::import::ini::Section;
 use crate::import::{VARIABLE_OPEN, variable};
-use crate::tree::write::{Node, string, table};
+use crate::tree::write::{Node, id, string, table};
 use crate::util::values::quantities;
 
 /// Where supervisord writes one output stream of a program.
@@ -33,9 +33,15 @@ impl Target {
 }
 
 impl<'a> Importer<'a> {
-    /// Sets `output`, and `stderr` if standard error goes elsewhere.
-    pub(super) fn convert_output(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
-        let output = self.target(section, "stdout", names);
+    /// Sets `output`, and `stderr` if standard error goes elsewhere. Returns the streams that have a log.
+    pub(super) fn convert_output(
+        &mut self,
+        section: &'a Section,
+        names: &Names,
+        node: &mut Node,
+    ) -> Vec<String> {
+        let output = self.target(section, "stdout", names, &node.id);
+        let mut logs = Vec::from_iter((output != Target::Nowhere).then(|| "stdout".to_owned()));
         let destination = self.destination(section, "stdout", &output, names);
         if output != Target::Auto {
             node.set("output", destination);
@@ -43,25 +49,27 @@ impl<'a> Importer<'a> {
         if self.flag(section, "redirect_stderr", names, false) {
             let keys = "stderr_logfile stderr_logfile_maxbytes stderr_logfile_backups stderr_syslog stderr_capture_maxbytes";
             self.excuse(section, keys, "no effect, because redirect_stderr is set");
-            return;
+            return logs;
         }
-        let errors = self.target(section, "stderr", names);
+        let errors = self.target(section, "stderr", names, &node.id);
+        logs.extend((errors != Target::Nowhere).then(|| "stderr".to_owned()));
         if errors == output && matches!(errors, Target::File(_)) {
             let why = "both streams go to one file, which is rotated as specified for standard output";
             self.excuse(section, "stderr_logfile_maxbytes stderr_logfile_backups", why);
-            return;
+            return logs;
         }
         let destination = self.destination(section, "stderr", &errors, names);
         if errors != output {
             node.set("stderr", destination);
         }
+        logs
     }
 
-    fn target(&mut self, section: &'a Section, stream: &str, names: &Names) -> Target {
+    fn target(&mut self, section: &'a Section, stream: &str, names: &Names, process: &str) -> Target {
         let capture = format!("{stream}_capture_maxbytes");
         if self.parse(section, &capture, names, 0, parse_size) > 0 {
-            self.note_key(
-                section,
+            self.note_once(
+                &section.location,
                 &capture,
                 "woodward has no capture mode, so text between capture tags is logged like other output",
             );
@@ -73,6 +81,15 @@ impl<'a> Importer<'a> {
             (true, file) => {
                 self.skip_key(section, &syslog, "a stream has one destination, so it goes only to its log file; for the journal instead, use \"journal\"");
                 file
+            }
+            (false, Target::Auto) => {
+                match self.direct.as_ref().and_then(|direct| direct.log_directory.as_ref()) {
+                    Some(directory) => {
+                        let group = id(names.group.as_deref().unwrap_or_default());
+                        Target::File(format!("{directory}/{}-{stream}---supervisor-{group}.log", id(process)))
+                    }
+                    None => Target::Auto,
+                }
             }
             (false, file) => file,
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::direct::Process;
 use super::values::{Names, environment_variables, parse_bool, parse_umask};
 use super::{DEFAULT_PRIORITY, Importer, Ranked};
 use crate::import::ini::{IniValue, Section};
@@ -67,7 +68,7 @@ impl<'a> Importer<'a> {
             return Vec::new();
         }
         let mut common = Node::default();
-        self.convert_restarts(section, &names, &mut common);
+        let (autostart, startsecs) = self.convert_restarts(section, &names, &mut common);
         self.convert_stop(section, &names, &mut common);
         self.convert_identity(section, &names, &mut common);
         self.excuse(
@@ -104,7 +105,10 @@ impl<'a> Importer<'a> {
                 let directory = self.expand_for_run(entry, &names);
                 node.set("working_directory", string(&self.resolve_path(entry, &directory)));
             }
-            self.convert_output(section, &names, &mut node);
+            let logs = self.convert_output(section, &names, &mut node);
+            let listed =
+                Process { name: process.clone(), path: String::new(), priority, autostart, startsecs, logs };
+            self.processes.entry(group.to_owned()).or_default().push(listed);
             node.lines.extend(common.lines.iter().cloned());
             if let Err(exceeded) = self.totals.add_service(&node) {
                 self.error(&section.location, exceeded);
@@ -140,14 +144,25 @@ impl<'a> Importer<'a> {
         let mut all =
             BTreeMap::from([("SUPERVISOR_PROCESS_NAME", process), ("SUPERVISOR_GROUP_NAME", group)]);
         all.retain(|name, _| !self.daemon.environment.contains_key(*name));
+        if self.direct.is_some() {
+            // supervisord passes on its own login variables, also to a program with `user`.
+            let login = ["HOME", "USER", "LOGNAME", "SHELL"].into_iter();
+            all.extend(login.filter_map(|name| Some((name, self.request.environment.get(name)?.as_str()))));
+            // Each group keeps the environment with which it was added.
+            all.extend(self.daemon.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        }
         all.extend(names.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         table(all.into_iter().map(|(name, value)| (name, string(value))))
     }
 
-    fn convert_restarts(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
+    /// Returns the present values of `autostart` and `startsecs`.
+    fn convert_restarts(&mut self, section: &'a Section, names: &Names, node: &mut Node) -> (bool, u64) {
+        let mut autostart = true;
         if let Some(switch) = self.whole_variable(section, "autostart", names) {
+            autostart = self.substitute(&switch).and_then(|text| parse_bool(&text)).unwrap_or(true);
             node.set("autostart", string(&switch));
         } else if !self.flag(section, "autostart", names, true) {
+            autostart = false;
             disable_autostart(node);
             self.note(&section.location, &section.name, NO_AUTOSTART_NOTE);
         }
@@ -182,6 +197,7 @@ impl<'a> Importer<'a> {
         if retries.backoff() != Retries::DEFAULT.backoff() {
             node.set("backoff", retries.backoff());
         }
+        (autostart, retries.seconds.unsigned_abs())
     }
 
     fn convert_stop(&mut self, section: &'a Section, names: &Names, node: &mut Node) {
@@ -234,6 +250,8 @@ impl<'a> Importer<'a> {
 
     pub(super) fn note_login_variables(&mut self, user: &IniValue) {
         let why = "with this key, woodward sets HOME, USER, LOGNAME and SHELL for that user, unless `environment` sets them; supervisord passes on its own";
-        self.note_once(&user.location, "user", why);
+        if self.direct.is_none() {
+            self.note_once(&user.location, "user", why);
+        }
     }
 }

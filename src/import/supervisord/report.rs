@@ -72,10 +72,11 @@ impl<'a> Importer<'a> {
         self.out.notes.extend(remark);
     }
 
-    /// Adds a note only at the first place to which it applies.
+    /// Reports a difference in behaviour, only at the first place to which it applies.
     pub(super) fn note_once(&mut self, place: &str, what: &str, why: &str) {
         if self.ledger.remarks.insert(why.to_owned()) {
             self.note(place, what, why);
+            self.warnings.push(format!("{place}: {what}: {why}"));
         }
     }
 
@@ -146,6 +147,7 @@ impl<'a> Importer<'a> {
                 section.name.split_once(':').map_or((&*section.name, false), |(kind, _)| (kind, true));
             match (kind, has_name) {
                 _ if self.ledger.whole.contains(&*section.name) => {}
+                _ if self.direct.is_some() && super::direct::is_remote_interface(&section.name) => {}
                 ("supervisord" | "include" | "DEFAULT", false) | ("program" | "group", true) => {
                     self.report_keys(section, kind)
                 }
@@ -202,7 +204,7 @@ impl<'a> Importer<'a> {
             }
             ("unix_http_server", _) => self.note_section(
                 section,
-                "not needed, because woodward has its own control socket; SUPERVISOR_SERVER_URL is not set, and supervisorctl does not work",
+                "not needed, because woodward has its own control socket; SUPERVISOR_SERVER_URL is not set, and supervisorctl works only if this file is run without an import",
             ),
             ("supervisorctl", false) | ("ctlplugin", true) => self.note_section(
                 section,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Importer;
 use crate::import::ini::{IniValue, Section};
 use crate::import::{VARIABLE_CLOSE, VARIABLE_OPEN, abbreviate, expansion, variable};
+use crate::plan::accounts;
 
 /// The values of the `%(...)s` names that are specific to a program or to one of its processes.
 #[derive(Clone, Debug, Default)]
@@ -162,6 +163,9 @@ impl<'a> Importer<'a> {
         if let Some(directory) = &self.daemon.directory {
             return format!("{}/{path}", directory.trim_end_matches('/'));
         }
+        if let (Some(_), Ok(directory)) = (&self.direct, std::env::current_dir()) {
+            return self.request.path_in_tree(&directory.join(path));
+        }
         let directory = self.request.directory();
         let why = format!(
             "this path is relative to the directory in which supervisord is started, which was taken to be {}",
@@ -177,7 +181,7 @@ impl<'a> Importer<'a> {
         let (user, rest) = after.split_at(after.find('/').unwrap_or(after.len()));
         let home = match user {
             "" => variable("env.HOME"),
-            user => crate::import::crontab::home_of(user).unwrap_or_else(|| {
+            user => home_of(user).unwrap_or_else(|| {
                 self.error(&entry.location, format!("cannot expand ~{user}: this host has no such user"));
                 String::new()
             }),
@@ -185,6 +189,10 @@ impl<'a> Importer<'a> {
         self.note_unset(entry, &home);
         home + rest
     }
+}
+
+fn home_of(user: &str) -> Option<String> {
+    Some(accounts::login(accounts::user(user).ok()??.uid).ok()??.home)
 }
 
 /// Returns the names of the environment variables in an expanded value.

@@ -1,6 +1,5 @@
 //! Sets up woodward's own process: its signals, memory, async runtime and run state.
 
-#[cfg(feature = "full")]
 pub mod detach;
 pub mod memory;
 pub(crate) mod run_state;

@@ -13,6 +13,7 @@ use crate::runtime::applied::{Applied, Source};
 use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Ledger, Revision, Stage};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Terms, notice};
+use crate::runtime::programs::GroupChange;
 use crate::runtime::set::Set;
 use crate::util::report::{Code, Failure};
 
@@ -28,6 +29,8 @@ pub(crate) enum Operation {
         to: Option<u64>,
     },
     Remove(String),
+    /// A change to the groups of a tree that was converted from a `supervisord.conf`.
+    Groups(String, GroupChange),
     /// The applied files of these trees, with exactly these variables. With `Purpose::Set`, no hooks run.
     Variables(Vec<Source>, Purpose),
 }
@@ -175,6 +178,9 @@ impl Batch {
                     return Err(Refused::Broken(format!("cannot remove {tree}: {why}")).into());
                 }
                 self.removals.push((tree, None));
+            }
+            Operation::Groups(tree, change) => {
+                self.proposals = vec![proposal::change_groups(&tree, &change, &self.earlier, &running)?];
             }
             Operation::Variables(sources, purpose) => {
                 self.proposals = proposal::rebind(sources, purpose, &self.earlier, &running)?;

@@ -8,9 +8,10 @@ use crate::plan::{Plan, diff, sockets};
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::changes::machine::Revision;
 use crate::runtime::changes::store::Snapshot;
+use crate::runtime::programs::{GroupChange, not_supervisord};
 use crate::runtime::saved::{Saved, overlay};
 use crate::runtime::set::{self, Set};
-use crate::tree::{self, Options, WrittenKey};
+use crate::tree::{self, Files, Options, WrittenKey};
 use crate::util::diagnostic::Severity;
 
 /// A tree that has been read and validated, and is ready to be applied.
@@ -228,6 +229,26 @@ pub(super) fn restore(
     let proposal =
         Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Undo);
     Ok(Proposal { overrides, ..proposal }.with_old_keys(applied, running))
+}
+
+/// Returns the proposal that adds or removes groups of a `supervisord.conf`.
+pub(super) fn change_groups(
+    tree: &str,
+    change: &GroupChange,
+    applied: &Applied,
+    running: &[Arc<Plan>],
+) -> Result<Proposal, Refused> {
+    let mut snapshot = applied.snapshot(tree).ok_or_else(|| not_supervisord(tree))?;
+    let source = snapshot.source.clone();
+    snapshot.seen.go_on(Files::of(&source.file, &change.new_text(applied, &source)?).seen());
+    let options = applied.options_for(&snapshot, Some(applied.override_layer(&source.file)));
+    let reading = tree::read(&source.file, &options);
+    let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
+    let plan = reading
+        .plan
+        .ok_or_else(|| Refused::Broken(format!("{errors}cannot apply {tree}; nothing was changed")))?;
+    let proposal = Proposal::new(plan, source, options, without_locations(reading.said), Purpose::Files);
+    Ok(proposal.with_old_keys(applied, running))
 }
 
 /// Removes the locations from keys that were read from a saved copy, since the files on disk may differ.

@@ -55,7 +55,6 @@ pub(super) fn first_bare_return(text: &str) -> Option<usize> {
 }
 
 /// Returns the values that the contents of an environment file assign, or `None` if they have errors.
-#[cfg(feature = "full")]
 pub(crate) fn values_of(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
     let parsed = parse(&crate::util::values::encoding::decode(bytes).ok()?);
     let pairs = parsed.pairs.into_iter().filter_map(|(name, value)| Some((name, value?)));

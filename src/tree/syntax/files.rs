@@ -125,6 +125,18 @@ impl Files {
         Ok(bytes)
     }
 
+    /// Returns whether files are read from this host's disk, where a conversion reads them too.
+    pub(crate) fn is_disk(&self) -> bool {
+        !self.snapshot_only && self.overlay.is_none()
+    }
+
+    /// Records `text` in place of the file that it was converted from. The snapshot then needs no conversion, and none of the
+    /// files that the conversion has read.
+    pub(crate) fn record_converted(&self, path: &Path, text: &str) {
+        let key = from_path(&self.key(path));
+        self.lock().files.insert(key, Content::Text(text.to_owned()));
+    }
+
     /// Returns the layers of `NAME.toml`, which are `NAME.d/*.toml` in name order.
     pub fn layers(&self, path: &Path) -> Vec<PathBuf> {
         let key = self.key(path);

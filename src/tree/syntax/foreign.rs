@@ -1,14 +1,52 @@
-//! Recognizes the files of other tools that `woodward import` can convert.
+//! Recognizes the files of other tools that `woodward import` can convert. Some are also converted while they are read.
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::OnceLock;
+
+/// The format of another tool's file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Format {
+    Procfile,
+    Compose,
+    Supervisord,
+}
+
+/// A file to convert, and what its conversion can depend on.
+pub(crate) struct Request<'a> {
+    pub format: Format,
+    pub path: &'a Path,
+    pub environment: &'a BTreeMap<String, String>,
+    pub host: &'a str,
+    pub vars: &'a [(String, String)],
+}
+
+/// The text of a tree, and the ways in which it behaves differently from the file that it was converted from.
+pub(crate) struct Converted {
+    pub text: String,
+    pub warnings: Vec<String>,
+}
+
+/// Returns the tree or all errors, or `None` for a format that has to be imported.
+type Converter = fn(&Request<'_>) -> Option<Result<Converted, Vec<String>>>;
+
+/// The importers depend on this module, so the program registers them.
+static CONVERTER: OnceLock<Converter> = OnceLock::new();
+
+pub(crate) fn convert_with(converter: Converter) {
+    CONVERTER.get_or_init(|| converter);
+}
+
+pub(super) fn convert(request: &Request<'_>) -> Option<Result<Converted, Vec<String>>> {
+    CONVERTER.get()?(request)
+}
 
 /// The file of another tool.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Foreign {
     /// What the file is, such as `a Procfile`.
     pub(crate) what: &'static str,
-    /// The subcommand of `woodward import` that converts it.
-    format: &'static str,
+    pub(super) format: Format,
 }
 
 impl Foreign {
@@ -17,23 +55,26 @@ impl Foreign {
         let has_line = |start: &str| text.lines().any(|line| line.starts_with(start));
         let (what, format) = match path.extension().and_then(|ending| ending.to_str()) {
             Some("toml") => return None,
-            _ if path.file_stem().is_some_and(|stem| stem == "Procfile") => ("a Procfile", "procfile"),
-            Some("yaml" | "yml") if has_line("services:") => ("a Compose file", "compose"),
+            _ if path.file_stem().is_some_and(|stem| stem == "Procfile") => ("a Procfile", Format::Procfile),
+            Some("yaml" | "yml") if has_line("services:") => ("a Compose file", Format::Compose),
             _ if has_line("[supervisord]") || has_line("[program:") => {
-                ("a supervisord configuration", "supervisord")
+                ("a supervisord configuration", Format::Supervisord)
             }
             _ => return None,
         };
-        toml::de::DeTable::parse(text).is_err().then_some(Foreign { what, format })
+        // A short supervisord.conf can be valid TOML.
+        (has_line("[supervisord]") || toml::de::DeTable::parse(text).is_err())
+            .then_some(Foreign { what, format })
     }
 
     /// Returns the command that converts the file at `path`.
     pub(crate) fn import_command(self, path: &Path) -> String {
         let path = path.to_string_lossy();
-        format!(
-            "woodward import {} {} -o imported.toml",
-            self.format,
-            shlex::try_quote(&path).unwrap_or_default()
-        )
+        let command = match self.format {
+            Format::Procfile => "procfile",
+            Format::Compose => "compose",
+            Format::Supervisord => "supervisord",
+        };
+        format!("woodward import {command} {} -o imported.toml", shlex::try_quote(&path).unwrap_or_default())
     }
 }

@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use super::foreign::Foreign;
+use super::foreign::{self, Foreign};
 use super::value::{self, Data, Table, Value};
 use crate::tree::expansion::variables::{Variables, align_declarations};
 use crate::tree::keys::{self, Role};
@@ -48,15 +48,48 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
         // Old Mac files end their lines with a carriage return.
         text = text.replace('\r', "\n");
     }
+    let mut name = path.display().to_string();
     if let Some(foreign) = Foreign::of(path, &text) {
-        let message = format!("cannot read {}: it is {}, not a tree file", path.display(), foreign.what);
-        let hint = format!("convert it with: {}", foreign.import_command(path));
-        vars.report.without_span(Severity::Error, message).hint(hint);
-        return None;
+        text = convert(vars, path, foreign, named.is_none())?;
+        // The lines of diagnostics are not those of the file.
+        name += " (converted)";
     }
     let dir = source::directory(path);
-    let file = vars.report.sources.add(Source { name: path.display().to_string(), dir, text, scope });
+    let file = vars.report.sources.add(Source { name, dir, text, scope });
     Some(value::parse(&mut vars.report, file))
+}
+
+/// Returns the tree that the file of another tool stands for, or reports why there is none.
+fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -> Option<String> {
+    let request = foreign::Request {
+        format: foreign.format,
+        path,
+        environment: &vars.environment,
+        host: &vars.host,
+        vars: &vars.flags,
+    };
+    let is_possible = is_root && vars.files.is_disk() && vars.relocation.is_none();
+    match is_possible.then(|| foreign::convert(&request)).flatten() {
+        Some(Ok(converted)) => {
+            for warning in converted.warnings {
+                vars.report.without_span(Severity::Warning, warning);
+            }
+            vars.files.record_converted(path, &converted.text);
+            vars.is_converted = true;
+            return Some(converted.text);
+        }
+        Some(Err(errors)) => {
+            for error in errors {
+                vars.report.without_span(Severity::Error, error);
+            }
+        }
+        None => {
+            let message = format!("cannot read {}: it is {}, not a tree file", path.display(), foreign.what);
+            let hint = format!("convert it with: {}", foreign.import_command(path));
+            vars.report.without_span(Severity::Error, message).hint(hint);
+        }
+    }
+    None
 }
 
 /// Reads a tree file with its layers.

@@ -3,9 +3,8 @@
 pub(super) mod decode;
 pub(super) mod decoded;
 pub mod files;
-pub(super) mod foreign;
+pub(crate) mod foreign;
 pub(super) mod layers;
 pub(super) mod value;
-#[cfg(feature = "full")]
 pub(crate) mod write;
 pub(super) mod written_keys;

@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 /// The code point that would represent byte 0. Only the code points for bytes 0x80 to 0xff are used.
 const RAW_BYTE_BASE: u32 = 0x0010_fe00;
 /// The message for a file that has a UTF-16 byte order mark and other contents.
-#[cfg(feature = "full")]
 pub const NOT_UTF_16: &str = "the file starts with a UTF-16 byte order mark, but the rest is not UTF-16";
 
 /// The contents of a file after its byte order mark.

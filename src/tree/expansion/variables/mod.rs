@@ -86,6 +86,10 @@ pub struct Variables {
     pub has_tasks: bool,
     /// Whether the tree is read by a program that embeds woodward.
     pub is_embedded: bool,
+    /// Whether the tree file is that of another tool, and was converted while it was read.
+    pub is_converted: bool,
+    /// The `--var` flags, which such a conversion can depend on.
+    pub flags: Vec<(String, String)>,
     /// The mapping of paths, if the tree will run from another directory.
     pub relocation: Option<Relocation>,
     /// The values of `${env.NAME}`.

@@ -1,0 +1,57 @@
+//! `/v1/programs`: the groups of a `supervisord.conf` that runs without an import, for `supervisorctl`.
+
+use http::StatusCode;
+
+use super::api::DaemonApi;
+use super::message::Problem;
+use super::params::Params;
+use super::revisions::{problem, refused, runtime};
+use super::server::{ConnectInfo, Peer, Response, ServerState, State, json, run_blocking};
+use crate::runtime::programs::GroupChange;
+use crate::util::report::Code;
+
+/// `GET /v1/programs?tree=&from_file=`.
+pub(super) async fn list<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let (tree, from_file) = (params.take("tree"), params.flag("from_file")?);
+    params.finish()?;
+    let runtime = runtime(&server.daemon)?;
+    let listings = run_blocking(move || runtime.programs(tree.as_deref(), from_file)).await;
+    Ok(json(StatusCode::OK, &listings.map_err(refused)?))
+}
+
+/// `POST /v1/programs?tree=&action=&group=`.
+pub(super) async fn change<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let (tree, action, group) = (params.required("tree")?, params.required("action")?, params.take("group"));
+    let who = peer.requester(&mut params);
+    params.finish()?;
+    let runtime = runtime(&server.daemon)?;
+    let result = match (action.as_str(), group) {
+        ("add", Some(group)) => runtime.change_groups(&tree, GroupChange::Add(group), who).await,
+        ("remove", Some(group)) => runtime.change_groups(&tree, GroupChange::Remove(Some(group)), who).await,
+        // The programs must start again even if the client disconnects while they are stopping.
+        ("reload", None) => match runtime.reload_programs(tree, who).await {
+            Ok(reload) => tokio::task::spawn(reload)
+                .await
+                .map_err(|_| refused(crate::runtime::apply::Refused::Closed))?,
+            Err(refusal) => Err(refusal),
+        },
+        ("shutdown", None) => {
+            server.daemon.end(Some(who));
+            Ok(())
+        }
+        _ => {
+            let error = format!("cannot change the programs of {tree}: invalid action {action:?}");
+            return Err(Problem::with_code(Code::Usage, error)
+                .hint("use add or remove with a group, or reload or shutdown without one"));
+        }
+    };
+    result.map_err(|refusal| problem(refusal.failure))?;
+    Ok(json(StatusCode::OK, &true))
+}

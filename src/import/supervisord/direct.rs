@@ -1,0 +1,186 @@
+//! Converts a `supervisord.conf` that is run without an import.
+//!
+//! `supervisorctl` adds and removes one group at a time, so the running groups can come from different versions of the
+//! file. The last line of the tree's text is therefore a comment with its [`Programs`], from which another text can be built.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::source::Source;
+use super::{Importer, independent};
+use crate::import::size::Totals;
+use crate::import::{Asked, render_tree};
+use crate::tree::foreign::Converted;
+use crate::tree::write::{Node, id, string, table};
+use crate::util::values::fnv1a;
+
+/// The variable that holds the tree's ID if woodward was started as `supervisord`.
+pub(crate) const TREE_VARIABLE: &str = "supervisord";
+/// The variable that holds the directory for the log files that are set to `AUTO`.
+pub(crate) const LOGS_VARIABLE: &str = "childlogdir";
+/// Starts the comment that holds the [`Programs`].
+const MARKER: &str = "# programs: ";
+
+/// How a file is run without an import.
+pub(super) struct Direct {
+    /// Whether woodward was started as `supervisord`, and has itself taken on the user, the directory and the umask.
+    pub is_drop_in: bool,
+    pub log_directory: Option<String>,
+}
+
+/// A process of a program.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Process {
+    pub name: String,
+    /// The path of its service.
+    pub path: String,
+    pub priority: i64,
+    pub autostart: bool,
+    pub startsecs: u64,
+    /// The streams that have a log of their own.
+    pub logs: Vec<String>,
+}
+
+/// A `[group:x]`, or a program that is in no group.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Group {
+    pub name: String,
+    pub priority: i64,
+    /// A digest of the group's configuration.
+    pub digest: String,
+    pub processes: Vec<Process>,
+}
+
+/// The root of a converted tree without its children, and the groups with their subtrees.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Programs {
+    root: Node,
+    groups: Vec<(Group, Node)>,
+}
+
+impl Programs {
+    /// Returns the programs of a tree's text, or `None` if the tree is not a converted `supervisord.conf`.
+    pub(crate) fn from_text(text: &[u8]) -> Option<Programs> {
+        serde_json::from_str(std::str::from_utf8(text).ok()?.lines().next_back()?.strip_prefix(MARKER)?).ok()
+    }
+
+    pub(crate) fn into_groups(self) -> Vec<Group> {
+        self.groups.into_iter().map(|(group, _)| group).collect()
+    }
+
+    /// Removes the group with this name, or all groups.
+    pub(crate) fn remove(&mut self, name: Option<&str>) {
+        self.groups.retain(|(group, _)| name.is_some_and(|name| group.name != name));
+    }
+
+    /// Takes the group with this name from `other`. Returns false if `other` has no such group.
+    pub(crate) fn add(&mut self, name: &str, other: Programs) -> bool {
+        let Some(found) = other.groups.into_iter().find(|(group, _)| group.name == name) else {
+            return false;
+        };
+        self.remove(Some(name));
+        self.groups.push(found);
+        self.groups.sort_by(|(a, _), (b, _)| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
+        true
+    }
+
+    /// Returns the text of the tree. Even a single priority has its supervisor, so that a new one changes no path.
+    pub(crate) fn to_text(&self) -> String {
+        let mut stages: BTreeMap<i64, Vec<Node>> = BTreeMap::new();
+        for (group, node) in &self.groups {
+            stages.entry(group.priority).or_default().push(node.clone());
+        }
+        let mut root = self.root.clone();
+        if stages.is_empty() {
+            root.set("child", "[]");
+        }
+        root.children =
+            stages.into_iter().map(|(priority, nodes)| independent(stage(priority), nodes)).collect();
+        retry_failed_starts(&mut root);
+        // TOML does not allow DEL in a comment.
+        let json = serde_json::to_string(self).unwrap_or_default().replace('\x7f', "\\u007f");
+        format!("{}\n{MARKER}{json}\n", render_tree(&root))
+    }
+}
+
+fn stage(priority: i64) -> String {
+    format!("priority-{priority}")
+}
+
+/// Undoes the one default of `semantics = "otp"` that supervisord does not share.
+fn retry_failed_starts(supervisor: &mut Node) {
+    supervisor.set("initial_start", string("retry"));
+    supervisor.children.iter_mut().filter(|child| !child.children.is_empty()).for_each(retry_failed_starts);
+}
+
+/// Converts the file, or returns its errors and everything that cannot be converted.
+pub(in crate::import) fn convert(
+    mut request: Asked,
+    vars: &[(String, String)],
+) -> Result<Converted, Vec<String>> {
+    let variable =
+        |wanted: &str| vars.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.clone());
+    request.id = variable(TREE_VARIABLE);
+    let (mut totals, mut errors) = (Totals::default(), Vec::new());
+    let source = Source::read(&request, &mut totals, &mut errors);
+    let mut importer = Importer::new(&request, &source, totals, errors);
+    importer.direct =
+        Some(Direct { is_drop_in: request.id.is_some(), log_directory: variable(LOGS_VARIABLE) });
+    let programs = importer.build_programs();
+    let mut errors = importer.errors;
+    errors.dedup();
+    errors.extend(importer.out.left.iter().map(ToString::to_string));
+    match errors.is_empty() {
+        true => Ok(Converted { text: programs.to_text(), warnings: importer.warnings }),
+        false => Err(errors),
+    }
+}
+
+impl Importer<'_> {
+    fn build_programs(&mut self) -> Programs {
+        let mut root = self.new_root();
+        // With these semantics, a start by an operator is retried `startretries` times like any other.
+        root.set("semantics", string("otp"));
+        root.set("vars", table([TREE_VARIABLE, LOGS_VARIABLE].map(|name| (name, string("")))));
+        let mut children = self.convert_children();
+        children.sort_by(|a, b| a.0.cmp(&b.0));
+        let file = self.request.file.display().to_string();
+        let (mut groups, mut ids, mut paths) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        for ((priority, name), node) in children {
+            let node = Node { id: id(&name), ..node };
+            let path = format!("{}/{}/{}", root.id, stage(priority), node.id);
+            let mut processes = self.processes.remove(&name).unwrap_or_default();
+            let mut is_unique = ids.insert(node.id.clone());
+            for process in &mut processes {
+                process.path = if node.children.is_empty() {
+                    path.clone()
+                } else {
+                    format!("{path}/{}", id(&process.name))
+                };
+                is_unique &= paths.insert(process.path.clone());
+            }
+            if !is_unique {
+                self.error(
+                    &file,
+                    format!("two groups, or two processes of one group, have the same name: {name}"),
+                );
+            }
+            let digest = format!("{:016x}", fnv1a(node.to_toml().bytes()));
+            groups.push((Group { name, priority, digest, processes }, node));
+        }
+        self.report_the_rest();
+        let sections = self.source.sections.iter().filter(|section| is_remote_interface(&section.name));
+        let sections: Vec<String> = sections.map(|section| format!("[{}]", section.name)).collect();
+        if !sections.is_empty() {
+            let why = "woodward serves neither XML-RPC nor supervisord's web page; supervisorctl uses the control socket";
+            self.warnings.push(format!("{file}: {}: {why}", sections.join(", ")));
+        }
+        Programs { root, groups }
+    }
+}
+
+/// Returns whether a section only declares a way to control supervisord.
+pub(super) fn is_remote_interface(section: &str) -> bool {
+    section.starts_with("inet_http_server") || section.starts_with("rpcinterface:")
+}

@@ -1,0 +1,41 @@
+//! Reads the keys of a `supervisord.conf` that configure `supervisord` and `supervisorctl` themselves.
+
+use super::source::Source;
+use super::values::{parse_bool, parse_umask};
+use crate::import::size::Totals;
+use crate::import::{Asked, expansion};
+
+/// A configuration file. Errors in other keys are reported when it is converted.
+pub(crate) struct OwnSettings {
+    request: Asked,
+    source: Source,
+}
+
+impl OwnSettings {
+    pub(crate) fn read(request: Asked) -> OwnSettings {
+        OwnSettings { source: Source::read(&request, &mut Totals::default(), &mut Vec::new()), request }
+    }
+
+    /// Returns the expanded value of a key, if the file has it.
+    pub(crate) fn get(&self, section: &str, key: &str) -> Result<Option<String>, String> {
+        let entry = self.source.section(section).and_then(|section| self.source.value(section, key));
+        let Some(entry) = entry else { return Ok(None) };
+        let value = expansion::expand_percent(&entry.value, &mut |name| match name {
+            "here" => Some(self.source.directory_of(entry).display().to_string()),
+            "host_node_name" => Some(self.request.host.clone()),
+            name => self.request.environment.get(name.strip_prefix("ENV_")?).cloned(),
+        });
+        value.map(Some).map_err(|why| format!("{}: {why}", entry.location))
+    }
+
+    /// Returns whether a switch of `[supervisord]` is on.
+    pub(crate) fn is_on(&self, key: &str) -> Result<bool, String> {
+        let parse = |text: String| parse_bool(&text).ok_or_else(|| format!("{key}={text}: invalid value"));
+        self.get("supervisord", key)?.map_or(Ok(false), parse)
+    }
+
+    /// Parses a umask or a file mode.
+    pub(crate) fn mode(text: &str) -> Result<u32, String> {
+        parse_umask(text).ok_or_else(|| format!("{text} is not an octal number"))
+    }
+}

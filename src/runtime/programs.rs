@@ -1,0 +1,125 @@
+//! Lists, adds and removes the groups of a `supervisord.conf` that runs without an import. Each change is an ordinary apply.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::applied::{Applied, Source};
+use super::apply::{Operation, Refused, Wanted};
+use super::changes::{Refusal, Terms};
+use super::{Handle, Who};
+use crate::import::supervisord::direct::{Group, Programs, TREE_VARIABLE};
+use crate::tree::{self, Files, Options};
+use crate::util::diagnostic::Severity;
+
+/// The groups of one tree.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Listing {
+    pub tree: String,
+    pub file: String,
+    pub groups: Vec<Group>,
+}
+
+/// A change to the groups of a tree. It leaves the other groups as they are, even if the file has changed them.
+pub(crate) enum GroupChange {
+    Add(String),
+    /// Removes this group, or all groups.
+    Remove(Option<String>),
+}
+
+impl GroupChange {
+    /// Returns the text of the tree after this change. It blocks on the file system.
+    pub(super) fn new_text(&self, applied: &Applied, source: &Source) -> Result<String, Refused> {
+        let mut programs = running(applied, source).ok_or_else(|| not_supervisord(&source.id))?;
+        match self {
+            GroupChange::Remove(name) => programs.remove(name.as_deref()),
+            GroupChange::Add(name) => {
+                if !programs.add(name, in_file(applied, source)?) {
+                    return Err(Refused::Broken(format!("cannot add {name}: the file has no such group")));
+                }
+            }
+        }
+        Ok(programs.to_text())
+    }
+}
+
+pub(super) fn not_supervisord(tree: &str) -> Refused {
+    Refused::Broken(format!("cannot change the programs of {tree}: no supervisord.conf runs under this name"))
+}
+
+fn running(applied: &Applied, source: &Source) -> Option<Programs> {
+    Programs::from_text(&applied.options_as_seen().files.read(&source.file).ok()?)
+}
+
+/// Reads and validates the file as it is now.
+fn in_file(applied: &Applied, source: &Source) -> Result<Programs, Refused> {
+    let options = Options { vars: source.vars.clone(), ..applied.options() };
+    if let Err(diagnostics) = tree::load(&source.file, &options) {
+        let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
+        return Err(Refused::Broken(errors.map(ToString::to_string).collect::<Vec<_>>().join("\n")));
+    }
+    let text = Files::as_seen(options.files.seen()).read(&source.file).unwrap_or_default();
+    Programs::from_text(&text).ok_or_else(|| not_supervisord(&source.id))
+}
+
+impl Handle {
+    /// Returns the groups that are in use or, with `from_file`, those that the files have now. It blocks on the file system.
+    pub(crate) fn programs(&self, only: Option<&str>, from_file: bool) -> Result<Vec<Listing>, Refused> {
+        let applied = self.applied.load_full();
+        let mut listings = Vec::new();
+        for source in applied.sources().iter().filter(|source| only.is_none_or(|tree| source.id == tree)) {
+            let Some(programs) = running(&applied, source) else { continue };
+            let groups = if from_file { in_file(&applied, source)? } else { programs }.into_groups();
+            listings.push(Listing {
+                tree: source.id.clone(),
+                file: source.file.display().to_string(),
+                groups,
+            });
+        }
+        Ok(listings)
+    }
+
+    /// Returns the ID of the tree that was started by calling woodward as `supervisord`.
+    pub(crate) fn drop_in_tree(&self) -> Option<String> {
+        let applied = self.applied.load();
+        let is_drop_in = |source: &&Source| source.vars.iter().any(|(name, _)| name == TREE_VARIABLE);
+        applied.sources().iter().find(is_drop_in).map(|source| source.id.clone())
+    }
+
+    /// Applies a change. It waits until removed processes have exited, but not until added ones are up.
+    pub(crate) async fn change_groups(
+        &self,
+        tree: &str,
+        change: GroupChange,
+        who: Who,
+    ) -> Result<(), Refusal> {
+        let is_removal = matches!(change, GroupChange::Remove(_));
+        let terms = Terms { who, ..Terms::default() };
+        let mut following = self.submit(Operation::Groups(tree.to_owned(), change), terms);
+        following.switched().await?;
+        if is_removal {
+            following.finished().await?;
+        }
+        Ok(())
+    }
+
+    /// Checks the file of a tree. The returned future stops all programs, and then starts those of the file.
+    pub(crate) async fn reload_programs(
+        &self,
+        tree: String,
+        who: Who,
+    ) -> Result<impl Future<Output = Result<(), Refusal>> + Send + use<>, Refusal> {
+        let applied = self.applied.load_full();
+        let source = applied.sources().iter().find(|source| source.id == tree).cloned();
+        let source = source.ok_or_else(|| not_supervisord(&tree))?;
+        let file: PathBuf = source.file.clone();
+        let check = tokio::task::spawn_blocking(move || in_file(&applied, &source).map(drop));
+        check.await.map_err(|_| Refused::Closed)??;
+        let handle = self.clone();
+        Ok(async move {
+            handle.change_groups(&tree, GroupChange::Remove(None), who.clone()).await?;
+            let operation = Operation::Wanted(Wanted::File(Some(file), Vec::new()));
+            handle.submit(operation, Terms { who, ..Terms::default() }).switched().await.map(drop)
+        })
+    }
+}

@@ -1,0 +1,124 @@
+//! Tests that a `supervisord.conf` and a Procfile run without an import, and how their programs start.
+
+use serde_json::Value;
+
+use crate::support::bed::Bed;
+
+/// Runs a command that needs no daemon. Returns its exit code and all its output.
+fn output_of(bed: &Bed, args: &[&str]) -> (i32, String) {
+    let output = bed.command().args(args).output().expect("the program can be started");
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.code().expect("it exits"), String::from_utf8_lossy(&text).into_owned())
+}
+
+fn row(bed: &Bed, name: &str) -> Value {
+    let is_it = |row: &Value| row["path"].as_str().is_some_and(|path| path.ends_with(&format!("/{name}")));
+    bed.status().into_iter().find(is_it).unwrap_or_default()
+}
+
+#[test]
+fn a_supervisord_conf_is_run_and_applied_without_an_import() {
+    let mut bed = Bed::new();
+    bed.write("site.conf", "[supervisord]\n[include]\nfiles=*.ini\n[program:web]\ncommand=sleep 1000\n");
+    assert!(output_of(&bed, &["plan", "site.conf"]).1.contains("web"));
+    bed.run(&["site.conf"]);
+    bed.wait_until_up();
+    let web = row(&bed, "web")["pid"].clone();
+    bed.write(
+        "queue.ini",
+        "[program:queue]\ncommand=sleep 1000\nprocess_name=q%(process_num)d\npriority=1\n",
+    );
+    bed.client_ok(&["apply", "site.conf"]);
+    assert!(web.is_number() && row(&bed, "web")["pid"] == web, "a new priority restarts nothing");
+    // A program with a single process of another name keeps its own name too.
+    let queue = row(&bed, "q0")["pid"].clone();
+    bed.client_ok(&["restart", "queue"]);
+    assert!(queue.is_number() && row(&bed, "q0")["pid"] != queue);
+    // The earlier revision does not depend on what the files contain now.
+    bed.write("site.conf", "[program:broken]\n");
+    bed.client_ok(&["rollback"]);
+    assert!(row(&bed, "q0").is_null() && row(&bed, "web")["pid"] == web);
+    bed.stop();
+}
+
+#[test]
+fn a_procfile_is_run_without_an_import() {
+    let mut bed = Bed::new();
+    bed.write("Procfile", "web: echo $PORT $MODE > seen; exec sleep 1000\n");
+    bed.write(".env", "MODE=live\nPORT=7000\nEMPTY=\n");
+    bed.run(&["Procfile"]);
+    bed.wait("the variables", |bed| bed.read("seen") == "7000 live\n");
+    let (code, output) = output_of(&bed, &["import", "procfile"]);
+    assert!(code == 0 && output.contains(".env:3: EMPTY=: ") && output.contains("honcho"), "{output}");
+    bed.stop();
+}
+
+#[test]
+fn what_cannot_be_converted_is_an_error_and_a_remote_interface_is_one_warning() {
+    let bed = Bed::new();
+    let program = "[program:web]\ncommand=sleep 1000\n";
+    for (file, text, named) in [
+        (
+            "s.conf",
+            format!("{program}[eventlistener:mail]\ncommand=crashmail\n"),
+            "s.conf:3: [eventlistener:mail]",
+        ),
+        ("s.conf", format!("{program}numprocs=%(ENV_NOT_SET)s\n"), "s.conf:3: numprocs="),
+        (
+            "s.conf",
+            format!("{program}[program:a+]\ncommand=true\n[program:a_]\ncommand=true\n"),
+            "the same name",
+        ),
+        ("Procfile", "web: sleep 1000\nno such line\n".to_owned(), "Procfile:2: no such line"),
+    ] {
+        bed.write(file, &text);
+        for command in ["check", "run"] {
+            let (code, output) = output_of(&bed, &[command, file]);
+            assert!(code == 78 && output.contains(named), "{command} {text}: {output}");
+        }
+    }
+    bed.write(
+        "s.conf",
+        &format!("{program}[inet_http_server]\nport=:9001\n[rpcinterface:supervisor]\nfactory=x\n"),
+    );
+    let (code, output) = output_of(&bed, &["check", "s.conf"]);
+    assert!(code == 0 && output.contains("1 warning") && output.contains("[inet_http_server]"), "{output}");
+}
+
+#[test]
+fn a_program_has_started_only_after_its_startsecs() {
+    let mut bed = Bed::new();
+    // Each run lasts until the test ends it, which is always before `startsecs` have passed.
+    bed.write(
+        "s.conf",
+        "[program:web]\ncommand=sh -c 'until rm %(here)s/crash; do sleep 0.1; done 2>/dev/null; exit 1'\nstartsecs=1000\n",
+    );
+    bed.client_ok(&["import", "supervisord", "s.conf", "-o", "tree.toml"]);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    let runs_after = |bed: &Bed, pid: &Value| {
+        let now = row(bed, "web");
+        now["state"] == "up" && now["pid"].is_number() && now["pid"] != *pid
+    };
+    let first = row(&bed, "web")["pid"].clone();
+    bed.write("crash", "");
+    bed.wait("the second run", |bed| runs_after(bed, &first));
+    assert_eq!(bed.client(&["is-up"]).status.code(), Some(1), "a program in a crash loop is not up");
+
+    let second = row(&bed, "web")["pid"].clone();
+    let restart = std::thread::scope(|scope| {
+        let mut command = bed.command();
+        command.args(["restart", "web", "--socket"]).arg(bed.socket());
+        let restart = scope.spawn(move || command.output().expect("the program can be started"));
+        bed.wait("the third run", |bed| runs_after(bed, &second));
+        // The run outlasts the second after which a restart of any other service has succeeded.
+        bed.wait("two seconds of uptime", |bed| {
+            let since = row(bed, "web")["since"].as_str().and_then(woodward::record::format::from_rfc3339);
+            since.is_some_and(|since| woodward::os::clock::wall() > since + 2000)
+        });
+        bed.write("crash", "");
+        restart.join().expect("the thread does not panic")
+    });
+    assert_eq!(restart.status.code(), Some(1), "{restart:?}");
+    bed.stop();
+}
