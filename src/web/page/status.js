@@ -135,7 +135,7 @@ function reportOutage(problem, since, rows = []) {
     const haveEnded = roots.length > 0 && roots.every((root) => root.condition !== "unknown");
     const isNews = problem !== null && (!status.outage?.problem || status.outage.haveEnded !== haveEnded);
     status.outage = { since: status.outage && !status.outage.haveEnded ? status.outage.since : since, problem, haveEnded };
-    if (problem) status.warnings = [];
+    if (problem) Object.assign(status, { warnings: [], daemons: status.daemons.map((daemon) => ({ ...daemon, trees: [] })) });
     status.isLoaded = true;
     if (rows.length > 0) status.rows = byPath(rows);
     notifyChange();
@@ -168,7 +168,7 @@ export function isStale() {
 /** Returns whether no daemon runs a path, so that only its history is known. @param {string} path */
 export function isFromHistory(path) {
   const runs = (/** @type {string} */ tree) => isWithin(path, tree) || isWithin(tree, path);
-  return Boolean(status.outage?.problem) || !status.daemons.some((daemon) => daemon.trees.some(runs));
+  return !status.daemons.some((daemon) => daemon.trees.some(runs));
 }
 
 /**
@@ -190,7 +190,7 @@ export function describe(row) {
   const parts = [];
   if (row.held) parts.push(`held by ${row.held.by}${row.held.text ? `: ${row.held.text}` : ""}`);
   if (row.services && row.state === "up" && row.condition !== "unknown") parts.push(`${row.services.up} of ${row.services.total} up`);
-  else if (row.condition !== "healthy") parts.push(row.condition_reason.replace(/^It is |^It /, "").replace(/^Its /, "its ").replace(/\.$/, ""));
+  else if (row.condition !== "healthy") parts.push(row.condition_reason.replace(/^It is |^It /, "").replace(" (left down) until its next retry", "").replace(/^Its /, "its ").replace(/\.$/, ""));
   else if (isJob) parts.push(row.state === "up" ? "running" : row.reason);
   else if (row.state === "done") parts.push("completed");
   else parts.push(`up ${duration(Math.round((at - Date.parse(row.since)) / 1000) * 1000 || 1000)}`, row.status_text);
