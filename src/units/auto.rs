@@ -35,7 +35,16 @@ const KEYS_SET_BY_PARENT: &[&str] = &[
 
 /// Renders a tree in auto mode.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
-    choose_modes(plan, options, &|plan, options| {
+    render_keeping(plan, options, Reasons::new())
+}
+
+/// Like [`render`], but the subtrees in `kept` are supervised in any case, if the tree still has them.
+pub(super) fn render_keeping(plan: &Plan, options: &Options, mut kept: Reasons) -> Result<Rendering, Error> {
+    kept.retain(|path, _| {
+        plan.supervisors.iter().any(|supervisor| supervisor.path == *path)
+            && (*path == *plan.tree.id || !has_essential(plan, path))
+    });
+    choose_modes(plan, options, kept, &|plan, options| {
         let rendering = native::render(plan, options)?;
         refuse(&rendering).map(|()| rendering)
     })
@@ -61,9 +70,9 @@ type Reasons = BTreeMap<String, String>;
 fn choose_modes(
     plan: &Plan,
     options: &Options,
+    mut reasons: Reasons,
     native: &dyn Fn(&Plan, &Options) -> Result<Rendering, Error>,
 ) -> Result<Rendering, Error> {
-    let mut reasons = Reasons::new();
     loop {
         if let Some(reason) = reasons.get(&*plan.tree.id) {
             return Ok(supervised::render_whole_tree(plan, options, reason));
@@ -337,7 +346,7 @@ mod tests {
 
     /// Checks which paths are supervised and which have a unit, given deviations at `at`.
     fn check(at: &[&str], supervised: &[&str], units: &[&str]) {
-        let rendering = choose_modes(&plan(false), &options(), &deviating(at)).unwrap();
+        let rendering = choose_modes(&plan(false), &options(), Reasons::new(), &deviating(at)).unwrap();
         let chosen: Vec<&str> = rendering
             .choices
             .iter()
@@ -390,7 +399,7 @@ mod tests {
 
     #[test]
     fn an_essential_worker_makes_the_whole_tree_supervised() {
-        let rendering = choose_modes(&plan(true), &options(), &deviating(&["t/v"])).unwrap();
+        let rendering = choose_modes(&plan(true), &options(), Reasons::new(), &deviating(&["t/v"])).unwrap();
         assert_eq!(rendering.units.len(), 1);
         assert!(rendering.choices[0].reason.contains("essential"), "{:?}", rendering.choices);
     }
@@ -398,7 +407,7 @@ mod tests {
     #[test]
     fn an_accepted_deviation_stays_native_and_is_reported() {
         let options = Options { accepted: vec![Deviation::LogRotation], ..options() };
-        let rendering = choose_modes(&plan(false), &options, &deviating(&["t/v/d"])).unwrap();
+        let rendering = choose_modes(&plan(false), &options, Reasons::new(), &deviating(&["t/v/d"])).unwrap();
         assert!(rendering.choices.iter().all(|choice| choice.mode == Mode::Native));
         let v = rendering.choices.iter().find(|choice| choice.path == "t/v").unwrap();
         assert!(v.reason.contains("log-rotation"), "{}", v.reason);
@@ -406,7 +415,8 @@ mod tests {
 
     #[test]
     fn a_supervised_subtree_keeps_its_dependencies_and_supervisor_exit_statuses() {
-        let rendering = choose_modes(&plan(false), &options(), &deviating(&["t/s/b"])).unwrap();
+        let rendering =
+            choose_modes(&plan(false), &options(), Reasons::new(), &deviating(&["t/s/b"])).unwrap();
         let unit = rendering.units.iter().find(|unit| unit.path == "t/s").unwrap();
         let value = |section, key| unit.values(section, key).collect::<Vec<_>>().join("|");
         assert_eq!(value(Section::Unit, "PartOf"), "t.service");

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use super::read::{Entry, Loaded, SearchPath};
 use super::readiness::RELIES_ON;
+use super::supervised::RunCommand;
 
 /// The `[Service]` keys that take effect without a restart. systemd reads them at the next exit, stop, reload
 /// or start, or applies them to the cgroup on `daemon-reload`.
@@ -134,6 +135,11 @@ impl Model {
         let units =
             names.into_iter().filter_map(|name| search_path.load(&name).map(|unit| (name, unit))).collect();
         Model { units }
+    }
+
+    /// Returns the unit with this name.
+    pub(crate) fn unit(&self, name: &str) -> Option<&Loaded> {
+        self.units.get(name)
     }
 
     /// Returns the names of all units.
@@ -272,8 +278,9 @@ pub fn takes_restart(section: &str, key: &str) -> bool {
     }
 }
 
-/// Like [`takes_restart`], but compares only the relevant part of two keys:
+/// Like [`takes_restart`], but compares only the relevant part of three keys:
 ///
+/// * In the `ExecStart=` of a supervised unit, new values of variables are applied by its daemon.
 /// * In `ExecStartPost=`, a change of the health check needs a restart, because the check keeps running with
 ///   the arguments that it was started with.
 /// * In `Environment=`, the list of services relied on is ignored, because only the health check reads it.
@@ -285,6 +292,9 @@ fn change_needs_restart(old: &Loaded, new: &Loaded, section: &str, key: &str) ->
         of(old) != of(new)
     };
     match (section, key) {
+        ("Service", "ExecStart") => {
+            RunCommand::of(old).zip(RunCommand::of(new)).is_none_or(|(old, new)| !old.can_become(&new))
+        }
         ("Service", "Environment") => differs(|line| (!line.contains(RELIES_ON)).then_some(line)),
         ("Service", "ExecStartPost") => differs(|line| {
             let (_, words) = line.split_once(" ready ")?;

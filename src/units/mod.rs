@@ -35,6 +35,7 @@ pub mod supervised;
 pub mod template;
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use crate::plan::container::OWN;
@@ -116,11 +117,20 @@ pub enum Error {
 
 /// Renders a tree as units in the requested mode.
 pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
+    generate_keeping(plan, options, BTreeMap::new())
+}
+
+/// Like [`generate`], but in auto mode the subtrees in `supervised` stay supervised. Each is given by its path, with the reason.
+pub(crate) fn generate_keeping(
+    plan: &Plan,
+    options: &Options,
+    supervised: BTreeMap<String, String>,
+) -> Result<Rendering, Error> {
     let plan = &*with_program_path(plan, options);
     let rendering = match options.mode {
         Mode::Native => native::render(plan, options),
         Mode::Supervised => supervised::render(plan, options),
-        Mode::Auto => auto::render(plan, options),
+        Mode::Auto => auto::render_keeping(plan, options, supervised),
     }?;
     refuse::refuse(&rendering)?;
     Ok(rendering)

@@ -11,11 +11,13 @@
 //! woodward itself applies each service's settings. The unit only adds restrictions that all its services
 //! already have.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
 use woodward_engine::spec::{Exhausted, Restart};
 
+use super::read::Loaded;
 use super::service::NO_RATE_LIMIT;
 use super::{Choice, Deviates, Deviation, Release};
 use super::{Error, Mode, Options, Rendering, Scope, Section, Unit, escape, hardening, names};
@@ -28,6 +30,9 @@ const KEEPER_TIMEOUT: Duration = Duration::from_secs(30);
 /// The size of the file descriptor store, which limits how many exit statuses are preserved while no keeper
 /// runs.
 const FD_STORE_SIZE: &str = "4096";
+
+/// The key in `[X-Woodward]` that marks a unit with a migration.
+const MIGRATION_KEY: &str = "ApplyFirst";
 
 /// Renders a whole tree as one supervised unit.
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
@@ -217,6 +222,42 @@ pub(super) fn add_process_lines(
     };
     set(unit, "TimeoutStopSec", &stop, "shutdown", rule);
     hardening::add_lines(unit, plan, options);
+    if plan.workers.iter().any(|worker| worker.apply_first) {
+        let rule = "`units apply` runs the migration before it stops any unit";
+        unit.set(Section::Woodward, MIGRATION_KEY, "yes", "apply_first", rule);
+    }
+}
+
+/// Returns whether a supervised unit has a one-shot with `apply_first`.
+pub(crate) fn has_migration(unit: &Loaded) -> bool {
+    unit.last("X-Woodward", MIGRATION_KEY).is_some()
+}
+
+/// The `woodward run` command of a supervised unit. Its specifiers are not expanded.
+pub(crate) struct RunCommand {
+    /// The program and its arguments, without the variables.
+    pub(crate) words: Vec<String>,
+    pub(crate) variables: BTreeMap<String, String>,
+}
+
+impl RunCommand {
+    /// Reads the command of a unit, or returns `None` if it is not a supervised unit.
+    pub(crate) fn of(unit: &Loaded) -> Option<RunCommand> {
+        unit.last("X-Woodward", "Mode").filter(|mode| mode.value == Mode::Supervised.name())?;
+        let (_, command) = unit.commands("Service", "ExecStart").into_iter().next()?;
+        let mut words: Vec<String> = command.argv.into_iter().map(|word| word.text).collect();
+        let variables = words.split_off(words.iter().position(|word| word == "--var").unwrap_or(words.len()));
+        let pairs = variables.iter().filter_map(|word| word.split_once('='));
+        Some(RunCommand {
+            words,
+            variables: pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
+        })
+    }
+
+    /// Returns whether the running daemon can take the place of `new`. A revision can set a variable, but cannot remove one.
+    pub(super) fn can_become(&self, new: &RunCommand) -> bool {
+        self.words == new.words && self.variables.keys().all(|name| new.variables.contains_key(name))
+    }
 }
 
 /// Formats the command line `woodward COMMAND TREE`, with the flags that identify the tree.

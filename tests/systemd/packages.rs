@@ -191,8 +191,18 @@ fn check_tree_packages(host: &Host, packages: &Path) {
     let of = |kind: &str, version: u32| {
         let text = "id = \"site\"\n[[child]]\nid = \"web\"\ncommand = [\"${dir}/serve it\"]\n[[child]]\nid = \"db\"\n";
         std::fs::write(&tree, format!("{text}command = \"sleep 200{version}\"\n")).expect("written");
+        let mode = if kind == "--deb" { "native" } else { "supervised" };
         let mut command = Command::new(program());
-        command.args(["units", "package", kind, "--package-version", &version.to_string(), "-o"]);
+        command.args([
+            "units",
+            "package",
+            kind,
+            "--mode",
+            mode,
+            "--package-version",
+            &version.to_string(),
+            "-o",
+        ]);
         let file = build_package(command.arg(packages).arg(&tree));
         format!("/packages/{}", file.file_name().expect("a name").to_string_lossy())
     };

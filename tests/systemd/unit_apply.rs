@@ -172,3 +172,71 @@ fn the_services_of_a_supervised_unit_are_deployed_as_a_revision() {
     let output = bed.sh(&format!("{command} 2>&1; echo exit $?"));
     assert!(output.contains("no license") && output.ends_with("exit 1"), "{output}");
 }
+
+const APPLY: &str = "woodward units apply /etc/woodward/trees/t.toml";
+
+#[test]
+fn a_failed_migration_leaves_the_old_release_of_a_supervised_unit_running() {
+    let text = r#"id = "t"
+order = "dependencies"
+vars.release = "1"
+[[child]]
+id          = "migrate"
+kind        = "oneshot"
+apply_first = true
+command     = ["test", "${release}", "!=", "2"]
+[[child]]
+id      = "web"
+after   = ["migrate"]
+command = ["sleep", "100${release}"]
+"#;
+    let bed = Systemd::with(text, |_, _| {});
+    bed.sh(&format!("{APPLY} --now"));
+    let (keeper, web) = (|| bed.sh("systemctl show -P MainPID t"), || bed.pid("t/web"));
+    let before = (keeper(), web());
+    bed.sh(&format!("! {APPLY} --var release=2 && ! grep release=2 /etc/systemd/system/t.service"));
+    assert_eq!((keeper(), web()), before);
+    bed.sh(&format!("{APPLY} --var release=3 && grep release=3 /etc/systemd/system/t.service"));
+    assert_eq!((keeper(), bed.sh("pgrep -fx 'sleep 1003'")), (before.0, web().to_string()));
+}
+
+#[test]
+fn native_services_follow_their_environment_files_and_a_bad_release_fails() {
+    let b = |command: &str| {
+        let keys = "backoff = false\nlimit = { intensity = 1, period = \"1h\", exhausted = \"park\" }";
+        format!("[[child]]\nid = \"b\"\ncommand = {command:?}\nenvironment_file = \"/etc/b.env\"\n{keys}\n")
+    };
+    let applied = ApplyFixture { bed: Systemd::with(&tree(&[child("a", "")]), |_, _| {}) };
+    let (bed, good) = (&applied.bed, [child("a", ""), b("sleep 1000")]);
+    bed.sh("printf 'X=1\\nY=1\\n' >/etc/b.env");
+    applied.write(&tree(&good));
+    applied.apply("--now");
+    for (edit, restarts) in [("s/none//", ""), ("s/X=1/X=2/", "t-b"), ("/Y=/d", "t-b")] {
+        bed.sh(&format!("sed -i {edit} /etc/b.env"));
+        applied.check(&good, restarts, "", "");
+    }
+
+    // The probe keeps the service from counting as up, however late it exits.
+    applied.write(&tree(&[child("a", ""), b("false") + "ready.file = \"/run/never\""]));
+    let output = bed.sh(&format!("{APPLY} 2>&1; echo exit $?"));
+    assert!(output.contains("cannot start t-b.service") && output.ends_with("exit 1"), "{output}");
+    bed.wait("[ $(systemctl is-active t-b) = failed ] && [ -z \"$(systemctl list-jobs --no-legend)\" ]");
+    applied.check(&good, "", "t-b", "");
+}
+
+#[test]
+fn an_installation_keeps_its_mode_until_another_is_requested() {
+    let bed = crate::support::bed::Bed::new();
+    let install = |keys: &str, flags: &[&str]| {
+        bed.write("t.toml", &tree(&[child("a", keys)]));
+        bed.client_ok(
+            &[&["units", "install", "t.toml", "--root", &*bed.path().to_string_lossy()], flags].concat(),
+        );
+        if bed.path().join("etc/systemd/system/t-a.service").exists() { "native" } else { "supervised" }
+    };
+    assert_eq!(install("", &["--mode", "supervised"]), "supervised");
+    assert_eq!(install("", &[]), "supervised");
+    assert_eq!(install("console = true", &["--mode", "auto"]), "supervised");
+    assert_eq!(install("", &[]), "supervised");
+    assert_eq!(install("", &["--mode", "auto"]), "native");
+}

@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use crate::units::{Release, Scope};
 use crate::util::report::{Code, Failure};
@@ -13,6 +12,21 @@ use std::collections::BTreeSet;
 pub struct Manager {
     scope: Scope,
     root: Option<PathBuf>,
+}
+
+/// The output of `systemctl show` for one unit.
+pub(crate) struct UnitProperties(String);
+
+impl UnitProperties {
+    /// Returns the value of a property, or an empty string.
+    pub(crate) fn get<'p>(&'p self, name: &'p str) -> &'p str {
+        self.all(name).next().unwrap_or_default()
+    }
+
+    /// Returns the values of a property that has one line for each.
+    pub(crate) fn all<'p>(&'p self, name: &'p str) -> impl Iterator<Item = &'p str> {
+        self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))
+    }
 }
 
 impl Manager {
@@ -79,18 +93,23 @@ impl Manager {
         if units.is_empty() { Ok(()) } else { self.systemctl(words, units).map(drop) }
     }
 
-    /// Waits until systemd has no jobs left for these units. Fails after a minute, because a failing unit can be restarted for ever.
-    pub fn wait_for_jobs(&self, units: &[&str]) -> Result<(), Failure> {
-        let list = ["list-jobs", "--plain", "--full", "--no-legend", "--no-pager"];
-        let is_one = |line: &str| line.split_whitespace().nth(1).is_some_and(|name| units.contains(&name));
-        for _ in 0..600 {
-            if !self.systemctl(&list, units.iter().copied())?.lines().any(is_one) {
-                return Ok(());
-            }
-            std::thread::sleep(Duration::from_millis(100));
+    /// Returns the comma-separated `properties` of each unit, and its `Id`.
+    pub(crate) fn properties<'a>(
+        &self,
+        properties: &str,
+        units: impl IntoIterator<Item = &'a str>,
+    ) -> Result<Vec<UnitProperties>, Failure> {
+        let mut units = units.into_iter().peekable();
+        if units.peek().is_none() {
+            return Ok(Vec::new());
         }
-        let message = format!("cannot restart {}: systemd has not finished after a minute", units.join(", "));
-        Err(Failure::new(Code::TryAgain, message))
+        let shown = self.systemctl(&["show", &format!("--property=Id,{properties}")], units)?;
+        Ok(shown.split("\n\n").map(|text| UnitProperties(text.to_owned())).collect())
+    }
+
+    /// Returns what must follow `systemctl` or `journalctl` in a hint, to select this manager.
+    pub(crate) fn scope_flag(&self) -> &'static str {
+        if self.scope == Scope::User { " --user" } else { "" }
     }
 
     /// Runs `daemon-reload` if the manager is running.

@@ -34,7 +34,8 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
         Shutdown::BrutalKill => SIGKILL,
         Shutdown::Time(_) | Shutdown::Infinity => ends.stop_signal,
     };
-    let strange = (!worker.oneshot && !CLEAN_SIGNALS.contains(&asked)).then_some(Status::Signal(asked));
+    let strange = (!worker.oneshot && !worker.is_external() && !CLEAN_SIGNALS.contains(&asked))
+        .then_some(Status::Signal(asked));
     let mut success = ends.success.clone();
     success.extend(strange.filter(|status| !ends.success.contains(status)));
     let clean = CLEAN_SIGNALS.iter().copied().filter(|_| !worker.oneshot).map(Status::Signal);

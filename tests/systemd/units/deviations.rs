@@ -318,14 +318,14 @@ fn an_unhealthy_service_gets_its_stop_command_before_its_stop_signal_and_restart
     let keys = r#"restart  = "transient"
 shutdown = "5m"
 health   = { exec = "test ! -e /run/hung", every = "200ms", timeout = "1m", misses = 1 }
-stop     = { command = ["sh", "-c", "kill -0 $MAINPID && rm /run/hung && echo command >>/run/log"], signal = "SIGUSR2" }"#;
+stop     = { command = ["sh", "-c", "kill -0 $MAINPID && rm /run/hung && echo command >>/run/steps"], signal = "SIGUSR2" }"#;
     let service =
-        "trap 'echo signal >>/run/log; exit 0' USR2; echo start >>/run/log; while :; do sleep 0.05; done";
+        "trap 'echo signal >>/run/steps; exit 0' USR2; echo start >>/run/steps; while :; do sleep 0.05; done";
     let mut bed = start_without_deviation(Deviation::NoStopCommandWhenSick, &script(service, keys), ":");
-    bed.wait("grep -q start /run/log");
+    bed.wait("grep -q start /run/steps");
     bed.sh("touch /run/hung");
-    bed.wait("[ $(wc -l </run/log) -ge 4 ]");
-    assert_eq!(bed.sh("cat /run/log"), "start\ncommand\nsignal\nstart");
+    bed.wait("[ $(wc -l </run/steps) -ge 4 ]");
+    assert_eq!(bed.sh("cat /run/steps"), "start\ncommand\nsignal\nstart");
 }
 
 #[test]
@@ -344,7 +344,7 @@ fn a_running_job_is_not_repeated_when_its_dependency_or_its_supervisor_restarts(
     bed.sh("systemctl kill -s KILL t.service");
     bed.wait(&format!("[ $({pid}) = 0 ] && {RUNS} && [ -z \"$(systemctl list-jobs --no-legend)\" ]"));
     // A run is skipped while the dependency is down.
-    assert_eq!(bed.sh("systemctl stop t-a; systemctl start t-job; wc -l </run/runs"), "1");
+    assert_eq!(bed.sh("{ systemctl stop t-a; systemctl start t-job; } 2>/dev/null; wc -l </run/runs"), "1");
 }
 
 #[test]

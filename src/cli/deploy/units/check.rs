@@ -28,7 +28,7 @@ pub struct Args {
 
 /// Runs `woodward units check`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let rendered = args.asked.render()?;
+    let rendered = args.asked.render_for_comparison(&args.output)?;
     let report = Report::new(&rendered);
     if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
         report.print(&rendered, args.json)?;

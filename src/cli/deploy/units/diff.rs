@@ -23,7 +23,7 @@ pub struct Args {
 
 /// Runs `woodward units diff`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let rendered = args.asked.render()?;
+    let rendered = args.asked.render_for_comparison(&args.output)?;
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
     let place = UnitDir::open_read_only(&args.output)?;
     let steps = place.steps(&rendered.plan.tree.id, &files)?;

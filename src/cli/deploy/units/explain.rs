@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
-use super::render_args::RenderArgs;
+use super::render_args::{RenderArgs, supervised_subtree};
 use crate::cli::develop::check::read_tree;
 use crate::daemon::trees::variable;
 use crate::tools::systemd::search_path::UnitSelection;
@@ -18,7 +18,7 @@ use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::explain::{Explained, Origin, explain};
 use crate::units::model::Why;
 use crate::units::read::{Loaded, UnitGraph};
-use crate::units::{self, Mode, manifest, names};
+use crate::units::{self, manifest, names};
 use crate::util::report::{self, Code, Failure, print_stderr};
 use crate::util::secrets::hide;
 
@@ -137,7 +137,7 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
     let asked = RenderArgs {
         dir: (tree != source).then(|| source.parent().map(Path::to_path_buf)).flatten(),
         tree,
-        mode: Mode::Auto,
+        mode: None,
         systemd: owned.map(|owned| units::Release(owned.systemd)),
         user_scope: args.user_scope,
         prefix: recover_prefix(stem, &path),
@@ -189,18 +189,11 @@ struct GenerationHints {
 
 impl GenerationHints {
     fn read(text: &str) -> GenerationHints {
-        let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key)).map(str::to_owned);
-        let supervised = value("Mode=").is_some_and(|mode| mode == Mode::Supervised.name());
-        let reason = value("Reason=").unwrap_or_default().replace("%%", "%");
-        let path = value("Path=").filter(|_| supervised);
         let started = text.lines().filter(|line| line.starts_with("Exec"));
         let words = started.flat_map(str::split_whitespace);
         let mut programs =
             words.filter_map(|word| word.get(word.find('/')?..).filter(|p| p.ends_with("/woodward")));
-        GenerationHints {
-            supervised: path.map(|path| (path, reason)),
-            program: programs.next().map(PathBuf::from),
-        }
+        GenerationHints { supervised: supervised_subtree(text), program: programs.next().map(PathBuf::from) }
     }
 }
 

@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 
 use super::render_args::RenderArgs;
 use super::render_args::strict_failure;
+use super::startup;
 use super::summary::Report;
 use crate::tools::systemd::Rendered;
 use crate::tools::systemd::search_path::shadowed_units;
 use crate::tools::systemd::systemctl::{Manager, unit_patterns};
 use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
 use crate::ui::wait::{Timeout, WaitMonitor};
-use crate::units::manifest::{self, Step, What};
+use crate::units::manifest::{self, File, Step, What};
 use crate::units::{Section, Unit};
 use crate::util::report::{self, Code, Failure};
 
@@ -25,7 +26,7 @@ use crate::util::report::{self, Code, Failure};
 pub struct Args {
     #[command(flatten)]
     asked: RenderArgs,
-    /// Also start the tree
+    /// Also start the tree, and wait until its services are up
     #[arg(long, conflicts_with = "root")]
     now: bool,
     /// Install below this root directory
@@ -43,11 +44,11 @@ pub struct Args {
 
 /// Runs `woodward units install`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let _wait = WaitMonitor::for_systemd("install the units", &args.timeout);
-    let rendered = args.asked.render()?;
-    let mut report = Report::new(&rendered);
-    let manager = Manager::new(rendered.options.scope, args.root.as_deref());
+    let wait = WaitMonitor::for_systemd("install the units", &args.timeout);
+    let manager = Manager::new(args.asked.scope(), args.root.as_deref());
     let dir = manager.unit_directory()?;
+    let rendered = args.asked.render_as_installed(&dir)?;
+    let mut report = Report::new(&rendered);
     if args.now && !manager.is_running() {
         let failure =
             Failure::new(Code::Failed, format!("cannot start {}: systemd is not running", report.tree));
@@ -101,24 +102,13 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     if !args.json {
         report.print(&rendered, false)?;
     }
-    let started =
-        if args.now { manager.systemctl(&["start"], entries.iter().copied()).map(drop) } else { Ok(()) };
+    let started = if args.now { start(&manager, &files, &entries, &wait) } else { Ok(()) };
     // The JSON report follows the start, because it goes to standard output, and a closed pipe ends the program.
     if args.json {
         report.print(&rendered, true)?;
     }
     started?;
     if !args.json {
-        // The unit of a native tree is active as soon as it has queued the starts of its services.
-        let targets =
-            entries.iter().filter_map(|entry| Some(format!("{}.target", entry.strip_suffix(".service")?)));
-        for target in targets
-            .filter(|target| args.now && rendered.rendering.units.iter().any(|unit| unit.name == *target))
-        {
-            report::print(&format!(
-                "the services were not checked; run systemctl start {target} to wait for them, and then systemctl --failed\n"
-            ));
-        }
         report::print(&format_unit_states(&manager, &entries));
         templates.iter().for_each(|template| {
             let instance = template.replace("@.", "@INSTANCE.");
@@ -126,6 +116,17 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         });
     }
     Ok(Code::Done)
+}
+
+/// Starts the tree, and waits for the services that were not running.
+fn start(manager: &Manager, files: &[File], entries: &[&str], wait: &WaitMonitor) -> Result<(), Failure> {
+    let names = files.iter().map(|file| file.name.as_str()).filter(|name| !name.contains("@."));
+    let before = manager.properties("ActiveState", names)?;
+    let down: Vec<&str> =
+        before.iter().filter(|unit| unit.get("ActiveState") != "active").map(|unit| unit.get("Id")).collect();
+    // The unit of a native tree is active as soon as it has queued the starts of its services.
+    manager.systemctl(&["start"], entries.iter().copied())?;
+    startup::wait_until_up(manager, &down, wait)
 }
 
 /// Fails if a new unit would shadow another unit of the same name, usually one from a package. That unit

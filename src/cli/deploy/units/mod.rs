@@ -9,8 +9,10 @@
 //! ```
 
 mod apply;
+mod change;
 mod check;
 mod diff;
+mod environment_files;
 mod explain;
 mod generate;
 mod import;
@@ -19,6 +21,7 @@ mod lint;
 mod package;
 mod remove;
 mod render_args;
+mod startup;
 mod summary;
 mod supervised;
 mod switch;

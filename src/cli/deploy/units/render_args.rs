@@ -1,10 +1,12 @@
 //! The command-line arguments shared by all commands that render a tree as units.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::cli::develop::check::read_tree;
 use crate::daemon::trees::variable;
-use crate::tools::systemd::systemctl;
+use crate::tools::systemd::systemctl::{self, Manager};
+use crate::tools::systemd::unit_dir::UnitDir;
 use crate::tools::systemd::{Rendered, this_program};
 use crate::tree::{self};
 use crate::units::template::{self, Instances};
@@ -23,8 +25,10 @@ pub struct RenderArgs {
     /// native generates plain units that need no woodward daemon. supervised generates one unit that
     /// runs `woodward run`. auto uses native for each subtree whose behavior plain units preserve, and
     /// supervised for the others.
-    #[arg(long, value_name = "MODE", default_value = "auto", value_parser = mode)]
-    pub mode: Mode,
+    ///
+    /// The default is auto. Installed units keep their mode unless this option is given.
+    #[arg(long, value_name = "MODE", value_parser = mode)]
+    pub mode: Option<Mode>,
     /// Target systemd release [default: this host's]
     #[arg(long, value_name = "RELEASE")]
     pub systemd: Option<Release>,
@@ -70,14 +74,38 @@ pub struct RenderArgs {
 impl RenderArgs {
     /// Reads the tree and renders it.
     pub fn render(&self) -> Result<Rendered, Failure> {
-        let Some((name, values)) = &self.template else { return self.render_with_vars(&self.vars) };
+        self.render_all(None)
+    }
+
+    /// Like [`RenderArgs::render`], but without `--mode` the tree keeps the mode of its units in `dir`.
+    pub fn render_as_installed(&self, dir: &Path) -> Result<Rendered, Failure> {
+        self.render_all(self.mode.is_none().then(|| UnitDir::open_read_only(dir)).transpose()?.as_ref())
+    }
+
+    /// Renders the tree for a comparison with `dir`: as `units apply` would if that is systemd's directory, and otherwise as
+    /// `units generate` would.
+    pub fn render_for_comparison(&self, dir: &Path) -> Result<Rendered, Failure> {
+        let is_installed =
+            Manager::new(self.scope(), None).unit_directory().is_ok_and(|own| own == absolute(dir));
+        if is_installed { self.render_as_installed(dir) } else { self.render() }
+    }
+
+    /// Returns the systemd instance that the units are for.
+    pub fn scope(&self) -> Scope {
+        if self.user_scope { Scope::User } else { Scope::System }
+    }
+
+    fn render_all(&self, installed: Option<&UnitDir>) -> Result<Rendered, Failure> {
+        let Some((name, values)) = &self.template else {
+            return self.render_with_vars(&self.vars, installed);
+        };
         let mut first = None;
         let mut renderings = Vec::new();
         for value in values {
             let given = [(name.clone(), value.clone())];
             let vars: Vec<_> =
                 self.vars.iter().filter(|(other, _)| other != name).chain(&given).cloned().collect();
-            let mut rendered = self.render_with_vars(&vars)?;
+            let mut rendered = self.render_with_vars(&vars, installed)?;
             renderings.push((value.clone(), std::mem::take(&mut rendered.rendering)));
             first.get_or_insert(rendered);
         }
@@ -89,11 +117,23 @@ impl RenderArgs {
     }
 
     /// Reads and renders the tree for one set of variables.
-    fn render_with_vars(&self, vars: &[(String, String)]) -> Result<Rendered, Failure> {
+    fn render_with_vars(
+        &self,
+        vars: &[(String, String)],
+        installed: Option<&UnitDir>,
+    ) -> Result<Rendered, Failure> {
         let how = self.tree_options(vars);
         let (reading, plan) = read_tree(&self.tree, &how)?;
-        let options = self.render_options(how);
-        let rendering = units::generate(&plan, &options)
+        let mut options = self.render_options(how);
+        let mut supervised = BTreeMap::new();
+        if let Some((place, owned)) =
+            installed.and_then(|place| Some((place, place.manifest().trees.get(&*plan.tree.id)?)))
+        {
+            options.mode = mode(&owned.mode).unwrap_or_default();
+            supervised
+                .extend(owned.files.keys().filter_map(|file| supervised_subtree(&place.read_text(file))));
+        }
+        let rendering = units::generate_keeping(&plan, &options, supervised)
             .map_err(|error| Failure::new(Code::Config, error.to_string()))?;
         let mut warnings = reading.diagnostics;
         if self.host.is_some() || self.dir.is_some() {
@@ -124,9 +164,9 @@ impl RenderArgs {
         let file = self.tree.file_name().map(PathBuf::from).unwrap_or_default();
         let host = self.host.clone().map(|host| ("host".to_owned(), host));
         Options {
-            mode: self.mode,
+            mode: self.mode.unwrap_or_default(),
             release: self.systemd.unwrap_or_else(systemctl::host_release),
-            scope: if self.user_scope { Scope::User } else { Scope::System },
+            scope: self.scope(),
             prefix: self.prefix.clone(),
             source: self.dir.as_ref().map_or_else(|| absolute(&self.tree), |dir| dir.join(file)),
             program: self.program.clone().unwrap_or_else(this_program),
@@ -135,6 +175,13 @@ impl RenderArgs {
             accepted: self.accept.iter().filter_map(|name| Deviation::named(name)).collect(),
         }
     }
+}
+
+/// Returns the path of the subtree and the reason for its mode, if `text` is that of a supervised unit.
+pub fn supervised_subtree(text: &str) -> Option<(String, String)> {
+    let value = |key: &str| text.lines().find_map(|line| line.strip_prefix(key));
+    value("Mode=").filter(|mode| *mode == Mode::Supervised.name())?;
+    Some((value("Path=")?.to_owned(), value("Reason=").unwrap_or_default().replace("%%", "%")))
 }
 
 fn absolute(path: &Path) -> PathBuf {

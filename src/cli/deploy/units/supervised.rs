@@ -1,7 +1,6 @@
 //! The part of `units apply` that systemd cannot do. The file of a supervised unit does not describe its services, so their
 //! changes are applied by the unit's daemon, as a revision.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use hyper::Method;
@@ -14,53 +13,64 @@ use crate::daemon::trees::{absolute, through_links};
 use crate::record::format::printable;
 use crate::runtime::apply::{Forecast, What};
 use crate::tools::systemd::systemctl::Manager;
-use crate::units::Mode;
-use crate::units::manifest::File;
+use crate::units::read::Loaded;
+use crate::units::supervised::RunCommand;
 use crate::util::report::{Code, Failure, print_stderr};
 
-/// A supervised unit that keeps running through a `units apply`.
+/// A running supervised unit whose daemon applies the tree file.
 pub(super) struct Supervised {
     pub unit: String,
     client: Client,
     endpoint: Endpoint,
-    /// The query that names the tree file.
+    /// The query that names the tree file and the variables that change.
     query: String,
+    has_new_variables: bool,
 }
 
 impl Supervised {
-    /// Finds the daemon of each of the `running` units that is supervised according to `files`.
+    /// Finds the daemon of an active unit, if both its `old` and its `new` file are those of a supervised unit.
     pub(super) fn find(
         manager: &Manager,
-        files: &[File],
-        running: &BTreeSet<String>,
-        source: &Path,
-    ) -> Result<Vec<Supervised>, Failure> {
-        let mode = format!("Mode={}", Mode::Supervised.name());
-        let is_supervised = |unit: &&String| {
-            let template = unit.split_once('@').map(|(stem, _)| format!("{stem}@.service"));
-            let file = files.iter().find(|file| file.name == **unit);
-            file.or_else(|| files.iter().find(|file| Some(&file.name) == template.as_ref()))
-                .is_some_and(|file| file.text.lines().any(|line| line == mode))
-        };
-        let query = format!("file={}", encode(&absolute(&through_links(source)).to_string_lossy()));
-        let mut found = Vec::new();
-        for unit in running.iter().filter(|unit| unit.ends_with(".service")).filter(is_supervised) {
-            let keeper = manager.systemctl(&["show", "--value", "--property=MainPID"], [unit.as_str()])?;
-            // A unit that is waiting for its restart will read the new file then.
-            if keeper == "0" {
-                continue;
-            }
-            let silent = || {
-                let error = format!("cannot apply the tree to {unit}: its daemon does not answer");
-                Failure::new(Code::TryAgain, error).hint(format!("check it with systemctl status {unit}"))
-            };
-            let client = Client::find(None, &target::host()).map_err(|_| silent())?;
-            let is_its =
-                |endpoint: &&Endpoint| keeper_of(endpoint.daemon.pid.cast_signed()).to_string() == keeper;
-            let endpoint = client.endpoints().iter().find(is_its).ok_or_else(silent)?.clone();
-            found.push(Supervised { unit: unit.clone(), client, endpoint, query: query.clone() });
+        unit: &str,
+        old: &Loaded,
+        new: &Loaded,
+    ) -> Result<Option<Supervised>, Failure> {
+        let Some((old, new)) = RunCommand::of(old).zip(RunCommand::of(new)) else { return Ok(None) };
+        let keeper = manager.systemctl(&["show", "--value", "--property=MainPID"], [unit])?;
+        // A unit that is waiting for its restart will read the new file then.
+        if keeper == "0" {
+            return Ok(None);
         }
-        Ok(found)
+        let instance = unit
+            .strip_suffix(".service")
+            .and_then(|stem| stem.split_once('@'))
+            .map_or("", |(_, instance)| instance);
+        let expand = |word: &str| {
+            word.split("%%").map(|part| part.replace("%i", instance)).collect::<Vec<_>>().join("%")
+        };
+        let source = expand(new.words.get(2).map_or("", String::as_str));
+        let mut query =
+            format!("file={}", encode(&absolute(&through_links(Path::new(&source))).to_string_lossy()));
+        for (name, value) in
+            new.variables.iter().filter(|(name, value)| old.variables.get(*name) != Some(value))
+        {
+            query += &format!("&var.{}={}", encode(name), encode(&expand(value)));
+        }
+        let silent = || {
+            let error = format!("cannot apply the tree to {unit}: its daemon does not answer");
+            Failure::new(Code::TryAgain, error).hint(format!("check it with systemctl status {unit}"))
+        };
+        let client = Client::find(None, &target::host()).map_err(|_| silent())?;
+        let is_its =
+            |endpoint: &&Endpoint| keeper_of(endpoint.daemon.pid.cast_signed()).to_string() == keeper;
+        let endpoint = client.endpoints().iter().find(is_its).ok_or_else(silent)?.clone();
+        Ok(Some(Supervised {
+            unit: unit.to_owned(),
+            client,
+            endpoint,
+            query,
+            has_new_variables: old.variables != new.variables,
+        }))
     }
 
     /// Returns a summary of what the daemon would do, or `None` if nothing changes.
@@ -91,7 +101,9 @@ impl Supervised {
     }
 
     fn request(&self, dry_run: bool) -> Result<Vec<Step>, Failure> {
-        let uri = format!("/v1/apply?dry_run={dry_run}&{}", self.query);
+        // After a failure the daemon must not keep values that the installed unit does not have.
+        let rollback = self.has_new_variables && !dry_run;
+        let uri = format!("/v1/apply?dry_run={dry_run}&rollback={rollback}&{}", self.query);
         let mut steps = Vec::new();
         self.client.stream(&Method::POST, vec![(&self.endpoint, uri)], |json| {
             steps.push(serde_json::from_str(json).map_err(|error| invalid_response(&error))?);

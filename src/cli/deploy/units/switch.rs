@@ -1,18 +1,15 @@
 //! `woodward units switch` (hidden): applies the new units after a package upgrade.
 //!
-//! As in [`super::apply`], removed units stop, changed units restart along with their dependents, and stopped
-//! units stay stopped.
+//! It performs the same [`Change`] as [`super::apply`], but the package manager has already replaced the files.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use super::apply::{
-    UnitStates, format_forecast, print_plan, query_unit_states, start_and_restart, stop_and_mark,
-};
+use super::apply::print_plan;
+use super::change::Change;
 use crate::tools::systemd::systemctl::Manager;
+use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::units::Scope;
-use crate::units::forecast::{Model, forecast_with_pending};
 use crate::util::report::{Code, Failure};
 
 /// Apply the units of an upgraded package to the running services
@@ -24,6 +21,8 @@ pub struct Args {
     /// Names of the current units
     #[arg(value_name = "UNIT")]
     units: Vec<String>,
+    #[command(flatten)]
+    timeout: Timeout,
 }
 
 /// Runs `woodward units switch`.
@@ -41,16 +40,13 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         there.iter().map(|name| read(&before, name)).collect::<Result<_, _>>()?;
     let new: Vec<(String, String)> =
         args.units.iter().map(|name| read("/usr/lib/systemd/system", name)).collect::<Result<_, _>>()?;
-    let names: BTreeSet<&str> = old.iter().chain(&new).map(|(name, _)| name.as_str()).collect();
-    let manager = Manager::new(Scope::System, None);
-    let UnitStates { active, marked, instances } = query_unit_states(&manager, &names)?;
-    let model = |files: &[(String, String)]| {
-        Model::of(files.iter().map(|(name, text)| (name.as_str(), text.as_str())), &instances)
-    };
-    let forecast = forecast_with_pending(&model(&old), &model(&new), &active, &marked, &BTreeSet::new());
-    print_plan(&format_forecast("units", &forecast, &[], false)?);
-    stop_and_mark(&manager, &forecast)?;
-    manager.daemon_reload()?;
-    start_and_restart(&manager, &forecast)?;
+    let [old, new] =
+        [&old, &new].map(|files| files.iter().map(|(name, text)| (&**name, &**text)).collect::<Vec<_>>());
+    let (manager, wait) =
+        (Manager::new(Scope::System, None), WaitMonitor::for_systemd("upgrade the units", &args.timeout));
+    let change = Change::predict(&manager, &old, &new, None)?;
+    print_plan(&change.format("units", false)?);
+    change.begin(&wait)?;
+    change.finish(&wait)?;
     Ok(Code::Done)
 }

@@ -151,8 +151,12 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     }
     for assignment in loaded.many("Service", "Environment") {
         for word in quoting::split(&assignment.value, quoting::Escapes::C).0 {
-            let Ok((_, value)) = quoting::variable(&word) else { continue };
-            if let Some(name) = first_variable_name(value).filter(|name| is_set(findings, at, name)) {
+            let Ok((variable, value)) = quoting::variable(&word) else { continue };
+            // A shell expands the variables in this script of a generated unit.
+            let is_script = variable == crate::units::readiness::STOP_SCRIPT;
+            if let Some(name) =
+                first_variable_name(value).filter(|name| !is_script && is_set(findings, at, name))
+            {
                 let message =
                     format!("${name} is not expanded here, so the value contains a literal dollar sign");
                 findings.report(&DOLLAR_LITERAL, at, warning_at_word(assignment, &word, message));

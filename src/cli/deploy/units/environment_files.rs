@@ -1,0 +1,95 @@
+//! Finds the running native services whose environment files have changed. A unit only names these files, so comparing unit
+//! files does not show that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::os::clock;
+use crate::tools::systemd::systemctl::{Manager, UnitProperties};
+use crate::tree::environment_file;
+use crate::units::forecast::Model;
+use crate::units::read::Loaded;
+use crate::util::report::Failure;
+
+/// The variables that systemd or a shell wrapper gives a service, apart from those with one of [`ADDED_PREFIXES`].
+const ADDED: &[&str] = &[
+    "_",
+    "HOME",
+    "INVOCATION_ID",
+    "JOURNAL_STREAM",
+    "LANG",
+    "LANGUAGE",
+    "LOGNAME",
+    "MANAGERPID",
+    "NOTIFY_SOCKET",
+    "OLDPWD",
+    "PATH",
+    "PWD",
+    "SHELL",
+    "SHLVL",
+    "USER",
+    "CREDENTIALS_DIRECTORY",
+    "RUNTIME_DIRECTORY",
+    "DBUS_SESSION_BUS_ADDRESS",
+];
+const ADDED_PREFIXES: &[&str] = &["LC_", "LISTEN_", "MEMORY_PRESSURE_", "SYSTEMD_", "WATCHDOG_", "XDG_"];
+
+/// Returns the `active` services that were started with other values than their environment files have now.
+pub(super) fn outdated(
+    manager: &Manager,
+    units: &Model,
+    active: &BTreeSet<String>,
+) -> Result<BTreeSet<String>, Failure> {
+    let has_files = |name: &&String| {
+        units.unit(name).is_some_and(|unit| unit.last("Service", "EnvironmentFile").is_some())
+    };
+    let properties = "ActiveState,MainPID,ExecMainStartTimestampMonotonic,EnvironmentFiles";
+    let states = manager.properties(properties, active.iter().filter(has_files).map(String::as_str))?;
+    let outdated = states.iter().filter(|state| {
+        state.get("ActiveState") == "active"
+            && units.unit(state.get("Id")).is_some_and(|unit| is_outdated(unit, state))
+    });
+    Ok(outdated.map(|state| state.get("Id").to_owned()).collect())
+}
+
+fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
+    let files: Vec<&str> =
+        state.all("EnvironmentFiles").filter_map(|line| Some(line.rsplit_once(" (")?.0)).collect();
+    let start =
+        Duration::from_micros(state.get("ExecMainStartTimestampMonotonic").parse().unwrap_or_default());
+    let started = SystemTime::now() - Duration::from_millis(clock::now().0).saturating_sub(start);
+    if !files.iter().filter_map(|file| last_change(file)).any(|changed| changed > started) {
+        return false;
+    }
+    // A package upgrade also rewrites the files that stay the same, so the process is asked. If it has exited, or has
+    // overwritten its environment, it counts as outdated.
+    let running = fs::read(format!("/proc/{}/environ", state.get("MainPID"))).unwrap_or_default();
+    let running = String::from_utf8_lossy(&running);
+    let running: BTreeMap<&str, &str> = running.split('\0').filter_map(|pair| pair.split_once('=')).collect();
+    let wanted: BTreeMap<String, String> = files
+        .iter()
+        .filter_map(|file| environment_file::values_of(&fs::read(file).ok()?))
+        .flatten()
+        .collect();
+    let words = ["Environment", "PassEnvironment"].into_iter().flat_map(|key| unit.words("Service", key));
+    let of_unit: BTreeSet<String> =
+        words.filter_map(|(_, word)| Some(word.text.split('=').next()?.to_owned())).collect();
+    let is_missing = |(name, value): (&String, &String)| {
+        !of_unit.contains(name) && running.get(&**name) != Some(&&**value)
+    };
+    let was_removed = |name: &&str| {
+        let is_added = ADDED.contains(name) || ADDED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+        !is_added && !wanted.contains_key(*name) && !of_unit.contains(*name)
+    };
+    wanted.iter().any(is_missing) || running.keys().any(was_removed)
+}
+
+/// Returns when a file, or the link to it, was last changed. Unlike the modification time, this is not preserved by a copy.
+fn last_change(file: &str) -> Option<SystemTime> {
+    let time = |about: fs::Metadata| {
+        Some(UNIX_EPOCH + Duration::new(about.ctime().try_into().ok()?, about.ctime_nsec().try_into().ok()?))
+    };
+    [fs::metadata(file), fs::symlink_metadata(file)].into_iter().flatten().filter_map(time).max()
+}
