@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::bed::{Bed, free_port, kill};
+use crate::support::bed::{Bed, free_port, kill, write_program};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 use crate::support::wait::outlast_lease;
@@ -17,6 +17,9 @@ failsafe = true
 [[child]]
 id = "a"
 command = "sleep 1000"
+[[child]]
+id = "b"
+command = "sleep 1000"
 "#;
 
 const KEY: &str = "0123456789abcdef0123456789abcdef\n";
@@ -24,9 +27,13 @@ const KEY: &str = "0123456789abcdef0123456789abcdef\n";
 fn node(name: &str, etcd: &str, address: &str, key: &str) -> Bed {
     let mut bed = Bed::new();
     let key = bed.write("key", key);
+    let (sendmail, mails) = (bed.path().join("sendmail"), bed.write("mails", ""));
+    write_program(&sendmail, &format!("#!/bin/sh\ncat >>{}\n", mails.display()));
     bed.settings(&format!(
-        "node = \"{name}\"\netcd = [\"{etcd}\"]\nfailsafe_address = \"{address}\"\nfailsafe_key_file = \"{}\"\n",
-        key.display()
+        "node = \"{name}\"\netcd = [\"{etcd}\"]\nfailsafe_address = \"{address}\"\nfailsafe_key_file = \"{}\"\n\
+         mail_to = \"ops@site\"\nsendmail = \"{}\"\n",
+        key.display(),
+        sendmail.display()
     ));
     bed.write("g.toml", GROUP);
     bed.run(&["g.toml"]);
@@ -53,13 +60,19 @@ fn a_group_keeps_running_without_etcd_and_across_a_daemon_restart() {
     let nodes = ["n0", "n1"].map(|name| node(name, &etcd.url(0), &format!("127.0.0.1:{}", free_port()), KEY));
     wait_for_state(&nodes, "ready", "healthy");
     let owner = &nodes[usize::from(group(&nodes[0])["node"] == "n1")];
-    let before = (owner.pid("g/a"), group(owner)["epoch"].clone());
+    let (before, crashed) = ((owner.pid("g/a"), group(owner)["epoch"].clone()), owner.pid("g/b"));
 
     etcd.kill(0);
     wait_for_state(&nodes, "active", "degraded");
     let status = owner.client(&["cluster", "status"]).stdout;
     assert!(String::from_utf8_lossy(&status).contains("It is running in failsafe mode"));
     assert!(owner.client_ok(&["events"]).contains("is running in failsafe mode"));
+    owner.wait("the alert", |bed| bed.read("mails").contains("its groups keep running in failsafe mode"));
+    kill(crashed, libc::SIGKILL);
+    owner.wait("the crashed service to restart", |bed| {
+        let row = bed.row("g/b");
+        row["state"] == "up" && row["pid"] != crashed
+    });
     kill(daemon_pid(owner).expect("the keeper has a daemon"), libc::SIGKILL);
     outlast_lease(GROUP);
 
