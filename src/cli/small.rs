@@ -69,8 +69,8 @@ run -- COMMAND: --signals tree|group|process, --rewrite FROM:TO,
 start, stop, restart, reload:
                 -m TEXT (the reason), --no-wait, --timeout TIME,
                 --arg NAME=VALUE (start), --only (restart),
-                --dry-run (stop, restart), --save (stop)
-rollback:       -m TEXT, --dry-run, --no-wait, --timeout TIME
+                --dry-run, --now (stop, restart), --save (stop)
+rollback:       -m TEXT, --dry-run, --now, --no-wait, --timeout TIME
 attach, exec:   --timeout TIME
 All commands that talk to the daemon take --socket PATH. All but attach and
 exec take --json.
@@ -115,8 +115,8 @@ fn dispatch(name: &str, args: Arguments) -> Result<ExitCode, Failure> {
         "logs" => inspect::logs::run(parse_logs(args)?),
         "events" => inspect::events::run(parse_events(args)?),
         "start" => control("start", args, &["arg"], &[])?,
-        "stop" => control("stop", args, &[], &["dry-run", "save"])?,
-        "restart" => control("restart", args, &[], &["dry-run", "only"])?,
+        "stop" => control("stop", args, &[], &["dry-run", "save", "now"])?,
+        "restart" => control("restart", args, &[], &["dry-run", "only", "now"])?,
         "reload" => control("reload", args, &[], &[])?,
         "revisions" => inspect::revisions::run(parse_revisions(args)?),
         "rollback" => running::rollback::run(parse_rollback(args)?),
@@ -289,7 +289,7 @@ fn parse_revisions(args: Arguments) -> Result<inspect::revisions::Args, Failure>
 }
 
 fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
-    let line = parse_client(args, &["to", "message", "timeout"], &["dry-run", "no-wait"])?;
+    let line = parse_client(args, &["to", "message", "timeout"], &["dry-run", "no-wait", "now"])?;
     let mut operands = line.paths();
     if operands.len() > 1 {
         return Err(Failure::usage("cannot read the command line: expected one TREE")
@@ -300,6 +300,7 @@ fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
         to: line.text("to"),
         rollout: None,
         dry_run: line.has("dry-run"),
+        now: line.has("now"),
         message: line.text("message"),
         no_wait: line.has("no-wait"),
         timeout: Timeout { timeout: line.last("timeout", duration)? },
@@ -364,9 +365,7 @@ fn control(
     }
     let mut query = line.all("arg", control::act::parse_template_argument)?;
     control::act::check_template_selection(&selection, &query)?;
-    for flag in ["only", "save"].into_iter().filter(|flag| line.has(flag)) {
-        query.push((flag.to_owned(), "true".to_owned()));
-    }
+    query.extend(control::act::flags(["only", "save", "now"].map(|flag| (flag, line.has(flag)))));
     let args = RequestArgs {
         message: line.text("message"),
         no_wait: line.has("no-wait"),

@@ -50,6 +50,7 @@ pub mod store;
 #[doc(hidden)]
 pub use messages as words;
 mod conditions;
+pub(crate) mod deferral;
 mod network;
 mod saved;
 mod state_watch;

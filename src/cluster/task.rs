@@ -37,7 +37,7 @@ use super::network::Network;
 use super::runner::{GroupRunner, RunnerContext, RunnerMessage};
 use super::saved::{SavedFile, cautious_timing};
 use super::state_watch::StateWatch;
-use super::{Prepared, config, failovers, fence, messages};
+use super::{Prepared, config, deferral, failovers, fence, messages};
 use crate::cluster::store::{Snapshot, Store, StoreError};
 use crate::os::lease::{Lease, LeaseEvent, Refusal};
 use crate::os::{Os, clock};
@@ -45,7 +45,6 @@ use crate::plan::failover::Agent;
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
-use crate::runtime::apply::HOOK_TIMEOUT;
 use crate::runtime::command;
 use crate::runtime::groups::{Happening, News};
 
@@ -96,6 +95,8 @@ pub(super) struct Task {
     lease_events: UnboundedReceiver<LeaseEvent>,
     news: UnboundedReceiver<News>,
     requesters: HashMap<ReqId, Requester>,
+    /// The groups whose handover is being prepared. Dropping the sender ends a wait for busy services.
+    handovers: HashMap<Name, oneshot::Sender<()>>,
     last_request: u64,
     view: Arc<ArcSwap<View>>,
     has_left: bool,
@@ -213,6 +214,7 @@ impl Task {
             lease_events,
             news,
             requesters: HashMap::new(),
+            handovers: HashMap::new(),
             last_request: 0,
             view: view.clone(),
             has_left: false,
@@ -235,6 +237,7 @@ impl Task {
         // An earlier release may have accepted other addresses without using them.
         self.update_network();
         self.check_links();
+        self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
         self.handle_event(Event::Tick);
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
         address_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -294,6 +297,7 @@ impl Task {
         effects.drain(..).for_each(|effect| self.carry_out(effect));
         self.effects = effects;
         self.failsafe.send(&mut self.cluster);
+        self.handovers.retain(|group, _| self.cluster.preparing_for(group).is_some());
         if has_events {
             self.record.keep();
         }
@@ -403,15 +407,19 @@ impl Task {
         });
     }
 
-    /// Runs the `before_move` commands while the group keeps running.
+    /// Waits for busy services and runs the `before_move` commands, while the group keeps running.
     fn run_before_move(&mut self, group: Name, epoch: Epoch) {
         let plans = self.dispatcher.plan_headers();
         let own = failovers(&plans).find(|failover| failover.group.name == group);
         let commands = own.map(|failover| failover.before_move.clone()).unwrap_or_default();
-        let (os, name) = (self.os.clone(), format!("+before_move-{group}"));
+        let why = self.cluster.preparing_for(&group).cloned();
+        let (handles, (sender, wanted)) = ((self.dispatcher.clone(), self.os.clone()), oneshot::channel());
+        self.handovers.insert(group.clone(), sender);
         self.spawn_event(async move {
-            let done = command::run_all(&os, &name, &commands, HOOK_TIMEOUT).await;
-            let result = done.map_err(|(command, why)| format!("before_move: {command}: {why}"));
+            let result = match why {
+                Some(why) => deferral::prepare(handles, group.to_string(), why, commands, wanted).await,
+                None => Err("it is no longer needed".to_owned()),
+            };
             Event::Prepared { group, epoch, result }
         });
     }
@@ -573,6 +581,7 @@ impl Task {
                 self.add_runners(&config);
                 self.cluster.configure(clock::lasting(), config);
                 self.failsafe.configure(&mut self.cluster, &self.dispatcher.plans());
+                self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
                 self.check_links();
                 self.watch.review(&self.cluster);
                 self.handle_event(Event::Tick);

@@ -22,7 +22,7 @@ fn usage(why: &str) -> Problem {
     Problem::with_code(Code::Usage, format!("cannot apply: {why}"))
 }
 
-/// `POST /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&tree=&remove=&rollback=&rollout=&timeout=&dry_run=&expect=&no_wait=`.
+/// `POST /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&tree=&remove=&rollback=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
 pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,

@@ -23,7 +23,7 @@ use crate::record::format::is_within;
 use crate::runtime::apply::{Operation, Refused};
 use crate::runtime::changes::machine::Stage;
 use crate::runtime::changes::{EVENT, Following, NOTICE, Outcome, Refusal, Terms, Update};
-use crate::runtime::{Handle, apply_first};
+use crate::runtime::{Handle, apply_first, busy};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities::duration;
 
@@ -90,7 +90,7 @@ pub(super) async fn list<H: DaemonApi>(
     Ok(json(StatusCode::OK, &all))
 }
 
-/// `POST /v1/rollback?tree=&to=&rollout=&timeout=&dry_run=&expect=&no_wait=`.
+/// `POST /v1/rollback?tree=&to=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
 pub(super) async fn roll_back<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -120,9 +120,9 @@ pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, boo
     let (dry, wait) = (params.flag("dry_run")?, !params.flag("no_wait")?);
     let timeout = params.parsed("timeout", "a duration such as 30s", |text| duration(text).ok())?;
     let expect = params.take_list("expect", "a digest of 16 hexadecimal digits from a dry run", is_digest)?;
-    let who = peer.requester(&mut params);
+    let (now, who) = (params.flag("now")?, peer.requester(&mut params));
     params.finish()?;
-    Ok((Terms { who, dry, expect, timeout, ..Terms::default() }, wait))
+    Ok((Terms { who, dry, expect, timeout, now, is_attended: wait, ..Terms::default() }, wait))
 }
 
 /// Streams the updates of a change. A refusal that comes before any other update is the response itself.
@@ -144,6 +144,7 @@ pub(super) async fn respond<H: DaemonApi>(
         facts: None,
         output: HashMap::new(),
         one_shot: None,
+        deferred: None,
         rolls_back: terms.rollback,
         is_paused: false,
     };
@@ -162,6 +163,8 @@ struct Relay<H> {
     output: HashMap<String, Vec<Line>>,
     /// The path and generation of the latest one-shot that has run first.
     one_shot: Option<(String, u64)>,
+    /// The tree in which the change has waited for a busy service.
+    deferred: Option<String>,
     rolls_back: bool,
     /// Whether events are held back, so that those of a rollback come after its forecast.
     is_paused: bool,
@@ -175,7 +178,14 @@ impl<H: DaemonApi> Relay<H> {
                     if event.flag(apply_first::KEY) {
                         self.one_shot = Some((event.path.clone(), event.generation));
                     }
+                    if event.kind == busy::DEFERRED {
+                        self.deferred = event.path.split('/').next().map(str::to_owned);
+                    }
                     self.send(&Step::Fact(event)).await;
+                    if let Some(tree) = self.deferred.take_if(|_| !wait) {
+                        self.trees.push(tree);
+                        break Ok(self.accept(&HashMap::new(), &terms).await);
+                    }
                 }
                 Update::Switched { forecasts, revisions, events, facts } => {
                     self.forward_queued_facts().await;
@@ -230,7 +240,7 @@ impl<H: DaemonApi> Relay<H> {
 
     /// Returns the outcome of a change that was refused after its response had begun.
     async fn explain(&mut self, refusal: Refusal) -> Outcome {
-        let mut tree = self.trees.first().cloned().unwrap_or_default();
+        let mut tree = self.trees.first().or(self.deferred.as_ref()).cloned().unwrap_or_default();
         if let Some((path, generation)) = self.one_shot.take() {
             path.split('/').next().unwrap_or_default().clone_into(&mut tree);
             self.output.insert(tree.clone(), last_lines(&self.daemon, &path, generation, LAST_LINES).await);

@@ -71,6 +71,11 @@ pub(super) async fn show<H: DaemonApi>(
         stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
     };
     let worker = planned.as_ref().and_then(|planned| planned.worker);
+    if let Some(busy) = worker.and_then(|worker| worker.busy.as_ref()) {
+        let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
+        let (probe, max) = (crate::record::fact::probe(&busy.probe), crate::record::format::span(busy.max));
+        shown.settings.push(("busy".to_owned(), format!("{}, at most {max}", hide(secrets, &probe))));
+    }
     if let Some(hook) = worker.and_then(|worker| worker.before_kill.as_ref()) {
         let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
         let command = crate::util::secrets::hide_arguments(secrets, &hook.command).join(" ");

@@ -13,6 +13,7 @@ use super::{AnyChild, BuildError, Event, Row, State, View, child};
 use crate::control::resolve;
 use crate::record::Who;
 use crate::record::format::is_within;
+use crate::runtime::busy::{Interruption, Operation};
 use crate::runtime::{Closed, Handle, InstanceError};
 
 /// The user name under which requests through this API appear in events.
@@ -138,6 +139,44 @@ impl Control {
     /// ```
     pub async fn restart(&self, path: &str) -> Result<(), Refused> {
         self.command("restart", path, Verb::Restart { only: false }).await
+    }
+
+    /// Like [`Control::restart`], but does not wait for [busy](super::Child::busy) services.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Control::restart`].
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.restart_now("mount").await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn restart_now(&self, path: &str) -> Result<(), Refused> {
+        self.command_with("restart", path, Verb::Restart { only: false }, true).await
+    }
+
+    /// Like [`Control::stop_child`], but does not wait for [busy](super::Child::busy) services.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Control::stop_child`].
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Service, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.stop_child_now("mount").await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn stop_child_now(&self, path: &str) -> Result<(), Refused> {
+        self.command_with("stop", path, Verb::Stop { with_dependents: false }, true).await
     }
 
     /// Suspends automatic restarts at and below `path`, for example during maintenance. Running children are
@@ -286,6 +325,7 @@ impl Control {
             let why = "it is the root supervisor; stop the tree instead".to_owned();
             return Err(Refused { verb: "remove", path: path.clone(), why });
         };
+        self.wait_until_idle("remove", path, Operation::Remove, false).await?;
         self.request("remove", path, above, Verb::TerminateChild(id.into())).await?;
         match id.contains('#') {
             // An instance is removed automatically when it is terminated.
@@ -457,8 +497,38 @@ impl Control {
 
     /// Sends a request to the child that `path` names.
     async fn command(&self, verb: &'static str, path: &str, what: Verb) -> Result<(), Refused> {
+        self.command_with(verb, path, what, false).await
+    }
+
+    /// Like [`Control::command`]. With `now`, it does not wait for busy services.
+    async fn command_with(
+        &self,
+        verb: &'static str,
+        path: &str,
+        what: Verb,
+        now: bool,
+    ) -> Result<(), Refused> {
         let path = self.resolve(verb, path)?;
+        if let Some(operation) = Operation::of(&what) {
+            self.wait_until_idle(verb, &path, operation, now).await?;
+        }
         self.request(verb, &path, &path, what).await
+    }
+
+    async fn wait_until_idle(
+        &self,
+        verb: &'static str,
+        path: &str,
+        operation: Operation,
+        now: bool,
+    ) -> Result<(), Refused> {
+        let mut deferral =
+            self.handle.defer(Interruption { operation, path: path.to_owned(), who: requester() }, now);
+        deferral.over().await.map_err(|why| {
+            let why =
+                if why == crate::runtime::busy::STOPPING { "the tree is stopping".to_owned() } else { why };
+            Refused { verb, path: path.to_owned(), why }
+        })
     }
 
     /// Sends a request to the child or supervisor at `to`. `verb` and `path` are used in the error.

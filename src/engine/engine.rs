@@ -48,6 +48,8 @@ pub struct Engine {
     pub(crate) expected_trials: Vec<(String, Trial)>,
     /// The full paths whose stop the embedder has saved.
     pub(crate) saved_stops: std::collections::BTreeSet<String>,
+    /// The generations that a rolling restart stops only with the embedder's permission.
+    pub(crate) roll_guards: std::collections::BTreeSet<Gen>,
     last_generation: u64,
     last_incident: u64,
     stale_event_count: u64,
@@ -70,6 +72,7 @@ impl Default for Engine {
             shared_replies: HashMap::new(),
             expected_trials: Vec::new(),
             saved_stops: Default::default(),
+            roll_guards: Default::default(),
             last_generation: 0,
             last_incident: 0,
             stale_event_count: 0,

@@ -206,6 +206,9 @@ impl Container {
         if let Some(Probe::Exec(command)) = &mut plan.ready {
             *command = self.wrapper_command(&["--exec", "--early"], std::mem::take(command));
         }
+        if let Some(Probe::Exec(command)) = plan.busy.as_mut().map(|busy| &mut busy.probe) {
+            inside(command);
+        }
         let health = match plan.health.as_mut().map(|health| &mut health.check) {
             Some(Check::Probe(Probe::Exec(command))) => Some(command),
             _ => None,

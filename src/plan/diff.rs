@@ -63,6 +63,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         after_ready,
         after_stop,
         before_kill,
+        busy,
         output,
         separate_errors,
         log_file,
@@ -101,6 +102,13 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     keys.service(*after_ready != new.after_ready, "after_ready");
     keys.service(*after_stop != new.after_stop, "after_stop");
     keys.service(*before_kill != new.before_kill, "before_kill");
+    // A service gets `NOTIFY_SOCKET` when it starts.
+    let notifies = |plan: &WorkerPlan| plan.busy.as_ref().is_some_and(|busy| busy.is_notified());
+    keys.push(
+        *busy != new.busy,
+        "busy",
+        effect_of(if notifies(old) == notifies(new) { "busy" } else { "busy.notify" }),
+    );
     keys.service(
         *output != new.output || *log_file != new.log_file || *raw_output != new.raw_output,
         "output",

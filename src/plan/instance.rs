@@ -132,6 +132,9 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
     if let Some(Reload::Command(command)) = &mut plan.reload {
         command.iter_mut().for_each(&mut *fill);
     }
+    if let Some(busy) = &mut plan.busy {
+        for_each_probe_string(&mut busy.probe, fill, &path);
+    }
     if let Some(ready) = &mut plan.ready {
         for_each_probe_string(ready, fill, &path);
     }

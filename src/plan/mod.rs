@@ -3,6 +3,7 @@
 
 pub mod accounts;
 pub mod background;
+mod busy;
 pub(crate) mod command_line;
 pub mod container;
 pub(crate) mod credentials;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use woodward_engine::spec;
 
+pub use busy::Busy;
 pub use failover::Failover;
 #[cfg(feature = "full")]
 pub(crate) use instance::argument_names;
@@ -168,6 +170,8 @@ pub struct WorkerPlan {
     pub after_stop: Vec<Vec<String>>,
     /// The command that collects evidence from the service when it is hung.
     pub before_kill: Option<Box<BeforeKill>>,
+    /// How the service reports that planned operations must not interrupt it.
+    pub busy: Option<Box<Busy>>,
     /// The destination of the service's output.
     pub output: Output,
     /// Whether standard error has its own pipe, so that each line can be attributed to its stream.

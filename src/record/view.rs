@@ -71,6 +71,10 @@ pub(crate) const JOB_MISSED: &str = "missed ";
 pub(crate) const JOB_SKIPPED: &str = "skipped ";
 /// Ends the `reason` of a service whose process is older than its configuration.
 pub(crate) const RESTART_PENDING: &str = "restart pending";
+/// The part of a `reason` that marks a busy service.
+pub(crate) const BUSY: &str = "busy";
+/// Precedes the operation that waits for a service, in the same part of its `reason`.
+pub(crate) const DELAYING: &str = ", delaying ";
 
 impl Row {
     /// Returns the schedule of a job that is idle or running.
@@ -91,6 +95,19 @@ impl Row {
     /// Returns which runs a job has skipped because its previous run was still going.
     pub(crate) fn job_skip(&self) -> Option<&str> {
         self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_SKIPPED))
+    }
+
+    /// Returns the part of the reason that says that the service is busy, and which operation waits for it.
+    pub(crate) fn busy(&self) -> Option<&str> {
+        let reason = self.reason.as_deref().filter(|_| matches!(self.state, State::Up | State::Starting))?;
+        reason
+            .rsplit("; ")
+            .find(|part| *part == BUSY || (part.contains(DELAYING) && part.ends_with(" at the latest")))
+    }
+
+    /// Like [`Row::busy`], but only if an operation waits for the service.
+    pub(crate) fn delay(&self) -> Option<&str> {
+        self.busy().filter(|part| *part != BUSY)
     }
 
     /// Returns whether the service's process is older than its configuration.

@@ -61,6 +61,8 @@ pub(super) enum Input {
     Deactivate { group: Arc<str>, epoch: u64, kill: bool },
     /// The lease has expired, and the processes of all failover groups have been killed.
     LeaseExpired,
+    /// A planned operation that may have to wait for busy services.
+    Busy(Box<super::busy::Request>),
     /// A saved stop or variable has changed.
     SavedChanged,
     /// News from the service directory.

@@ -7,6 +7,7 @@
 //! | `worker` | Takes one generation of a child through its hooks, start, readiness and stop. |
 //! | `readiness` | Implements the probes. |
 //! | `health` | Schedules health checks, and tells an unhealthy service from a starved one. |
+//! | `busy` | Defers planned operations while a service is busy. |
 //! | `publish`, `rows`, `compact_view` | Build the view that `status` reads without contacting the dispatcher. |
 //! | `table`, `running_plan` | Map the engine's keys to plans, and store those plans compactly. |
 //! | [`task`], `branch` | Run async tasks as children, and add children at run time. |
@@ -30,6 +31,7 @@ pub mod applied;
 pub mod apply;
 pub(crate) mod apply_first;
 pub(crate) mod branch;
+pub(crate) mod busy;
 pub(crate) mod changes;
 pub(crate) mod command;
 mod compact_view;
@@ -225,6 +227,7 @@ pub(crate) async fn start_with_saved(
         changes::Changes::open(&mut config.applied, config.run.clone(), saved.state_directory());
     let (handle, ended) = dispatcher::start(config, plans, Arc::new(saved), Arc::new(changes)).await;
     handle.resume_changes(snapshots);
+    tokio::spawn(handle.clone().resume_deferred());
     tokio::spawn(handle.clone().tidy_saved());
     (handle, ended)
 }

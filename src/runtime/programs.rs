@@ -21,6 +21,7 @@ pub(crate) struct Listing {
 }
 
 /// A change to the groups of a tree. It leaves the other groups as they are, even if the file has changed them.
+#[derive(Clone)]
 pub(crate) enum GroupChange {
     Add(String),
     /// Removes this group, or all groups.

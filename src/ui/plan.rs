@@ -63,6 +63,9 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
         worker.probing().health.operation.clone().or_else(|| worker.probing().ready.operation.clone())
     });
     drawing.write_each("scheduling", |worker| worker.identity.describe_scheduling());
+    drawing.write_each("planned stops wait while busy", |worker| {
+        Some(format!("up to {}", format::span(worker.busy.as_ref()?.max)))
+    });
     drawing.write_stop_time();
     drawing.text
 }

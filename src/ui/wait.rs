@@ -15,6 +15,7 @@ use crate::control::client;
 use crate::control::message::Problem;
 use crate::control::waiting::{Blocker, RowIndex, is_in_transition, next_change};
 use crate::record::format::{is_within, parent, printable, span};
+use crate::record::view::DELAYING;
 use crate::runtime::view::{Row, State};
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
@@ -45,6 +46,8 @@ pub(crate) struct Timeout {
 #[derive(Clone)]
 enum Subject {
     Text(String),
+    /// A text that applies unless a busy service of the daemon at this socket delays an operation.
+    TextOrBusy(String, PathBuf),
     Paths(PathBuf, Vec<String>),
 }
 
@@ -91,7 +94,19 @@ impl WaitMonitor {
 
     /// The command now waits for `text`, which completes the words "waiting for …".
     pub(crate) fn waiting_for(&self, text: impl Into<String>) {
-        *self.subject.locked() = Some(Subject::Text(text.into()));
+        let mut subject = self.subject.locked();
+        *subject = Some(match subject.take() {
+            Some(Subject::TextOrBusy(_, socket)) => Subject::TextOrBusy(text.into(), socket),
+            _ => Subject::Text(text.into()),
+        });
+    }
+
+    /// Makes a busy service of this daemon that delays an operation take precedence over [`WaitMonitor::waiting_for`].
+    pub(crate) fn look_for_busy_services(&self, socket: &Path) {
+        let mut subject = self.subject.locked();
+        if let Some(Subject::Text(text)) = &*subject {
+            *subject = Some(Subject::TextOrBusy(text.clone(), socket.to_owned()));
+        }
     }
 }
 
@@ -158,7 +173,8 @@ impl Watcher {
         let Some(subject) = self.subject.locked().clone() else { return };
         let why = format!("timed out after {} waiting for {}", span(timeout), subject.describe());
         let failure = Failure::new(Code::TryAgain, format!("cannot {}: {why}", self.action));
-        self.exit(&failure.hint(self.hint));
+        let busy = "to interrupt the busy service, repeat the command with --now";
+        self.exit(&failure.hint(if why.contains(DELAYING) { busy } else { self.hint }));
     }
 
     /// Exits the process, unless the command has finished in the meantime.
@@ -175,15 +191,25 @@ impl Subject {
     fn describe(&self) -> String {
         match self {
             Subject::Text(text) => text.clone(),
-            Subject::Paths(socket, paths) => {
-                let rows = client::ask::<Vec<Row>>(Method::GET, socket, "/v1/status");
-                match block_on(async { tokio::time::timeout(QUERY_TIMEOUT, rows).await }) {
-                    Some(Ok(Ok(rows))) => printable(&describe_cause(&rows, paths)).into_owned(),
-                    _ => NO_ANSWER.to_owned(),
-                }
+            Subject::TextOrBusy(text, socket) => {
+                status(socket).and_then(|rows| describe_delay(rows.iter())).unwrap_or_else(|| text.clone())
             }
+            Subject::Paths(socket, paths) => match status(socket) {
+                Some(rows) => printable(&describe_cause(&rows, paths)).into_owned(),
+                None => NO_ANSWER.to_owned(),
+            },
         }
     }
+}
+
+fn status(socket: &Path) -> Option<Vec<Row>> {
+    let rows = client::ask::<Vec<Row>>(Method::GET, socket, "/v1/status");
+    block_on(async { tokio::time::timeout(QUERY_TIMEOUT, rows).await })?.ok()?.ok()
+}
+
+/// Describes the first of these services that delays an operation because it is busy.
+fn describe_delay<'a>(mut rows: impl Iterator<Item = &'a Row>) -> Option<String> {
+    rows.find_map(|row| Some(printable(&format!("{}, which is {}", row.path, row.delay()?)).into_owned()))
 }
 
 /// Describes what the children at and below `paths` are waiting for.
@@ -198,7 +224,9 @@ fn describe_cause(rows: &[Row], paths: &[String]) -> String {
         Blocker::InTransition(cause) => Some(next_change(cause)),
         Blocker::Stuck(_) => None,
     });
-    cause.unwrap_or_else(|| match paths.first() {
+    let is_in_tree =
+        |row: &&Row| paths.iter().any(|path| path.split('/').next() == row.path.split('/').next());
+    cause.or_else(|| describe_delay(rows.iter().filter(is_in_tree))).unwrap_or_else(|| match paths.first() {
         Some(path) => format!("the operation on {path} to finish"),
         None => "the operation to finish".to_owned(),
     })

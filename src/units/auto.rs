@@ -121,7 +121,12 @@ fn needing_supervision(shown: &Plan, rendering: &Rendering, options: &Options) -
     for deviates in rendering.unaccepted(options).filter(|deviates| deviates.deviation.is_heavy()) {
         all.entry(enclosing_supervisor(shown, &deviates.path)).or_default().push(deviates);
     }
-    all.into_iter().map(|(host, all)| (host, format_reason(&all))).collect()
+    let (name, text) = super::containment::NO_BUSY;
+    let with_busy = super::containment::supervisors_with_busy(shown).into_iter();
+    let with_busy = with_busy.map(|host| {
+        (host.to_owned(), format!("with plain units, {host} would have the deviation {name} ({text})"))
+    });
+    with_busy.chain(all.into_iter().map(|(host, all)| (host, format_reason(&all)))).collect()
 }
 
 /// Formats a reason: the first deviation in full, and the others by name.

@@ -290,6 +290,40 @@ fn a_group_moves_when_it_gives_up_or_on_request() {
 }
 
 #[test]
+fn planned_handovers_wait_for_a_busy_service() {
+    let tree = GROUP.replace("\"manual\"", "{ steady = \"1s\", quiet = \"1s\" }");
+    let nodes =
+        Nodes::with_tree(2, &format!("{tree}busy = {{ file = \"${{DIR}}/busy\", every = \"50ms\" }}\n"));
+    let (file, first) = (nodes.shared.path().join("busy"), &nodes.nodes[0]);
+    let is_delayed = |bed: &Bed| {
+        String::from_utf8_lossy(&bed.client(&["status", "--json"]).stdout)
+            .contains("busy, delaying the handover")
+    };
+    fs::write(&file, "").expect("the service becomes busy");
+    first.client_ok(&["cluster", "move", "g", "n1", "--no-wait"]);
+    first.wait("the move to wait", is_delayed);
+    first.client_ok(&["cluster", "move", "g", "n0"]);
+    first.wait("the mark to be cleared", |bed| !is_delayed(bed));
+    nodes.wait_for_starts(&["n0"]);
+
+    first.client_ok(&["cluster", "drain", "n0", "--now"]);
+    first.client_ok(&["cluster", "undrain", "n0"]);
+    nodes.nodes[1].wait("the failback to wait", is_delayed);
+    crate::support::daemon::kill_the_daemon(&nodes.nodes[1]);
+    nodes.nodes[1].wait("the next daemon to wait too", is_delayed);
+    nodes.wait_for_starts(&["n0", "n1"]);
+    fs::remove_file(&file).expect("the service becomes idle");
+    nodes.wait_for_starts(&["n0", "n1", "n0"]);
+
+    nodes.wait_until_up(0);
+    fs::write(&file, "").expect("the service becomes busy");
+    first.client_ok(&["cluster", "stop", "g", "--no-wait"]);
+    first.wait("the stop to wait", is_delayed);
+    first.client_ok(&["cluster", "stop", "g", "--now"]);
+    assert!(runs_nothing(first));
+}
+
+#[test]
 fn a_stopped_node_leaves_cleanly_and_hands_over_its_groups() {
     let mut nodes = Nodes::start(2);
     let keeper = nodes.nodes[0].keeper_pid();

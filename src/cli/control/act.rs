@@ -51,6 +51,15 @@ pub struct ChildRequest<'a> {
     pub query: Vec<(String, String)>,
 }
 
+/// Returns the query parameters for the flags that are set. An earlier daemon would refuse a flag that it does not know.
+pub fn flags<const N: usize>(flags: [(&str, bool); N]) -> Vec<(String, String)> {
+    flags
+        .into_iter()
+        .filter(|(_, is_set)| *is_set)
+        .map(|(name, _)| (name.to_owned(), "true".to_owned()))
+        .collect()
+}
+
 /// Converts the value of `start --arg` to a query parameter.
 pub fn parse_template_argument(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {

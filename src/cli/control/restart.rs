@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, preview, send_request};
+use super::act::{ChildRequest, RequestArgs, flags, preview, send_request};
 use super::selection::Selection;
 
 /// Restart services; does not count toward the restart limit
@@ -13,6 +13,9 @@ pub struct Args {
     /// Do not restart the siblings that a crash would restart
     #[arg(long)]
     only: bool,
+    /// Do not wait for busy services
+    #[arg(long)]
+    now: bool,
     /// Show what would be restarted, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -22,7 +25,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let query = if args.only { vec![("only".to_owned(), "true".to_owned())] } else { Vec::new() };
+    let query = flags([("only", args.only), ("now", args.now)]);
     let request = ChildRequest { command: "restart", selection: &args.who, query };
     if args.dry_run { preview(&args.request, &request) } else { send_request(&args.request, &request) }
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::act::{ChildRequest, RequestArgs, preview, send_request};
+use super::act::{ChildRequest, RequestArgs, flags, preview, send_request};
 use super::selection::Selection;
 
 /// Stop services; they stay down until `start`
@@ -13,6 +13,9 @@ pub struct Args {
     /// Keep it stopped after a reboot or a failover, until `start`
     #[arg(long)]
     save: bool,
+    /// Do not wait for busy services
+    #[arg(long)]
+    now: bool,
     /// Show what would be stopped, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -22,7 +25,7 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: Args) -> ExitCode {
-    let query = Vec::from_iter(args.save.then(|| ("save".to_owned(), "true".to_owned())));
+    let query = flags([("save", args.save), ("now", args.now)]);
     let request = ChildRequest { command: "stop", selection: &args.who, query };
     if args.dry_run { preview(&args.request, &request) } else { send_request(&args.request, &request) }
 }

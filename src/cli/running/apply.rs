@@ -54,6 +54,9 @@ pub struct Args {
     /// The reason, shown in the event log
     #[arg(short, long = "message", value_name = "TEXT")]
     message: Option<String>,
+    /// Do not wait for busy services
+    #[arg(long)]
+    now: bool,
     /// Do not wait for services to stop and start
     #[arg(long)]
     no_wait: bool,
@@ -212,6 +215,9 @@ fn uri(args: &Args, dry_run: bool) -> String {
         uri.push_str(&format!("&text={}", encode(text)));
     }
     uri.extend(args.rollout.iter().map(|id| format!("&rollout={}", encode(id))));
+    if args.now {
+        uri.push_str("&now=true");
+    }
     if args.save {
         uri.push_str("&save=true");
     }

@@ -18,7 +18,7 @@ use crate::runtime::apply_first;
 use crate::runtime::changes::{FOLLOWED, Listed, NOTICE};
 use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
-use crate::ui::progress::ProgressPrinter;
+use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::{Style, WIDTH};
 use crate::ui::wait::{self, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
@@ -114,6 +114,11 @@ impl<'a> Follower<'a> {
             Step::Fact(fact) if fact.flag(apply_first::KEY) => {
                 self.wait.waiting_for(format!("{} to finish", fact.path));
                 self.style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
+            }
+            Step::Fact(fact) if is_about_busy(&fact) => {
+                self.wait.look_for_busy_services(&self.endpoint.socket);
+                let open = self.close_line();
+                self.style.for_locale(&format!("{open}{}  {}\n", fact.path, printable(&fact.text)))
             }
             Step::Fact(fact) if fact.flag(FOLLOWED) || fact.flag(NOTICE) => {
                 let open = self.close_line();

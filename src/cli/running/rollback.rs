@@ -28,6 +28,9 @@ pub struct Args {
     /// The reason, shown in the revisions and the event log
     #[cfg_attr(feature = "full", arg(short, long = "message", value_name = "TEXT"))]
     pub(in crate::cli) message: Option<String>,
+    /// Do not wait for busy services
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) now: bool,
     /// Do not wait for services to stop and start
     #[cfg_attr(feature = "full", arg(long))]
     pub(in crate::cli) no_wait: bool,
@@ -57,6 +60,7 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     if args.to.as_deref() == Some("") {
         return Err(Failure::usage("cannot read the command line: --to needs the number of a revision"));
     }
+    uri.extend(args.now.then_some("&now=true"));
     uri.extend(args.to.iter().map(|number| format!("&to={}", encode(number))));
     uri.extend(args.message.iter().map(|text| format!("&text={}", encode(text))));
     uri.extend(args.rollout.iter().map(|id| format!("&rollout={}", encode(id))));

@@ -106,7 +106,7 @@ pub(super) async fn preview<H: DaemonApi>(
     Ok(json(StatusCode::OK, &foretold))
 }
 
-/// `POST /v1/cluster/COMMAND?group=&node=&on=&lasts=&text=`.
+/// `POST /v1/cluster/COMMAND?group=&node=&on=&lasts=&now=&text=`.
 pub(super) async fn handle_command<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     Path(verb): Path<String>,
@@ -120,6 +120,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let lasts = params.take("lasts").map(|lasts| lasts.parse().map(Duration::from_millis));
     let Who { by, text } = peer.requester(&mut params);
     let order = Order { by, text };
+    let order = if params.flag("now")? { crate::cluster::deferral::hurried(order) } else { order };
     params.finish()?;
     let missing = |what: &str| {
         Problem::with_code(Code::Usage, format!("cannot {verb}: `{what}=` is missing in the query"))

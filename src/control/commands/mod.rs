@@ -1,6 +1,6 @@
 //! Handles the commands that act on a child, such as `start` and `stop`. The request goes to the engine, its
 //! events are streamed to the client, and the outcome comes last. If the client disconnects, the work
-//! continues.
+//! continues, unless it is still waiting for a busy service.
 
 mod guarantee;
 mod reload;
@@ -27,9 +27,10 @@ use super::siblings;
 use super::waiting::RowIndex;
 use crate::record::Line;
 use crate::record::fact::FactLine;
-use crate::record::format::parent;
+use crate::record::format::{is_within, parent};
 use crate::record::kinds::FactKind;
-use crate::runtime::view::State;
+use crate::runtime::busy::{Interruption, Operation, STOPPING, Update};
+use crate::runtime::view::{Row, State};
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities::{duration, signal};
@@ -132,7 +133,7 @@ impl ChildCommand {
     }
 }
 
-/// `POST /v1/COMMAND?path=&text=&by=&no_wait=&only=&for=&arg.NAME=`.
+/// `POST /v1/COMMAND?path=&text=&by=&no_wait=&now=&only=&for=&arg.NAME=`.
 pub(super) async fn handle_command<H: DaemonApi>(
     server::State(server): server::State<ServerState<H>>,
     Path(verb): Path<String>,
@@ -142,6 +143,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let daemon = server.daemon;
     let wish = ChildCommand::parse(&verb, &mut params, &daemon)?;
     let asked = params.required("path")?;
+    let now = matches!(wish.name(), "stop" | "restart") && params.flag("now")?;
     let who = peer.requester(&mut params);
     let wait = !params.flag("no_wait")?;
     params.finish()?;
@@ -149,7 +151,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let (sender, response) = follow::json_lines_response();
     spawn(async move {
         let asker = CommandTask { daemon, path, sender };
-        asker.serve(wish, who, wait).await;
+        asker.serve_when_idle(wish, who, wait, now).await;
     });
     Ok(response)
 }
@@ -211,6 +213,46 @@ struct CommandTask<H> {
 }
 
 impl<H: DaemonApi> CommandTask<H> {
+    /// Serves a command as soon as no service that it interrupts is busy, or at once with `now`.
+    async fn serve_when_idle(self, wish: ChildCommand, who: Who, wait: bool, now: bool) {
+        let operation = match &wish {
+            ChildCommand::Engine(_, verb) => Operation::of(verb),
+            ChildCommand::SavedStop => Some(Operation::Stop { save: true }),
+            ChildCommand::Instance(_) | ChildCommand::ServiceAction(..) => None,
+        };
+        let Some((operation, runtime)) = operation.zip(self.daemon.runtime()) else {
+            return self.serve(wish, who, wait).await;
+        };
+        let mut deferral =
+            runtime.defer(Interruption { operation, path: self.path.clone(), who: who.clone() }, now);
+        let mut is_delayed = false;
+        let result = loop {
+            let update = tokio::select! {
+                update = deferral.next() => update,
+                () = self.sender.closed(), if is_delayed => return,
+            };
+            match update {
+                Update::Over(result) => break result,
+                Update::Event(event) => self.send(&Step::Fact(event)).await,
+            }
+            is_delayed = true;
+            if !wait {
+                self.send(&self.outcome(&self.path, None, Vec::new())).await;
+                let CommandTask { daemon, path, sender } = self;
+                drop(sender);
+                if deferral.over().await.is_ok() {
+                    // The client has left, so only the events show the outcome.
+                    let _ = wish.carry_out(daemon, path, who, false).await;
+                }
+                return;
+            }
+        };
+        let Err(why) = result else { return self.serve(wish, who, wait).await };
+        let code = if why == STOPPING { Code::TryAgain } else { Code::Failed };
+        let problem = Problem::with_code(code, format!("cannot {} {}: {why}", wish.name(), self.path));
+        self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
+    }
+
     async fn serve(self, wish: ChildCommand, who: Who, wait: bool) {
         let verb = wish.name();
         let plan = self.daemon.plan_of(&self.path);
@@ -417,7 +459,13 @@ impl<H: DaemonApi> CommandTask<H> {
                 if let Some(problem) = told.promise.as_ref().and_then(|promise| promise.refusal(&view)) {
                     return Some(problem);
                 }
-                let held = nearest_held(path, &rows).map_or(path, |row| &row.path);
+                let is_held_below = |row: &&Row| {
+                    row.held.is_some()
+                        && matches!(row.state, State::Up | State::Starting)
+                        && is_within(&row.path, path)
+                };
+                let held = nearest_held(path, &rows).or_else(|| view.rows().find(is_held_below));
+                let held = held.map_or(path, |row| &row.path);
                 let name = if held == path { "it" } else { held };
                 (format!("{name} is held"), Some(format!("woodward release {held}")))
             }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use woodward_engine::spec::{self, Backoff, Restart, Shutdown};
 
 use super::check::{Checks, Condition};
-use crate::plan::{Check, Health, WorkerPlan};
+use crate::plan::{Busy, Check, Health, Probe, WorkerPlan};
 use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn};
 pub(super) use planner::{to_branch, to_plan};
 pub(super) use task::{box_body, to_outcome};
@@ -333,6 +333,30 @@ impl<K: Worker> Child<K> {
     pub fn watchdog(self, time: Duration) -> Self {
         let (every, timeout, start_after) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
         self.health(Health { check: Check::Watchdog(time), every, timeout, misses: 1, start_after })
+    }
+
+    /// Makes a restart, stop or removal that would interrupt this child wait while `condition` is met, for at most `max`.
+    /// Dropping the future of such a call cancels it. A crash or the stop of the whole tree never waits.
+    ///
+    /// The condition is checked every second. [`Probe::File`] is met while the file exists, and [`Probe::Notify`] after a
+    /// service has sent `X_WOODWARD_BUSY=1`.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Probe, Service};
+    ///
+    /// let exposing = Probe::File { path: "/run/camera/exposing".into(), contains: None };
+    /// let camera = Service::new("camera", ["camerad"]).busy(exposing, Duration::from_secs(1800));
+    /// ```
+    pub fn busy(mut self, condition: impl Into<Condition>, max: Duration) -> Self {
+        let (Condition(condition), name) = (condition.into(), format!("{CHECK_PREFIX}busy"));
+        let probe =
+            if condition.closure.is_some() { Probe::Exec(vec![name.clone()]) } else { condition.definition };
+        let work = self.kind.work();
+        work.plan.busy = Some(Box::new(Busy::new(probe, max)));
+        work.checks.extend(condition.closure.map(|check| (name, check)));
+        self
     }
 }
 

@@ -5,7 +5,7 @@ use woodward_engine::spec::{self, AutoShutdown, Order, Restart, Shutdown, Strate
 
 use super::{AnyChild, Supervisor, Work};
 use crate::embed::BuildError;
-use crate::plan::{Check, Health, Plan, SupervisorPlan, WorkerPlan, outline};
+use crate::plan::{Check, Health, Plan, Probe, SupervisorPlan, WorkerPlan, outline};
 use crate::runtime::branch::Branch;
 use crate::runtime::task::Tasks;
 
@@ -132,6 +132,15 @@ impl Planner {
         {
             let why =
                 "its health check must be a probe that can be repeated: Tcp, Unix, Http, Exec or Corbaloc";
+            return Err(BuildError { path, why: why.to_owned() });
+        }
+        let is_usable = |probe: &Probe| match probe {
+            Probe::Notify => !plan.task,
+            Probe::File { contains, .. } => contains.is_none(),
+            probe => probe.repeats(),
+        };
+        if plan.busy.as_ref().is_some_and(|busy| !is_usable(&busy.probe)) {
+            let why = "its busy condition must be a probe that can be repeated, a File without `contains`, or Notify for a service";
             return Err(BuildError { path, why: why.to_owned() });
         }
         worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();

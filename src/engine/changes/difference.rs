@@ -183,8 +183,7 @@ impl Engine {
         if changed.is_empty() || new.strategy == Strategy::OneForOne {
             return along;
         }
-        let takes_part =
-            |other: ChildIndex| !self.is_held(other) && self.child[other].state != ChildStatus::Parked;
+        let takes_part = |other: ChildIndex| !self.sits_out(other);
         let id_of = |child_index: ChildIndex| &*self.child[child_index].item.id;
         let after = |other: ChildIndex| {
             let own = &self.child[other].item.after;

@@ -6,15 +6,17 @@
 //!
 //! If the rolling restart stalls, the apply request is answered anyway, because the stall may last
 //! indefinitely.
+//!
+//! The embedder can guard an instance that may be busy. The rolling restart then waits for its permission to stop it.
 
 use super::apply::ApplyToken;
-use crate::Engine;
 use crate::event::{Gen, PathId};
 use crate::fact::{ByApply, Incident, What};
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::NodeIndex;
 use crate::records::plan::SupervisorSpec;
 use crate::spec::Strategy;
+use crate::{Effect, Engine, Time};
 use std::collections::{HashMap, HashSet, VecDeque};
 
 /// A rolling restart in progress.
@@ -26,12 +28,45 @@ pub(crate) struct RollingRestart {
     awaited: Vec<ChildIndex>,
     /// The instance that was replaced first. The roll also halts if it fails after it was ready.
     canary: Option<ChildIndex>,
+    /// The guarded generation that is next.
+    guarded: Option<Gen>,
     /// The token of the apply, kept until the rolling restart has finished or stalled.
     token: Option<ApplyToken>,
     incident: Incident,
 }
 
 impl Engine {
+    /// Sets whether a rolling restart needs [`Engine::continue_roll`] to stop this generation.
+    #[doc(hidden)]
+    pub fn guard_roll(&mut self, generation: Gen, is_guarded: bool) {
+        if is_guarded {
+            self.roll_guards.insert(generation);
+        } else {
+            self.roll_guards.remove(&generation);
+        }
+    }
+
+    /// Returns whether a rolling restart waits for the permission to stop this generation.
+    #[doc(hidden)]
+    pub fn is_roll_waiting(&self, generation: Gen) -> bool {
+        let roll = self
+            .generations
+            .get(&generation)
+            .and_then(|&child_index| self.node_of(child_index).roll.as_ref());
+        roll.is_some_and(|roll| roll.guarded == Some(generation)) && self.roll_guards.contains(&generation)
+    }
+
+    /// Permits a rolling restart to stop this generation.
+    #[doc(hidden)]
+    pub fn continue_roll(&mut self, now: Time, generation: Gen, effects: &mut Vec<Effect>) {
+        self.begin_turn(now, effects);
+        self.roll_guards.remove(&generation);
+        if let Some(&child_index) = self.generations.get(&generation) {
+            self.wake(self.child[child_index].node);
+        }
+        self.end_turn(effects);
+    }
+
     /// Returns the `changed` children that are to be restarted one at a time.
     pub(crate) fn children_to_roll(
         &self,
@@ -110,6 +145,7 @@ impl Engine {
             remaining,
             awaited,
             canary,
+            guarded: None,
             token: Some(token),
             incident: self.current_incident,
         };
@@ -140,6 +176,7 @@ impl Engine {
         if self.nodes[node_index].is_ending() {
             return false;
         }
+        roll.guarded = None;
         let is_awaited = |child_index: &ChildIndex| {
             let child = &self.child[*child_index];
             let is_wanted = self.is_child_of(*child_index, node_index)
@@ -172,6 +209,12 @@ impl Engine {
                 && self.restarts_on_key_change(child_index, self.child[child_index].item.restart);
             if !still {
                 continue;
+            }
+            if self.roll_guards.contains(&generation) {
+                roll.remaining.push_front((child_index, generation));
+                roll.guarded = Some(generation);
+                self.nodes[node_index].roll = Some(roll);
+                return false;
             }
             roll.awaited.push(child_index);
             roll.canary.get_or_insert(child_index);

@@ -39,6 +39,8 @@ pub(super) struct LocalGroup {
     pub forget: Option<u64>,
     /// When the group leaves this node because of a lost link.
     pub leaves_link_at: Option<Time>,
+    /// Whether a service of the group can be busy, so that planned handovers have to be prepared.
+    pub can_be_busy: bool,
     /// The latest run of the `before_move` command.
     pub preparation: Option<Preparation>,
     /// The epoch of a probe that the owner has requested from this node, and its result once it has finished.

@@ -31,6 +31,7 @@ impl Cluster {
             else {
                 continue;
             };
+            self.doubt_preparation(i);
             if let Some(then) = self.reason_to_leave(i, epoch) {
                 if self.may_leave(i, epoch, &then, effects) {
                     self.stop_group(i, then, effects);

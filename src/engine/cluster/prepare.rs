@@ -3,6 +3,8 @@
 //!
 //! Only moves that can wait are delayed by it: an operator's move, a drain, a failback, and following a
 //! colocated group. It does not run when a node dies, shuts down or cannot run the group.
+//!
+//! The embedder uses the same step to wait for busy services, which also delay an operator's stop of the group.
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;
@@ -23,6 +25,8 @@ pub(super) struct Preparation {
     /// one.
     revision: u64,
     state: PreparationState,
+    /// Whether the latest decision still had this reason to leave.
+    is_wanted: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -36,6 +40,30 @@ enum PreparationState {
 }
 
 impl Cluster {
+    /// Sets the groups that have a service which can be busy.
+    #[doc(hidden)]
+    pub fn set_busy_groups(&mut self, groups: &[Name]) {
+        for (group, local) in self.config.groups.iter().zip(&mut self.local_groups) {
+            local.can_be_busy = groups.contains(&group.name);
+        }
+    }
+
+    /// Returns why a group is to leave this node, if [`Effect::Prepare`] is still awaited for that reason.
+    #[doc(hidden)]
+    pub fn preparing_for(&self, group: &Name) -> Option<&Why> {
+        let local =
+            self.local_group(group).filter(|local| matches!(local.here, GroupState::Active { .. }))?;
+        let last = local.preparation.as_ref().filter(|last| last.state == PreparationState::Running)?;
+        last.is_wanted.then_some(&last.why)
+    }
+
+    /// Marks a preparation as unwanted, until [`Cluster::may_leave`] finds that its reason still applies.
+    pub(super) fn doubt_preparation(&mut self, i: usize) {
+        if let Some(last) = &mut self.local_groups[i].preparation {
+            last.is_wanted = false;
+        }
+    }
+
     /// Returns whether a group may leave this node now. Starts the `before_move` command if it has to run
     /// first.
     pub(super) fn may_leave(
@@ -48,14 +76,26 @@ impl Cluster {
         let can_wait = matches!(then.why, Why::Moved(_) | Why::Drained(_) | Why::Failback | Why::Follows(_));
         // A group that is not up has no data to preserve, and may never come up.
         let is_up = matches!(self.local_groups[i].here, GroupState::Active { .. });
-        if !self.config.groups[i].prepares || !can_wait || !is_up {
+        let can_be_busy = self.local_groups[i].can_be_busy;
+        let is_planned_stop = matches!(then.why, Why::Stopped(_)) && self.leaving.is_none();
+        let prepares = if can_wait {
+            self.config.groups[i].prepares || can_be_busy
+        } else {
+            can_be_busy && is_planned_stop
+        };
+        if !prepares || !is_up {
             return true;
         }
         let revision = match then.why {
-            Why::Moved(_) => self.register.revision_of(&Key::Move(self.config.groups[i].name.clone())),
+            Why::Moved(_) | Why::Stopped(_) => {
+                self.register.revision_of(&Key::Move(self.config.groups[i].name.clone()))
+            }
             Why::Drained(_) => self.register.revision_of(&Key::Drained(self.config.me.clone())),
             _ => 0,
         };
+        if let Some(last) = &mut self.local_groups[i].preparation {
+            last.is_wanted = last.epoch == epoch && last.why == then.why && last.revision == revision;
+        }
         let last = self.local_groups[i].preparation.as_ref().filter(|last| last.epoch == epoch);
         match last.map(|last| (&last.state, last.why == then.why, last.revision == revision)) {
             Some((PreparationState::Running, ..)) | Some((PreparationState::Failed(None), true, true)) => {
@@ -70,7 +110,7 @@ impl Cluster {
             _ => {}
         }
         let (why, state) = (then.why.clone(), PreparationState::Running);
-        self.local_groups[i].preparation = Some(Preparation { epoch, why, revision, state });
+        self.local_groups[i].preparation = Some(Preparation { epoch, why, revision, state, is_wanted: true });
         effects.push(Effect::Prepare { group: self.config.groups[i].name.clone(), epoch });
         false
     }
@@ -94,7 +134,7 @@ impl Cluster {
         let running =
             |last: &&mut Preparation| last.epoch == epoch && last.state == PreparationState::Running;
         let Some(last) = self.local_groups[i].preparation.as_mut().filter(running) else { return };
-        let by_person = matches!(last.why, Why::Moved(_) | Why::Drained(_));
+        let by_person = matches!(last.why, Why::Moved(_) | Why::Drained(_) | Why::Stopped(_));
         last.state = match &result {
             Ok(()) => PreparationState::Done(now),
             Err(_) => PreparationState::Failed((!by_person).then(|| now + RETRY_DELAY)),

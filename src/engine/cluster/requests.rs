@@ -103,6 +103,10 @@ impl Cluster {
         if self.requested_stop(&group).is_some() {
             return Err(format!("{group} is being stopped"));
         }
+        if to.as_ref() == Some(owner) && self.register.wish(&group).is_some() {
+            // Naming the current node withdraws a move that is still waiting.
+            return Ok(self.delete_transaction(vec![Key::Move(group)]));
+        }
         if to.as_ref() == Some(owner) {
             return Err(format!("{group} is on {owner} already"));
         }

@@ -332,6 +332,12 @@ impl Engine {
             self.set_state(child_index, ChildStatus::Waiting);
         }
         for &other in group {
+            if other != child_index && self.sits_out(other) {
+                if self.shelters_held(other) {
+                    self.child[other].extensions().passed_over = self.child[other].generation;
+                }
+                continue;
+            }
             let child = &mut self.child[other];
             // A delayed restart is added to the child's statistics when the delay ends.
             child.history.restarts +=
@@ -481,6 +487,7 @@ impl Engine {
         if !self.nodes[node_index].by_dependencies() && !down.is_empty() {
             self.start_listed(node_index, down);
         }
+        self.catch_up_on_restart(node_index);
     }
 
     pub(crate) fn handle_alarm(&mut self, alarm: Alarm) {

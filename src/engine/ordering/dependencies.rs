@@ -224,9 +224,7 @@ impl Engine {
         group: &[ChildIndex],
         now: bool,
     ) {
-        let takes_part = |other: ChildIndex| {
-            other == child_index || !(self.is_held(other) || self.child[other].state == ChildStatus::Parked)
-        };
+        let takes_part = |other: ChildIndex| other == child_index || !self.sits_out(other);
         let group: Vec<ChildIndex> = group.iter().copied().filter(|&other| takes_part(other)).collect();
         let (live, down): (Vec<ChildIndex>, Vec<ChildIndex>) =
             group.into_iter().partition(|&other| self.child[other].state.is_live());

@@ -280,8 +280,7 @@ impl Engine {
         let mut stop = ChildStack::default();
         let mut start = Vec::new();
         for &other in group {
-            if other != child_index && (self.is_held(other) || self.child[other].state == ChildStatus::Parked)
-            {
+            if other != child_index && self.sits_out(other) {
                 continue;
             }
             // A temporary child is never restarted, but one that still waits has not had its first start.

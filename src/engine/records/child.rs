@@ -172,6 +172,8 @@ pub(crate) struct Extensions {
     /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
     /// exits.
     pub sick: Gen,
+    /// The generation of a supervisor that a group restart has passed over, because a held service runs below it.
+    pub passed_over: Gen,
     /// The generation whose program could not be executed, and which therefore has no exit status.
     pub unexecuted: Gen,
     /// `Some` if this child is a supervisor that gave up. The inner value is the exit status of the essential

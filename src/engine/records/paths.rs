@@ -192,6 +192,11 @@ impl PathTable {
         self.records.get(id.0 as usize).is_some_and(|place| !place.name.is_empty())
     }
 
+    /// Returns whether an operator has held or stopped any path.
+    pub fn has_holds(&self) -> bool {
+        self.holds > 0
+    }
+
     /// Returns whether an operator has held or stopped this path or one above it.
     pub fn is_held(&self, id: PathId) -> bool {
         if self.holds == 0 {

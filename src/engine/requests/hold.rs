@@ -8,10 +8,12 @@
 //! * A running process is left alone.
 //! * An exit is recorded, and nothing follows from it.
 //! * Group restarts neither stop nor start it, and a new incarnation of its supervisor does not start it.
-//! * It still stops when a supervisor above it stops, and an operator can start and stop it.
+//! * While it runs, group restarts also pass over the supervisors above it, and an operator cannot restart those. A
+//!   supervisor that was passed over because of a crash or a manual restart is restarted after the release.
+//! * It still stops when a supervisor above it is stopped or gives up, and an operator can start and stop it.
 
 use crate::effect::ErrorKind;
-use crate::event::{Exit, PathId, ReqId, Verb};
+use crate::event::{Exit, Gen, PathId, ReqId, Verb};
 use crate::fact::{Fact, What};
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{FOREST_NODE, Msg, NodeIndex, Request, SharedReply};
@@ -143,6 +145,65 @@ impl Engine {
         }
         if let Some(node_index) = self.node_at(path).filter(|_| path != FOREST) {
             self.release_below(node_index);
+        }
+        let mut above = self.paths[path].parent;
+        while above != FOREST {
+            if let Some(child_index) = self.paths[above].child.filter(|&it| self.was_passed_over(it)) {
+                self.post(self.child[child_index].node, Msg::Release);
+            }
+            above = self.paths[above].parent;
+        }
+    }
+
+    /// Returns whether an operator has held or stopped this path or one above it.
+    #[doc(hidden)]
+    pub fn is_path_held(&self, id: PathId) -> bool {
+        self.paths.is_held(id)
+    }
+
+    /// Returns the path `id` and those of the siblings that its restart also restarts.
+    #[doc(hidden)]
+    pub fn restarted_with(&self, id: PathId) -> Vec<PathId> {
+        let Some(child_index) = self.paths[id].child else { return Vec::new() };
+        let group = self.restart_group_of(self.child[child_index].node, child_index).into_iter();
+        let group = group.filter(|&other| other == child_index || !self.sits_out(other));
+        group.map(|other| self.child[other].path).collect()
+    }
+
+    /// Returns whether the restart of a sibling leaves this child as it is.
+    pub(crate) fn sits_out(&self, child_index: ChildIndex) -> bool {
+        self.is_held(child_index)
+            || self.child[child_index].state == ChildStatus::Parked
+            || self.shelters_held(child_index)
+    }
+
+    /// Returns whether a held service is running below this supervisor, so that restarting it would defeat the hold.
+    pub(crate) fn shelters_held(&self, child_index: ChildIndex) -> bool {
+        let runs =
+            |it: ChildIndex| matches!(self.child[it].state, ChildStatus::Starting | ChildStatus::Up { .. });
+        let Some(node_index) = self.child[child_index].sub.filter(|_| self.paths.has_holds()) else {
+            return false;
+        };
+        let is_held = |it: ChildIndex| {
+            self.paths[self.child[it].path].sticky.as_ref().is_some_and(|sticky| sticky.hold.is_some())
+        };
+        runs(child_index)
+            && !self.nodes[node_index].is_ending()
+            && self.children(node_index).any(|it| runs(it) && (is_held(it) || self.shelters_held(it)))
+    }
+
+    fn was_passed_over(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        matches!(child.state, ChildStatus::Up { .. })
+            && child.extensions.as_ref().is_some_and(|it| it.passed_over == child.generation)
+    }
+
+    /// Restarts a supervisor that a group restart has passed over, if no hold protects it any more.
+    pub(crate) fn catch_up_on_restart(&mut self, node_index: NodeIndex) {
+        let is_due = |&it: &ChildIndex| self.was_passed_over(it) && !self.sits_out(it);
+        for child_index in self.children(node_index).filter(is_due).collect::<Vec<_>>() {
+            self.child[child_index].extensions().passed_over = Gen(0);
+            self.restart_group(node_index, child_index, true);
         }
     }
 

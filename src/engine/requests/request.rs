@@ -423,10 +423,12 @@ impl Engine {
         }
     }
 
-    /// Returns whether a restart would stop `child_index` and then be unable to start it. A held supervisor starts no children.
+    /// Returns whether a restart would stop `child_index` and then be unable to start it. A held supervisor starts no children,
+    /// and no supervisor starts a held one.
     fn could_not_start_again(&self, node_index: NodeIndex, child_index: ChildIndex, only: bool) -> bool {
         let with_siblings = !only && self.nodes[node_index].sup.strategy == Strategy::OneForAll;
         self.child[child_index].is_supervisor() && self.is_held(child_index)
+            || self.shelters_held(child_index)
             || self.lacks_dependency(child_index, with_siblings)
     }
 

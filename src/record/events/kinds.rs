@@ -97,6 +97,9 @@ kinds! {
     Blocked "blocked" Error
         "An embedded Rust task is blocking its thread"
         "The task did not stop when it was cancelled, and it cannot be killed. Its thread is unavailable until the task yields. Use await for waiting and spawn_blocking for long computations.";
+    "busy_expired" Warning
+        "A busy service is interrupted"
+        "An operation has waited for the service for as long as its `busy.max` allows, and no longer waits for it.";
     Chaos "chaos" Warning
         "A fault was injected"
         "`woodward chaos` is testing how this tree recovers. The failures that follow are intentional.";
@@ -124,6 +127,12 @@ kinds! {
     Declined "declined" Info
         "A service was skipped"
         "Its start condition was not met. This is not a failure: the service counts as completed.";
+    "deferral_cancelled" Notice
+        "An operation no longer waits for a busy service"
+        "The operation was cancelled or superseded before it began. The message gives the reason.";
+    "deferred" Notice
+        "An operation waits for a busy service"
+        "The operation continues when the service is idle or its `busy.max` has expired. To interrupt the service, repeat the command with --now.";
     "dependency_down" Notice
         "A service has failed because of its dependency"
         "The service exited while @WOODWARD_DEPENDENCY@ was down or restarting. This does not count toward any restart limit. The service is started again when its dependency is up.";

@@ -19,6 +19,7 @@ use crate::util::report::{Code, Failure};
 
 /// What a request asks for.
 #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no apply command"))]
+#[derive(Clone)]
 pub(crate) enum Operation {
     Wanted(Wanted),
     /// An undo of the last change of this tree only.
@@ -79,6 +80,21 @@ impl Batch {
         if let Some(proposal) = self.proposals.iter_mut().find(|proposal| proposal.source.id == tree) {
             (proposal.revision, proposal.is_joined) = (revision, is_joined);
         }
+    }
+
+    pub(in crate::runtime) fn terms(&self) -> &Terms {
+        &self.terms
+    }
+
+    /// Returns the IDs of the trees that it changes or removes.
+    pub(in crate::runtime) fn trees(&self) -> impl Iterator<Item = &String> {
+        self.removals.iter().map(|(tree, _)| tree).chain(self.proposals.iter().map(|it| &it.source.id))
+    }
+
+    /// Returns the identities of the revisions that it creates or joins.
+    pub(in crate::runtime) fn identities(&self) -> Vec<String> {
+        let revisions = self.proposals.iter().filter_map(|proposal| proposal.revision.as_ref());
+        revisions.map(|revision| revision.configuration.identity.clone()).collect()
     }
 
     pub(in crate::runtime) fn notices(&self) -> Vec<FactLine> {
@@ -250,6 +266,22 @@ impl Handle {
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
         self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
         Ok(batch)
+    }
+
+    /// Returns each tree of a request with the paths that it stops at once. A rolling restart is not included, because it
+    /// waits for each instance separately.
+    pub(in crate::runtime) async fn stopped_by(
+        &self,
+        batch: &Batch,
+    ) -> Result<Vec<(String, Vec<String>)>, Refused> {
+        let mut trees: Vec<_> =
+            batch.removals.iter().map(|(tree, _)| (tree.clone(), vec![tree.clone()])).collect();
+        for proposal in &batch.proposals {
+            let Forecast { tree, mut paths, .. } = self.preview(proposal, &batch.terms.who).await?;
+            paths.retain(|it| matches!(it.what, What::Restart | What::Stop) && !it.supervisor && !it.in_turn);
+            trees.push((tree, paths.into_iter().map(|it| it.path).collect()));
+        }
+        Ok(trees)
     }
 
     /// Returns what a request would do. It does not wait for other changes.

@@ -3,6 +3,7 @@
 //! The [`machine`] makes all decisions. This module stores it after each step, carries out its effects in tasks of their
 //! own, and passes the results to whoever follows a change. A change continues when its follower is dropped.
 
+mod deferral;
 mod list;
 pub(crate) mod machine;
 mod next_start;
@@ -31,6 +32,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sync::Locked;
+pub(crate) use deferral::SavedChange;
 pub(crate) use list::Listed;
 use machine::{
     Cause, Change, Configuration, Effect, Event, Fault, Machine, Order, Origin, Phase, Role, Subject,
@@ -62,6 +64,12 @@ pub(crate) struct Terms {
     pub save: Vec<(String, String)>,
     /// The ID of the rollout to store with the revisions.
     pub rollout: Option<String>,
+    /// Whether to interrupt busy services.
+    pub now: bool,
+    /// Whether a client waits for the outcome. If it leaves while the change waits for a busy service, that cancels the change.
+    pub is_attended: bool,
+    /// For a change that the previous daemon had deferred, the identities that its configurations must still have.
+    pub resumes: Option<Vec<String>>,
 }
 
 /// News about a change.
@@ -164,6 +172,8 @@ impl Following {
 #[derive(Default)]
 struct Pending {
     request: Option<(Operation, Terms)>,
+    /// The request in the form in which it can outlast this daemon.
+    saved_request: Option<deferral::SavedRequest>,
     batch: Option<Batch>,
     follower: Option<mpsc::UnboundedSender<Update>>,
     /// Becomes `true` when the preparation is to stop. It is dropped when the change has finished.
@@ -286,6 +296,7 @@ impl Handle {
             };
             let machine = handle.changes.machine.clone().lock_owned().await;
             handle.changes.with_pending(machine.next_id(), |pending| {
+                pending.saved_request = deferral::SavedRequest::of(&operation);
                 (pending.request, pending.follower) = (Some((operation, terms)), Some(follower));
             });
             handle.advance(machine, vec![Event::Submit(order)], Vec::new()).await;
@@ -422,12 +433,12 @@ impl Handle {
             let revision = part.revision().and_then(|number| stored.revision(&part.tree, number));
             batch.assign(&part.tree, revision.cloned(), matches!(part.role, Role::Joins(_)));
         }
-        match self.prepare(id, &mut batch).await {
+        match self.prepare_when_idle(id, &mut batch).await {
             Ok(()) => {
                 self.changes.with_pending(id, |pending| pending.batch = Some(batch));
                 self.feed(Event::Prepared { id }).await;
             }
-            Err(refused) => self.refuse(id, refused.into(), None).await,
+            Err(refusal) => self.refuse(id, refusal, None).await,
         }
     }
 

@@ -102,7 +102,11 @@ impl<'a> ApplyExpectations<'a> {
                 let busy = view.rows().find(|row| {
                     row.strategy.is_none() && matches!(row.state, State::Starting | State::Stopping)
                 });
-                Progress::Waiting(busy.map_or_else(|| "the apply to finish".to_owned(), next_change))
+                let delay =
+                    || view.rows().find_map(|row| Some(format!("{}, which is {}", row.path, row.delay()?)));
+                Progress::Waiting(
+                    busy.map(next_change).or_else(delay).unwrap_or_else(|| "the apply to finish".to_owned()),
+                )
             }
             (_, Some((row, cause)), _) => self.failed(row, cause),
             (_, _, Some(root))

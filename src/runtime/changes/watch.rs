@@ -55,8 +55,10 @@ fn is_service_of(row: &Row, tree: &str) -> bool {
 
 /// Evaluates a change for which the engine will send no reply. It counts as carried out once the tree is at rest.
 fn progress_without_reply(expected: &ApplyExpectations<'_>, view: &View, tree: &str) -> Progress {
-    let is_busy =
-        |row: &Row| is_service_of(row, tree) && matches!(row.state, State::Starting | State::Stopping);
+    let is_busy = |row: &Row| {
+        is_service_of(row, tree)
+            && (matches!(row.state, State::Starting | State::Stopping) || row.delay().is_some())
+    };
     expected.progress(view, !view.rows().any(is_busy))
 }
 

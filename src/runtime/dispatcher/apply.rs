@@ -232,6 +232,11 @@ impl Dispatcher {
                 }
             }
         }
+        let with_busy =
+            self.live.iter().filter(|(_, live)| live.worker.plan().busy.is_some()).map(|(it, _)| *it);
+        for generation in with_busy.chain(self.busy.generations()).collect::<Vec<_>>() {
+            self.watch_busy(generation);
+        }
     }
 
     /// Marks a generation as outdated if it starts with an earlier plan, because the apply has not reached

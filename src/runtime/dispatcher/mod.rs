@@ -21,6 +21,7 @@
 
 mod apply;
 mod apply_steps;
+mod busy;
 mod devices;
 mod effects;
 mod evidence;
@@ -199,6 +200,7 @@ struct Dispatcher {
     publisher: Publisher,
     last_published: Time,
     monitor: HealthMonitor,
+    busy: busy::BusyServices,
     jobs: Jobs,
     timer: Timer,
     trees: Trees,
@@ -308,6 +310,7 @@ impl Dispatcher {
             ),
             last_published: Time::default(),
             monitor: HealthMonitor::default(),
+            busy: Default::default(),
             jobs,
             timer: Timer::start(inbox.clone()),
             trees: Trees { end: Some(end), ..Trees::default() },
@@ -377,6 +380,7 @@ impl Dispatcher {
         }
         self.run_due_jobs();
         self.run_health_checks();
+        self.run_deferred();
         // Record the events of a health verdict before the view shows its consequences.
         self.run_effects(&mut left);
         again |= !self.queues.effects.is_empty();
@@ -415,6 +419,7 @@ impl Dispatcher {
         let dues = [
             self.engine.next_deadline(),
             self.monitor.next_due(),
+            self.busy.deadline,
             self.starts.deadline(now),
             self.directory.deadline(),
             self.jobs_deadline(now),
@@ -453,6 +458,7 @@ impl Dispatcher {
             Input::Activate { group, epoch } => self.activate_group(&group, epoch),
             Input::Deactivate { group, epoch, kill } => self.deactivate(&group, epoch, kill),
             Input::Directory(update) => self.update_directory(*update),
+            Input::Busy(request) => self.handle_busy_request(*request),
             Input::SavedChanged => self.saved_changed(),
             Input::LeaseExpired => self.handle_lease_expiry(),
             Input::ShutDown { who } => self.shut_down(who),

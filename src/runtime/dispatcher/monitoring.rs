@@ -4,7 +4,7 @@
 //! [`HealthMonitor`]: super::super::health::HealthMonitor
 
 use woodward_engine::view::{Row, State};
-use woodward_engine::{Event, Gen, Verb};
+use woodward_engine::{Event, Gen};
 
 use super::super::health::memory::MemoryWatch;
 use super::super::health::{Outcome, TRIGGERED, WatchdogMessage};
@@ -162,8 +162,7 @@ impl Dispatcher {
         }
         if !reports_only && !is_held {
             let who = Who { by: "its memory mark".to_owned(), text: Some(reading) };
-            self.requests.requester = Some(who);
-            self.request(path, Verb::Restart { only: false });
+            self.restart_when_idle(generation, who);
         }
     }
 

@@ -68,6 +68,11 @@ impl Unsaved {
         self.unacknowledged.push((path, generation));
     }
 
+    /// Replaces the operations that wait for busy services.
+    pub(super) fn set_deferred(&mut self, waits: Vec<crate::runtime::busy::SavedWait>) {
+        self.record.deferred = Some(waits);
+    }
+
     /// Records that a tree has terminated.
     pub(super) fn add_tree_end(&mut self, tree: String, how: SavedEnd) {
         self.record.ends.push((tree, how));
@@ -246,6 +251,7 @@ impl Dispatcher {
                 .filter(|said| said.has_content())
                 .cloned()
                 .collect(),
+            deferred: Some(self.busy.saved.clone()).filter(|waits| !waits.is_empty()),
             stops: Some(
                 self.live
                     .iter()

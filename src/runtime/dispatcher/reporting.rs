@@ -200,6 +200,7 @@ impl Dispatcher {
             configuration,
             jobs,
             saved,
+            busy,
             ..
         } = self;
         let plans = configuration.plans.load();
@@ -220,6 +221,7 @@ impl Dispatcher {
                 };
                 let hide = |path: &str, text: &str| hide(secrets(&plans, path), text);
                 let built = jobs.annotate(annotations.build_row(engine, row, table, running, hide));
+                let built = busy.annotate(built, row.generation);
                 outdated::annotate(saved.annotate(built, applied.sources(), hide), row.generation, &applied)
             },
             |path| vanished.push(path.to_owned()),

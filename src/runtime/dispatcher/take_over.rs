@@ -41,6 +41,7 @@ impl Dispatcher {
     /// Prepares the first turn: adopts the running services and starts the rest of each tree.
     pub(super) fn start_or_take_over(&mut self, mut remembered: RestoredState) {
         let stops = remembered.stops.take();
+        self.busy = super::busy::BusyServices::restoring(std::mem::take(&mut remembered.deferred));
         self.engine.reserve_generations(self.persistence.generation_bound.bound());
         let mut saved = self.restore_state(remembered);
         // Tasks died with the previous program, which must not count as a crash.
@@ -60,7 +61,8 @@ impl Dispatcher {
 
     /// Restores the dispatcher's own part of the saved state, and returns the engine's part.
     fn restore_state(&mut self, remembered: RestoredState) -> adopt::Saved {
-        let RestoredState { generation, incident, paths, annotations, ends, notified, stops: _ } = remembered;
+        let RestoredState { generation, incident, paths, annotations, ends, notified, stops: _, deferred: _ } =
+            remembered;
         self.persistence.restored_notifications = notified;
         annotations.into_values().for_each(|saved| self.annotations.restore(saved));
         self.trees.ends = ends.into_iter().map(|(tree, how)| (tree, how.into())).collect();
@@ -371,6 +373,7 @@ impl Dispatcher {
         self.save_committed();
         let remembered = self.persistence.state_log.read_back();
         self.engine = Engine::new();
+        self.busy.generations().for_each(|generation| self.engine.guard_roll(generation, true));
         self.queues.effects.clear();
         self.queues.new_effects.clear();
         self.queues.changed.clear();
@@ -482,6 +485,7 @@ impl CurrentInput {
                 CurrentInput::Other("a signal to a child")
             }
             Input::Apply { .. } | Input::ApplyStep(_) => CurrentInput::Other("an apply"),
+            Input::Busy(_) => CurrentInput::Other("a wait for busy services"),
             Input::SavedChanged => CurrentInput::Other("a saved decision"),
             Input::Directory(_) => CurrentInput::Other("a change in etcd"),
             Input::ShutDown { .. } | Input::KillAll => CurrentInput::Other("a shutdown request"),

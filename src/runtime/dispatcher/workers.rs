@@ -110,6 +110,7 @@ impl Dispatcher {
             LiveGeneration { worker, key, incident, panics: 0, stop_sent: None, watched: None, details },
         );
         self.watch_device(generation);
+        self.watch_busy(generation);
     }
 
     /// Returns the data that all generations of a child share. It is created at the first start and when the
@@ -206,6 +207,13 @@ impl Dispatcher {
             WorkerEvent::HealthCheckResult(n, answer) => self.handle_check_result(generation, n, answer),
             WorkerEvent::Memory(bytes) => self.handle_memory_reading(generation, bytes),
             WorkerEvent::Device(event) => self.handle_device_event(generation, event),
+            WorkerEvent::BusyProbed { is_busy, probed_at } => {
+                self.busy.set_answer(generation, is_busy, probed_at)
+            }
+            WorkerEvent::BusyNotified(is_busy) => {
+                live.details_mut().notified.busy = is_busy;
+                self.notification_changed(generation);
+            }
             WorkerEvent::Status(text) => {
                 live.details_mut().notified.status = Some(text).filter(|text| !text.is_empty());
                 self.notification_changed(generation);

@@ -358,6 +358,13 @@ impl HealthMonitor {
 }
 
 impl Watched {
+    /// Returns whether the service has failed enough checks to be unhealthy, whether or not it is restarted for that.
+    pub(super) fn is_unhealthy(&self) -> bool {
+        let misses = if self.has_watchdog() { 1 } else { self.health.misses };
+        let rounds = if self.health_record.now().starved.is_some() { 2 } else { 1 };
+        self.health_record.failing() >= misses.saturating_mul(rounds).max(1)
+    }
+
     /// Returns whether the health check is a watchdog.
     pub(super) fn has_watchdog(&self) -> bool {
         matches!(self.health.check, Check::Watchdog(_))

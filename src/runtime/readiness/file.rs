@@ -66,6 +66,11 @@ async fn access_path<T: Send + 'static>(
     spawn_blocking(move || at(&turn.0)).await?
 }
 
+/// Returns whether a file is known to exist.
+pub(crate) async fn file_exists(path: &Path) -> bool {
+    access_path(path, |path| std::fs::metadata(path).map(drop)).await.is_ok()
+}
+
 /// The metadata of a file at one moment: device, inode, size, and mtime and ctime in nanoseconds. It is
 /// `None` if there is no file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

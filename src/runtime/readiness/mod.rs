@@ -26,6 +26,7 @@ use crate::plan::probe_options::HttpOptions;
 use crate::util::values::durations::span;
 
 use corbaloc::corbaloc;
+pub(crate) use file::file_exists;
 #[cfg(feature = "full")]
 pub(crate) use file::written_since;
 pub(crate) use file::{FileStamp, LastObservation, file, still_fresh};

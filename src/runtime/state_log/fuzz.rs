@@ -28,6 +28,7 @@ pub(crate) fn state_log(data: &[u8], lines: &[&[u8]]) {
         annotations: direct.annotations.into_values().collect(),
         ends: direct.ends,
         notified: direct.notified.into_values().collect(),
+        deferred: Some(direct.deferred),
         stops: direct.stops.map(|stops| stops.into_iter().collect()),
     };
     assert_eq!(replay_records(&[compacted], &[]), state);

@@ -126,6 +126,8 @@ pub(super) struct RestoredState {
     pub(super) notified: BTreeMap<String, NotifiedState>,
     /// What each generation has been sent to make it stop, or `None` if an older release wrote the log.
     pub(super) stops: Option<BTreeMap<u64, StopSent>>,
+    /// The operations that wait for busy services.
+    pub(super) deferred: Vec<super::busy::SavedWait>,
 }
 
 impl StateLog {
@@ -348,6 +350,9 @@ impl RestoredState {
         }
         self.annotations.extend(entry.annotations.into_iter().map(|saved| (saved.path.clone(), saved)));
         self.notified.extend(entry.notified.into_iter().map(|saved| (saved.path.clone(), saved)));
+        if let Some(deferred) = entry.deferred {
+            self.deferred = deferred;
+        }
         if let Some(stops) = entry.stops {
             self.stops.get_or_insert_default().extend(stops);
         }

@@ -13,6 +13,7 @@ use woodward_engine::view::Hold;
 use woodward_engine::{Exit, Gen, Incident, Key, Reason, Time};
 
 use crate::record::Who;
+use crate::runtime::busy::SavedWait;
 
 /// One record of the state log: the changes since the previous record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -42,6 +43,9 @@ pub(in crate::runtime) struct LogRecord {
     /// unless an older release wrote it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) stops: Option<Vec<(u64, StopSent)>>,
+    /// All operations that wait for busy services, if they have changed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) deferred: Option<Vec<SavedWait>>,
 }
 
 /// What a service has been sent to make it stop.
@@ -61,6 +65,7 @@ impl LogRecord {
             && self.ends.is_empty()
             && self.notified.is_empty()
             && self.stops.is_none()
+            && self.deferred.is_none()
     }
 
     /// Moves the changes from `later` to the end of this record.
@@ -70,6 +75,7 @@ impl LogRecord {
         move_to(&mut self.annotations, &mut later.annotations);
         move_to(&mut self.ends, &mut later.ends);
         move_to(&mut self.notified, &mut later.notified);
+        self.deferred = later.deferred.take().or(self.deferred.take());
         if let Some(stops) = later.stops.take() {
             self.stops.get_or_insert_default().extend(stops);
         }
@@ -83,6 +89,7 @@ impl LogRecord {
         clear(&mut self.ends);
         clear(&mut self.notified);
         self.stops = None;
+        self.deferred = None;
     }
 }
 
@@ -119,6 +126,9 @@ pub(in crate::runtime) struct NotifiedState {
     /// `reloading` or `stopping`, if the service has reported that.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) phase: Option<String>,
+    /// The value of `X_WOODWARD_BUSY=`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(in crate::runtime) busy: bool,
     /// The value of `WATCHDOG_USEC=`, or 0 if the service turned its watchdog off.
     #[serde(skip_serializing_if = "Option::is_none")]
     watchdog: Option<u64>,
@@ -165,7 +175,10 @@ impl NotifiedState {
     /// Returns whether the service has reported anything that must be saved.
     pub(in crate::runtime) fn has_content(&self) -> bool {
         let texts = [&self.status, &self.phase, &self.device, &self.reported_failure, &self.reported_memory];
-        texts.iter().any(|text| text.is_some()) || self.watchdog.is_some() || self.provider.is_some()
+        self.busy
+            || texts.iter().any(|text| text.is_some())
+            || self.watchdog.is_some()
+            || self.provider.is_some()
     }
 
     /// Returns the text for the service's status row.

@@ -122,6 +122,23 @@ pub(in crate::runtime) async fn probe_once(
     }
 }
 
+/// Runs the `busy` probe once, and returns whether it has succeeded.
+pub(in crate::runtime) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Probe) -> bool {
+    match probe {
+        Probe::File { path, .. } => readiness::file_exists(path).await,
+        // Unlike `run_probe`, this must not restart the timeout of a health check that is running meanwhile.
+        Probe::Exec(command) if !command.first().is_some_and(|name| name.starts_with(CHECK_PREFIX)) => {
+            let Ok((mut output, writer)) = ProbeOutput::new(None) else { return false };
+            let main = Vec::from_iter(worker.pid().map(|pid| ("MAINPID", pid.to_string())));
+            let result =
+                output.read_until(run(worker, worker.next_helper(), command, main, Some(writer))).await;
+            output.discard();
+            result.is_ok()
+        }
+        _ => probe_once(worker, probe, &Default::default()).await.is_ok(),
+    }
+}
+
 /// Runs a probe command once. If it fails, the last line of its output becomes part of the reason.
 async fn run_probe(worker: &Arc<WorkerState>, command: &[String]) -> Result<(), NotReady> {
     let (mut output, writer) = ProbeOutput::new(worker.diagnostics_pipe())

@@ -204,6 +204,7 @@ const TASK_KEYS: &[&str] = &[
     "essential",
     "ready",
     "health",
+    "busy",
 ];
 
 /// Checks the keys of a task, which runs inside a program that embeds the tree.

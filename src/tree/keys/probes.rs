@@ -251,6 +251,38 @@ pub const HEALTH: &[Key] = &[
     .beside("exec = 'true'"),
 ];
 
+/// Keys of `busy`.
+pub const BUSY: &[Key] = &[
+    key("file", Kind::Path, "", "Busy while this file exists.").role(Role::Probe).sample("'/x'"),
+    key("exec", Kind::Command, "", "Busy while this command exits with 0.")
+        .role(Role::Repeatable)
+        .means(Apply::Now, Unit::Allowed, Container::Inside)
+        .sample("'true'"),
+    key(
+        "http",
+        Kind::HttpAddress,
+        "",
+        "Busy while a GET request returns 2xx or 3xx, or the code given in status.",
+    )
+    .role(Role::Repeatable)
+    .sample("'http://127.0.0.1:7/'"),
+    STATUS,
+    key(
+        "notify",
+        Kind::OnlyTrue,
+        "",
+        "Busy from X_WOODWARD_BUSY=1 until X_WOODWARD_BUSY=0, sent to NOTIFY_SOCKET.",
+    )
+    .role(Role::NeedsProcess)
+    .means(Apply::Restart, Unit::NoDescriptors, Container::Refused("use file, exec or http in `busy`"))
+    .sample("true"),
+    key("max", Kind::Duration, "30m", "How long one operation waits for the service.")
+        .sample("'7s'")
+        .beside("file = '/x'"),
+    key("every", Kind::Duration, "1s", "The interval between probes.").sample("'7s'").beside("file = '/x'"),
+    key("timeout", Kind::Duration, "3s", "The timeout for one probe.").sample("'7s'").beside("file = '/x'"),
+];
+
 /// Returns the role of a key of `ready` or `health`.
 pub fn role(name: &str) -> Role {
     READY.iter().chain(HEALTH).find(|key| key.name == name).map_or(Role::Setting, |key| key.role)

@@ -1,6 +1,6 @@
 //! The keys of a service. [`super::meaning`] explains the columns that follow each description.
 
-use super::probes::{HEALTH, READY};
+use super::probes::{BUSY, HEALTH, READY};
 use super::tables::{
     BACKOFF, BEFORE_KILL, CONTAINER, LIMIT, LIMITS, LISTEN, OUTPUT, RATE, RELOAD, SCHEDULE, STOP,
 };
@@ -383,6 +383,13 @@ pub const INHERITED: &[Key] = &[
         Kind::Table(&[HEALTH]),
         "",
         "Health check (liveness probe). If it specifies no probe, the probe in `ready` is repeated.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost),
+    key(
+        "busy",
+        Kind::Table(&[BUSY]),
+        "",
+        "A probe that makes planned restarts, stops, applies and moves wait while it succeeds.",
     )
     .means(Apply::Now, Unit::Allowed, Container::OnHost),
     key("stop", Kind::Table(&[STOP]), "", "How to stop the service.").means(

@@ -2,6 +2,7 @@
 
 pub(super) mod addresses;
 pub(super) mod before_kill;
+mod busy;
 pub(super) mod console;
 pub(super) mod contained;
 pub(super) mod credentials;

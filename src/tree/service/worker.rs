@@ -52,7 +52,7 @@ pub fn worker(
     merged.span = own.span;
     if own.text("kind") == Some("external") {
         // The default probes describe services on this host.
-        merged.entries.retain(|entry| !matches!(&*entry.key, "ready" | "health"));
+        merged.entries.retain(|entry| !matches!(&*entry.key, "ready" | "health" | "busy"));
     }
     contained::drop_unused_default(&mut merged, own);
     let own = &rules::without_supervisor_keys(own);
@@ -82,6 +82,7 @@ pub fn worker(
     }
     if !is_external {
         external::check_absent(&mut reader.vars, own, &settings, &path);
+        super::busy::check(&mut reader.vars, own, &settings, &path);
     }
 
     let contained = contained::read(&settings, &reader.own_environment, &environment);
@@ -101,6 +102,7 @@ pub fn worker(
             output: Output::Null,
             ready: plan.ready,
             health: plan.health,
+            busy: plan.busy,
             probe_options: plan.probe_options,
             ..WorkerPlan::default()
         };
@@ -289,6 +291,7 @@ fn build_plan(
         },
         console: console::read(settings),
         before_kill: super::before_kill::read(settings),
+        busy: settings.table("busy").and_then(|table| super::busy::read(table, probe(table, at))),
         environment: reader.environments.shared(&mut reader.vars, span, environment),
         before_start: settings.commands("before_start"),
         after_ready: if lazy { Vec::new() } else { settings.commands("after_ready") },

@@ -125,7 +125,7 @@ pub fn merge(base: &mut Table, over: Table) {
         match (&mut below.value, entry.value) {
             (Value { data: Data::Table(below), .. }, Value { data: Data::Table(mut over), .. }) => {
                 match entry.key.as_str() {
-                    "ready" | "health" => replace_probe(below, &over),
+                    "ready" | "health" | "busy" => replace_probe(below, &over),
                     "reload" => replace_alternative(below, &over, ["signal", "command"]),
                     "container" => replace_alternative(below, &over, ["image", "rootfs"]),
                     "vars" => align_declarations(below, &mut over),

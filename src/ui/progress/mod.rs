@@ -131,6 +131,7 @@ impl ProgressPrinter {
             | FactKind::LimitExceeded
             | FactKind::Signalled
             | FactKind::Reloaded => fact.text.clone(),
+            _ if is_about_busy(fact) => printable(&fact.text).into_owned(),
             _ => return String::new(),
         };
         let goes_on = self.open_line.as_deref() == Some(fact.path.as_str());
@@ -219,6 +220,11 @@ impl ProgressPrinter {
         let released = if self.verb == "release" && row.held.is_none() { "; not held" } else { "" };
         format!("{path} {state}{held}{released}\n")
     }
+}
+
+/// Returns whether an event says that an operation waits for a busy service, or has stopped waiting.
+pub(crate) fn is_about_busy(fact: &FactLine) -> bool {
+    fact.kind == crate::runtime::busy::DEFERRED || fact.kind == "busy_expired"
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::units::{self, Mode, Options};
 
 /// The keys that do not affect how a unit runs. Only woodward shows a `runbook`.
 /// External children, `health.memory` and `limit.min_uptime` are refused as native units,
-/// the deviation of `max_size` also covers `keep`, and the other keys are resolved when the tree is planned.
+/// the deviations of `max_size` and of a `busy` probe also cover their options, and the other keys are resolved when the tree is planned.
 const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "each",
     "only",
@@ -18,6 +18,10 @@ const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "limit.min_uptime",
     "output.keep",
     "stderr.keep",
+    "busy.status",
+    "busy.max",
+    "busy.every",
+    "busy.timeout",
 ];
 
 /// Renders a tree whose worker has these keys, and returns its units and deviations as text.
@@ -32,7 +36,9 @@ fn rendered(own: &str) -> String {
     let options = Options { mode: Mode::Native, ..units::tests::options() };
     let rendering = units::generate(&plan, &options).unwrap_or_else(|error| panic!("{own}: {error}"));
     let units: Vec<String> = rendering.units.iter().map(|unit| format!("{}\n{unit}", unit.name)).collect();
-    format!("{}{:?}", units.concat(), rendering.deviations).replace(&*dir.path().to_string_lossy(), "/dir")
+    let named: Vec<&str> = units::containment::deviations(&plan).iter().map(|found| found.name).collect();
+    format!("{}{:?}{named:?}", units.concat(), rendering.deviations)
+        .replace(&*dir.path().to_string_lossy(), "/dir")
 }
 
 #[test]

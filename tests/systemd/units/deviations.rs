@@ -54,10 +54,10 @@ fn every_deviation_has_a_row_and_a_test() {
         assert!(readme.contains(&row), "docs/reference/unit-deviations.md has no row\n{row}");
         assert!(tests.contains(&format!("fn {test}()")), "no test {test}");
     }
-    for name in WITHOUT_VARIANT {
+    for name in WITHOUT_VARIANT.into_iter().chain(["no-busy"]) {
         assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
     }
-    let rows = Deviation::ALL.len() + WITHOUT_VARIANT.len();
+    let rows = Deviation::ALL.len() + WITHOUT_VARIANT.len() + 1;
     assert_eq!(readme.matches("\n| `").count(), rows, "a row names no deviation");
 }
 

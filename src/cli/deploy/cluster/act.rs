@@ -75,6 +75,9 @@ pub struct MoveArgs {
     group: String,
     /// The destination [default: the next preferred node]
     node: Option<String>,
+    /// Do not wait for busy services
+    #[arg(long)]
+    now: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -86,6 +89,9 @@ pub struct MoveArgs {
 pub struct DrainArgs {
     /// The name of the node
     node: String,
+    /// Do not wait for busy services
+    #[arg(long)]
+    now: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -143,7 +149,13 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let group = member.resolve_group(&args.group)?;
     let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
     let before = member.status.group(&group).cloned();
-    submit(&member, "move", &[("group", Some(&group)), ("node", node.as_deref())], &args.request.message)?;
+    let query = [("group", Some(&*group)), ("node", node.as_deref()), ("now", args.now.then_some("true"))];
+    submit(&member, "move", &query, &args.request.message)?;
+    if before.as_ref().is_some_and(|part| part.wish.is_some() && node.is_some() && part.node == node) {
+        let text = format!("{group}: the earlier move request is withdrawn");
+        return print_result(&mut member, &args.request.output, &text);
+    }
+    member.report_busy_services(&watch);
     let Some(before) = before.filter(|_| !args.wait.no_wait) else {
         return print_result(
             &mut member,
@@ -194,7 +206,13 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     refuse_while_unfenced(&member.status, &format!("drain {}", args.node))?;
     let node = member.resolve_node(&args.node)?;
     let moved: Vec<String> = member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
-    submit(&member, "drain", &[("node", Some(&node))], &args.request.message)?;
+    submit(
+        &member,
+        "drain",
+        &[("node", Some(&node)), ("now", args.now.then_some("true"))],
+        &args.request.message,
+    )?;
+    member.report_busy_services(&watch);
     if args.wait.no_wait {
         return print_result(
             &mut member,

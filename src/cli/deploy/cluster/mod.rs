@@ -174,6 +174,13 @@ impl Connection {
         }
     }
 
+    /// Makes `wait` name the busy services of this node that delay an operation.
+    fn report_busy_services(&self, wait: &crate::ui::wait::WaitMonitor) {
+        if let Backend::Woodward { endpoint, .. } = &self.backend {
+            wait.look_for_busy_services(&endpoint.socket);
+        }
+    }
+
     /// Returns `asked` if a group has that name. Otherwise the error suggests a similar name.
     fn resolve_group(&self, asked: &str) -> Result<String, Failure> {
         let names: Vec<&str> = self.status.groups.iter().map(|part| part.group.as_str()).collect();

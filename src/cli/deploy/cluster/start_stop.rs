@@ -18,6 +18,9 @@ use crate::util::report::{Code, Failure};
 pub struct StopArgs {
     /// The failover group
     group: String,
+    /// Do not wait for busy services
+    #[arg(long)]
+    now: bool,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -41,7 +44,13 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("stop {}", args.group));
     let mut member = Connection::find_for_waiting(&output.target, &args.wait)?;
     let group = member.resolve_group(&args.group)?;
-    submit(&member, "stop", &[("group", Some(&group))], &args.request.message)?;
+    submit(
+        &member,
+        "stop",
+        &[("group", Some(&group)), ("now", args.now.then_some("true"))],
+        &args.request.message,
+    )?;
+    member.report_busy_services(&watch);
     if args.wait.no_wait {
         return print_result(&mut member, output, &format!("{group}: stop requested; not waiting for it"));
     }

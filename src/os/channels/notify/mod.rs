@@ -62,6 +62,8 @@ struct Subscriber {
     generation: u64,
     /// The callback. It is taken out while it is being called.
     sink: Option<Sink>,
+    /// The callback for `X_WOODWARD_BUSY=`, for which the released [`Notice`] has no variant.
+    on_busy: Option<Box<dyn Fn(bool) + Send>>,
 }
 
 type Sink = Box<dyn FnMut(Notice) + Send>;
@@ -187,8 +189,15 @@ impl NotifyServer {
     /// Delivers the messages of this generation to `sink`, replacing the sink of an older generation. The
     /// sink is called on the daemon's main thread and must not block.
     pub fn listen(&self, path: &str, generation: u64, sink: impl FnMut(Notice) + Send + 'static) {
-        let subscriber = Subscriber { generation, sink: Some(Box::new(sink)) };
+        let subscriber = Subscriber { generation, sink: Some(Box::new(sink)), on_busy: None };
         self.shared.subscribers.lock().insert(path.into(), subscriber);
+    }
+
+    /// Also reports whether the generation that is being listened to is busy. `on_busy` must not call the server.
+    pub(crate) fn listen_for_busy(&self, path: &str, on_busy: impl Fn(bool) + Send + 'static) {
+        if let Some(subscriber) = self.shared.subscribers.lock().get_mut(path) {
+            subscriber.on_busy = Some(Box::new(on_busy));
+        }
     }
 
     /// Stops delivering the messages of this service.
@@ -290,6 +299,13 @@ impl Subscribers {
     fn try_deliver(&self, message: Message) -> Option<Message> {
         let Some((path, generation)) = self.os.client.owner(message.pid) else { return Some(message) };
         self.call_sink(&path, generation, parse(&message.text));
+        let busy = message.text.lines().rev().find_map(|line| line.strip_prefix("X_WOODWARD_BUSY="));
+        if let Some(value @ ("0" | "1")) = busy
+            && let Some(subscriber) = self.lock().get(&*path).filter(|it| it.generation == generation)
+            && let Some(on_busy) = &subscriber.on_busy
+        {
+            on_busy(value == "1");
+        }
         None
     }
 

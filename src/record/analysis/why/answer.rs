@@ -16,6 +16,9 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
         return format!("{path} gave up because of {cause}");
     }
     if let Some(row) = known.row(path) {
+        if let Some(delay) = row.delay() {
+            return format!("{path} is {delay}");
+        }
         if let Some(miss) = row.job_miss() {
             return format!("{path} is a scheduled job, and it missed {miss}");
         }

@@ -24,6 +24,9 @@ pub(super) fn now(known: &Known<'_>) -> Option<String> {
     if let Some(health) = &row.health {
         text.push_str(&format!(", health checks passed: {}", health.now().words(known.zone)));
     }
+    if let Some(busy) = row.busy() {
+        text.push_str(&format!("; {busy}"));
+    }
     if let Some(wanted) = row.waits_for.as_ref() {
         text.push_str(&format!("; waits for {wanted}"));
     }

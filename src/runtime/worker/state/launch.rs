@@ -308,6 +308,7 @@ impl WorkerState {
         let watchdog = |health: &Health| matches!(health.check, Check::Watchdog(_));
         self.uses_notify_readiness()
             || self.child.plan.container.is_some()
+            || self.child.plan.busy.as_ref().is_some_and(|busy| busy.is_notified())
             || self.child.plan.health.as_ref().is_some_and(watchdog)
     }
 
@@ -343,6 +344,12 @@ impl WorkerState {
             }
             Notice::WatchdogOff => worker.report(WorkerEvent::Watchdog(WatchdogMessage::Interval(None))),
         });
+        if self.child.plan.busy.is_some() {
+            let worker = self.clone();
+            server.listen_for_busy(&self.child.path, move |is_busy| {
+                worker.report(WorkerEvent::BusyNotified(is_busy))
+            });
+        }
     }
 
     /// Handles `MAINPID=`, with which the service names another process as its main process.

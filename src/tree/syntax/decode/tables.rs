@@ -90,7 +90,7 @@ impl Decoder<'_, '_> {
     /// Checks the rules that relate the keys of one table.
     fn check_key_combinations(&mut self, written: &Table, settings: &DecodedTable) {
         let whole = self.context.mode != Mode::Literal;
-        if matches!(self.key.name, "ready" | "health") {
+        if matches!(self.key.name, "ready" | "health" | "busy") {
             let mut probes = written.entries.iter().filter(|entry| keys::is_probe(&entry.key));
             if let (Some(first), Some(second)) = (probes.next(), probes.next()) {
                 let message =

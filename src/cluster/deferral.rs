@@ -1,0 +1,57 @@
+//! Prepares a planned handover: waits for the group's busy services, and runs its `before_move` commands.
+
+use tokio::sync::oneshot;
+use woodward_engine::cluster::register::{Order, Why};
+
+use crate::os::Os;
+use crate::runtime::apply::HOOK_TIMEOUT;
+use crate::runtime::busy::{Deferral, Interruption, Operation, Update};
+use crate::runtime::{Handle, Who, command};
+
+/// Marks a request with `--now`. It is part of the reason, which every release stores and shows unchanged.
+const NOW: &str = "without waiting for busy services";
+
+/// Marks an operator's request as one that does not wait for busy services.
+pub(crate) fn hurried(order: Order) -> Order {
+    let text = order.text.map_or_else(|| NOW.to_owned(), |text| format!("{text} ({NOW})"));
+    Order { text: Some(text), ..order }
+}
+
+/// Prepares the handover of a group. It fails if `wanted` is closed while a service is busy.
+pub(super) async fn prepare(
+    (dispatcher, os): (Handle, Os),
+    group: String,
+    why: Why,
+    before_move: Vec<Vec<String>>,
+    mut wanted: oneshot::Receiver<()>,
+) -> Result<(), String> {
+    let (who, now) = match &why {
+        Why::Moved(Order { by, text }) | Why::Drained(Order { by, text }) => {
+            (Who { by: by.clone(), text: text.clone() }, text.as_ref().is_some_and(|text| text.contains(NOW)))
+        }
+        Why::Stopped(text) => (Who::default(), text.contains(NOW)),
+        _ => (Who::default(), false),
+    };
+    let name = format!("+before_move-{group}");
+    let interruption = Interruption { operation: Operation::Handover, path: group, who };
+    let mut first = dispatcher.defer(interruption.clone(), now);
+    wait(&mut first, &mut wanted).await?;
+    if before_move.is_empty() || matches!(why, Why::Stopped(_)) {
+        return Ok(());
+    }
+    let done = command::run_all(&os, &name, &before_move, HOOK_TIMEOUT).await;
+    done.map_err(|(command, why)| format!("before_move: {command}: {why}"))?;
+    // A snapshot may have taken long enough for the next exposure to begin.
+    wait(&mut dispatcher.defer_again(interruption, now, Some(first)), &mut wanted).await
+}
+
+async fn wait(deferral: &mut Deferral, wanted: &mut oneshot::Receiver<()>) -> Result<(), String> {
+    if let Update::Over(result) = deferral.next().await {
+        return result;
+    }
+    tokio::select! {
+        biased;
+        _ = wanted => Err("it was cancelled or superseded while it was waiting for a busy service".to_owned()),
+        result = deferral.over() => result,
+    }
+}

@@ -1,0 +1,31 @@
+//! How a service reports that it must not be interrupted.
+
+use std::time::Duration;
+
+use super::Probe;
+
+/// The `busy` table of a service.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Busy {
+    /// The service is busy while this probe succeeds. A file only has to exist.
+    pub probe: Probe,
+    /// How long one operation waits for the service.
+    pub max: Duration,
+    /// The interval between two probes.
+    pub every: Duration,
+    /// The timeout of one probe.
+    pub timeout: Duration,
+}
+
+impl Busy {
+    /// Returns the settings with the default interval and timeout.
+    pub(crate) fn new(probe: Probe, max: Duration) -> Busy {
+        Busy { probe, max, every: Duration::from_secs(1), timeout: Duration::from_secs(3) }
+    }
+
+    /// Returns whether the service sends its state with sd_notify instead of being probed.
+    pub(crate) fn is_notified(&self) -> bool {
+        self.probe == Probe::Notify
+    }
+}
