@@ -143,7 +143,13 @@ async fn adapt_stream(
         let problem = Problem::with_code(Code::TryAgain, "cannot open another stream: too many are open");
         return relay::error_response(problem.hint("close some windows of the console")).into_response();
     }
-    let response = next.run(request).await;
+    // A script keeps the status code of a refusal for nearly as long as nginx waits by default.
+    let seconds = if request.headers().contains_key("x-requested-with") { 4 } else { 45 };
+    let response = if method == Method::POST {
+        streams::begin_within(std::time::Duration::from_secs(seconds), spawn(next.run(request))).await
+    } else {
+        next.run(request).await
+    };
     match is_polled && response.status() == StatusCode::OK {
         true => console.polled.open(visitor.name, response.into_body()),
         false => streams::keep_alive(&method, response),

@@ -18,7 +18,7 @@ use http_body_util::BodyExt;
 use http_body_util::channel::Channel;
 use serde_json::json;
 use tokio::sync::mpsc::{self, error::TryRecvError};
-use tokio::task::spawn;
+use tokio::task::{JoinError, JoinHandle, spawn};
 use tokio::time::{sleep, timeout};
 
 use super::sessions::random_secret;
@@ -67,6 +67,32 @@ pub(super) fn keep_alive(method: &Method, response: Response) -> Response {
         });
         Body::new(body)
     })
+}
+
+/// Returns the response of a command. If that takes longer than `timeout`, as with a slow `before_apply`, returns a
+/// stream that the response continues. A refusal then becomes the outcome.
+pub(super) async fn begin_within(timeout: Duration, mut command: JoinHandle<Response>) -> Response {
+    let lost = |_: JoinError| StatusCode::INTERNAL_SERVER_ERROR.into_response();
+    if let Ok(response) = tokio::time::timeout(timeout, &mut command).await {
+        return response.unwrap_or_else(lost);
+    }
+    let (mut client, body) = Channel::<Bytes, axum::Error>::new(1);
+    spawn(async move {
+        let response = command.await.unwrap_or_else(lost);
+        let (status, mut source) = (response.status(), response.into_body());
+        if !status.is_success() {
+            let text = axum::body::to_bytes(source, usize::MAX).await.unwrap_or_default();
+            let Ok(problem) = serde_json::from_slice::<serde_json::Value>(&text) else { return };
+            let step = json!({ "what": "outcome", "path": "", "row": null, "problem": problem, "lines": [] });
+            source = Body::from(format!("{step}\n"));
+        }
+        while let Some(Ok(frame)) = source.frame().await {
+            if client.send(frame).await.is_err() {
+                return;
+            }
+        }
+    });
+    ([(header::CONTENT_TYPE, "application/x-ndjson")], Body::new(body)).into_response()
 }
 
 /// The streams that pages poll, by ID.
