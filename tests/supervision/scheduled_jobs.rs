@@ -154,7 +154,12 @@ fn an_overlapping_run_is_skipped_queued_or_replaced() {
     assert!(why.contains("it skipped the run"), "{why}");
     bed.write("go", "");
     bed.wait("the queued run", |bed| bed.read("wait").starts_with("start\nend\nstart\n"));
-    bed.wait("a run without a skip", |bed| bed.row("t/skip")["condition"] == "healthy");
+    // On a slow machine, every run would take longer than a second and cause another skip.
+    bed.write("tree.toml", &bed.read("tree.toml").replace("1s", "1000d"));
+    bed.client_ok(&["apply", "tree.toml"]);
+    bed.wait("a run without a skip", |bed| {
+        bed.client(&["start", "t/skip"]).status.success() && bed.row("t/skip")["condition"] == "healthy"
+    });
     bed.stop();
 }
 
