@@ -36,15 +36,21 @@ fn a_service_gets_its_scheduling_or_does_not_start() {
     );
 
     // Whether Linux grants this depends on the user, and with `cpu_weight` on the version of cgroups.
-    for limit in ["", "cpu_weight = 1000"] {
+    // The priority changes too, because a new limit alone would not restart the service.
+    for (priority, limit) in [(7, ""), (8, "cpu_weight = 1000")] {
         bed.write(
             "tree.toml",
-            &tree(&format!("cpu_scheduling_policy = 'rr'\ncpu_scheduling_priority = 7\n{limit}")),
+            &tree(&format!("cpu_scheduling_policy = 'rr'\ncpu_scheduling_priority = {priority}\n{limit}")),
         );
         let is_announced = all_output(&bed, &["check", "tree.toml"]).contains("no real-time budget");
         if bed.client(&["apply"]).status.success() {
             let shown = shown_by("chrt", &bed);
-            assert!(shown.contains("SCHED_RR") && shown.contains("priority: 7") && !is_announced, "{shown}");
+            assert!(
+                shown.contains("SCHED_RR")
+                    && shown.contains(&format!("priority: {priority}"))
+                    && !is_announced,
+                "{shown}"
+            );
         } else {
             let why = all_output(&bed, &["why", "t/a"]);
             assert!(why.contains("cpu_scheduling_policy rr"), "{why}");
