@@ -145,6 +145,8 @@ pub(crate) const STOP_SCRIPT: &str = "WOODWARD_STOP_SCRIPT";
 
 /// The option of `woodward ready` that marks the unit of an external child.
 pub(super) const EXTERNAL: &str = "--external";
+/// The option of `woodward ready` that is followed by the path of a device.
+pub(super) const DEVICE: &str = "--device=";
 
 /// Adds the space-separated `units` that a worker relies on, if it has a polling health check. The check is
 /// paused while one of them is not up.
@@ -196,7 +198,7 @@ impl Detection {
     fn of(plan: &WorkerPlan, worker: &spec::Worker) -> Detection {
         match plan.ready {
             // An external child may wait for ever, and stopping a unit during `ExecStartPost=` would mark it as failed.
-            _ if worker.is_external() => Detection::Wrapped,
+            _ if worker.is_external() && plan.ready != Some(Probe::Notify) => Detection::Wrapped,
             None | Some(Probe::Notify) => Detection::BySystemd,
             Some(Probe::Fd(_) | Probe::Log(_) | Probe::File { .. }) => Detection::Wrapped,
             Some(

@@ -2,5 +2,6 @@
 
 pub mod acs;
 pub mod acs_real;
+pub mod acs_units;
 pub mod examples;
 pub mod hosts;

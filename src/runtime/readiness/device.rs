@@ -27,7 +27,7 @@ const MAX_LINKS: usize = 40;
 
 /// What the watch has found out.
 #[derive(Debug)]
-pub(in crate::runtime) enum DeviceEvent {
+pub(crate) enum DeviceEvent {
     /// The device is not there yet, for this reason.
     Absent(String),
     /// The device exists. The text identifies this appearance of it, and is passed to [`watch`] by the next daemon.
@@ -39,11 +39,7 @@ pub(in crate::runtime) enum DeviceEvent {
 }
 
 /// Reports on the device at `path` until it has been present and is gone. `known` is the identity that was last reported.
-pub(in crate::runtime) async fn watch(
-    path: PathBuf,
-    mut known: Option<String>,
-    report: impl Fn(DeviceEvent),
-) {
+pub(crate) async fn watch(path: PathBuf, mut known: Option<String>, report: impl Fn(DeviceEvent)) {
     loop {
         match follow(&path, &mut known, &report).await {
             Ok(how) => return report(DeviceEvent::Gone(how)),

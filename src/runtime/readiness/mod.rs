@@ -9,7 +9,7 @@
 
 mod corba_call;
 mod corbaloc;
-pub(super) mod device;
+pub(crate) mod device;
 mod file;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;

@@ -1,14 +1,16 @@
-//! Renders an external child as a unit whose process only sleeps.
+//! Renders an external child as a unit that runs no service.
 //!
 //! `woodward ready --external` waits for the child's probe without a time limit, and then runs its health check. When the check
-//! fails, systemd's watchdog restarts the unit, and its restart group with it. That restart is not counted.
+//! fails, systemd's watchdog restarts the unit, and its restart group with it. That restart is not counted. The unit of a device
+//! runs `woodward ready --device`, which exits when the device is gone.
 
 use std::borrow::Cow;
 
 use super::supervisor::PLACEHOLDER;
 use crate::plan::external::External;
-use crate::plan::{Plan, WorkerPlan};
-use crate::units::Error;
+use crate::plan::{Plan, Probe, WorkerPlan};
+use crate::units::readiness::DEVICE;
+use crate::units::{Error, Options};
 
 /// Fails if the tree follows a provider through etcd. In `auto` mode, a daemon then runs that child's supervisor.
 pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
@@ -20,12 +22,16 @@ pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
     })
 }
 
-/// Returns the plan with the placeholder as its command if it is that of an external child.
-pub fn with_placeholder(plan: &WorkerPlan) -> Cow<'_, WorkerPlan> {
-    if External::of(plan).is_none() {
-        return Cow::Borrowed(plan);
-    }
-    let command = PLACEHOLDER.split(' ').map(str::to_owned).collect();
+/// Returns the plan with the command of its unit if it is that of an external child.
+pub fn with_command<'p>(plan: &'p WorkerPlan, options: &Options) -> Cow<'p, WorkerPlan> {
+    let Some(external) = External::of(plan) else { return Cow::Borrowed(plan) };
+    let (command, ready) = match external.device {
+        Some(path) => (
+            vec![options.program.display().to_string(), "ready".to_owned(), format!("{DEVICE}{path}")],
+            Some(Probe::Notify),
+        ),
+        None => (PLACEHOLDER.split(' ').map(str::to_owned).collect(), plan.ready.clone()),
+    };
     // The journal gets the reasons why the child is down.
-    Cow::Owned(WorkerPlan { command, output: WorkerPlan::default().output, ..plan.clone() })
+    Cow::Owned(WorkerPlan { command, ready, output: WorkerPlan::default().output, ..plan.clone() })
 }

@@ -93,7 +93,7 @@ fn render_node(
             else {
                 return;
             };
-            let described = &*external::with_placeholder(described);
+            let described = &*external::with_command(described, options);
             let described = &*super::service::with_pipes(described, options);
             let described = &*super::service::with_variables_in_probes(described);
             if let Some(schedule) = &described.schedule {

@@ -32,6 +32,11 @@ impl Bed {
 
     /// Like [`Bed::up`], but also mounts these host directories at the same paths.
     pub fn with_mounts(directories: &[&Path]) -> Bed {
+        Bed::with_options(directories, &[])
+    }
+
+    /// Like [`Bed::with_mounts`], with more options for `systemd-bed up`.
+    pub fn with_options(directories: &[&Path], options: &[&str]) -> Bed {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("proof-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let dir =
@@ -46,6 +51,7 @@ impl Bed {
         assert!(compiler.status().expect("cc is there").success(), "the services' program does not build");
         let bind = |from: &Path, to: &str| format!("{}:{to}", from.display());
         let mut up = bed(&name, "up");
+        up.args(options);
         if let Some(root) = std::env::var_os("UNITS_ROOT") {
             up.arg("-r").arg(root);
         }

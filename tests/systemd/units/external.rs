@@ -44,3 +44,15 @@ fn an_external_file_only_has_to_exist() {
     let mut bed = start("ready.file = \"/etc/passwd\"");
     wait_for_start(&mut bed, 1);
 }
+
+#[test]
+fn dependents_follow_a_device_and_restart_once_after_a_replug() {
+    let mut bed = start("ready.device = \"/run/port\"");
+    bed.wait(WAITS);
+    bed.sh("ln -s /dev/null /run/port");
+    wait_for_start(&mut bed, 1);
+    bed.sh("rm /run/port; ln -s /dev/null /run/port");
+    wait_for_start(&mut bed, 2);
+    bed.sh("rm /run/port");
+    bed.wait(WAITS);
+}

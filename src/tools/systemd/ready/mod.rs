@@ -10,6 +10,7 @@
 //! Probes ([`crate::runtime::readiness`]) and health checks ([`crate::runtime::health::watch`]) behave as
 //! they do in a tree. The modules [`probe`] and [`health`] report their results to systemd.
 
+mod device;
 mod health;
 mod probe;
 mod secrets;
@@ -66,6 +67,9 @@ pub struct Args {
     /// Wait until the last output is forwarded; use in ExecStopPost= together with --log
     #[arg(long, exclusive = true)]
     drain: bool,
+    /// Notify systemd when this device exists, and fail when it is removed or replaced
+    #[arg(long, value_name = "PATH", exclusive = true)]
+    device: Option<PathBuf>,
     /// Hide the value of this variable in messages
     ///
     /// Variables whose names look like secrets are always hidden.
@@ -282,6 +286,11 @@ pub fn run(args: Args) -> ExitCode {
     if args.drain {
         sidecar::drained(DRAIN_TIMEOUT);
         return Code::Done.into();
+    }
+    if let Some(path) = &args.device {
+        return crate::util::report::end(
+            runtime().and_then(|runtime| Err(runtime.block_on(device::follow(path)))),
+        );
     }
     let Args { condition, within, settle, checks, command, secret, external, .. } = args;
     let options = match probe_options(&condition, &checks) {

@@ -15,7 +15,7 @@ use super::worker::ServiceImporter;
 use super::{Found, Imported};
 use crate::tree::write::{Node, string, table};
 use crate::units::native::UP;
-use crate::units::readiness::EXTERNAL;
+use crate::units::readiness::{DEVICE, EXTERNAL};
 use crate::util::values::durations::show;
 
 /// Returns a unit's path in its tree, or `None` if woodward did not generate it.
@@ -161,8 +161,15 @@ impl Tree<'_> {
         if let Some(limit) = self.limit(at) {
             node.set("limit", limit);
         }
-        if self.argv(at).get(2).is_some_and(|word| word == EXTERNAL) {
+        let argv = self.argv(at);
+        if let [_, ready, option, ..] = &argv[..]
+            && ready == "ready"
+            && (option == EXTERNAL || option.starts_with(DEVICE))
+        {
             node.lines.retain(|(key, _)| applies_to_external_child(key));
+            if let Some(device) = option.strip_prefix(DEVICE) {
+                node.set("ready.device", string(&device.replace("%%", "%")));
+            }
             node.set("kind", "\"external\"");
         }
         imported.add(self.graph.name(at), reader.ledger);
