@@ -110,10 +110,11 @@ fn a_polled_stream_belongs_to_the_user_who_opened_it() {
 
 #[test]
 fn a_slow_refusal_reaches_the_page_as_the_outcome() {
-    let bed = Bed::up(super::TREE);
-    let console = Console::start(&bed, &[]);
     let hook = r#"before_apply = [["sh", "-c", "until [ -e ${dir}/go ]; do sleep 0.1; done; exit 3"]]"#;
-    bed.write("tree.toml", &format!("{hook}{}", super::TREE.replace("1000", "1001")));
+    let tree = format!("{hook}{}", super::TREE);
+    let bed = Bed::up(&tree);
+    let console = Console::start(&bed, &[]);
+    bed.write("tree.toml", &tree.replace("1000", "1001"));
     let auth = console.auth_header();
     let headers = [auth.as_str(), "X-Requested-With: woodward", "X-Woodward-Poll: 1"];
     let opened = console.request("POST /v1/apply", &headers, "").json();
