@@ -251,12 +251,12 @@ def daemon(side: Side) -> None:
     side.start("-j", "other.pid", "-l", "other.log", "-e", "warn", "-s", "-d", "work", "-m", "027", pid_file="other.pid")
     side.note([(name, (directory / name).exists()) for name in ("other.log", "daemon.log", "daemon.pid")])
     side.note(f"socket: {(directory / 'supervisor.sock').is_socket()}, PID: {int(side.control('pid')) == side.pid}")
-    side.note(f"a second one: {side.call('supervisord', '-c', 'supervisord.conf').returncode}")
     for line, text in (("web", "out of web\n\n"), ("web stderr", "error of web\n\n"), ("-4 web", "web\n\n")):
         command = ["supervisorctl", "-c", "supervisord.conf", "tail", *line.split()]
         side.until(f"tail {line}", partial(lambda command, text: side.call(*command).stdout == text, command, text))
     for line in ("tail late", "tail nothing", "signal NOTHING web", "frob"):
         side.control(line)
+    side.note(f"a second one: {side.call('supervisord', '-c', 'supervisord.conf').returncode}")
     os.kill(side.pid, signal.SIGUSR2)
     web = side.settle()["web:web"][1]
     side.write(program("web", "2") + "[program:missing]\ncommand=/no/such/file\nstartretries=0\n")

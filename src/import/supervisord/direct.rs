@@ -128,6 +128,9 @@ pub(in crate::import) fn convert(
     importer.direct =
         Some(Direct { is_drop_in: request.id.is_some(), log_directory: variable(LOGS_VARIABLE) });
     let programs = importer.build_programs();
+    // A program with several processes repeats its warnings.
+    importer.warnings.sort();
+    importer.warnings.dedup();
     let mut errors = importer.errors;
     errors.dedup();
     errors.extend(importer.out.left.iter().map(ToString::to_string));

@@ -68,11 +68,10 @@ impl<'a> Importer<'a> {
     fn target(&mut self, section: &'a Section, stream: &str, names: &Names, process: &str) -> Target {
         let capture = format!("{stream}_capture_maxbytes");
         if self.parse(section, &capture, names, 0, parse_size) > 0 {
-            self.note_once(
-                &section.location,
-                &capture,
-                "woodward has no capture mode, so text between capture tags is logged like other output",
-            );
+            let why =
+                "woodward has no capture mode, so text between capture tags is logged like other output";
+            self.note_key(section, &capture, why);
+            self.warnings.push(format!("{}: {capture}: {why}", section.location));
         }
         let file = self.log_file(section, &format!("{stream}_logfile"), names);
         let syslog = format!("{stream}_syslog");
