@@ -99,6 +99,11 @@ fn watch_removals(directory: &Path) -> io::Result<AsyncFd<OwnedFd>> {
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
     let events = AddWatchFlags::IN_DELETE | AddWatchFlags::IN_DELETE_SELF | AddWatchFlags::IN_MOVE_SELF;
     inotify.add_watch(directory, events | AddWatchFlags::IN_ONLYDIR)?;
+    watch_readable(OwnedFd::from(inotify))
+}
+
+/// Registers a non-blocking descriptor with the async runtime, so that a task can wait until it is readable.
+pub(crate) fn watch_readable(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: an owned descriptor stays the same and open as long as its owner.
-    Ok(unsafe { AsyncFd::register_with_interest(OwnedFd::from(inotify), Interest::READABLE) }?)
+    Ok(unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) }?)
 }

@@ -14,7 +14,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
-use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
 /// A device counts as present once nothing on its path has changed for this long. udev sets permissions and replaces links
@@ -122,7 +121,7 @@ struct Watcher {
 impl Watcher {
     fn new() -> io::Result<Watcher> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-        let readable = AsyncFd::with_interest(inotify.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
+        let readable = crate::os::run_state::watch_readable(inotify.as_fd().try_clone_to_owned()?)?;
         Ok(Watcher { inotify: Arc::new(inotify), readable, names: Vec::new() })
     }
 
