@@ -15,6 +15,9 @@ use crate::systemd::units::bed::Bed;
 const HOSTS: [&str; 3] = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
 /// Records each program that a service runs. Release 3 is broken.
 const WITNESS: &str = "#!/bin/sh\necho \"$WOODWARD_PATH ${1##*/} $$\" >>/run/starts\n[ \"$RELEASE\" != 3 ] && exec env \"$@\"\n";
+/// A job on the central host whose run outlasts the crash of its dependency.
+const JOB: &str = "[[child]]\nid = \"report\"\nkind = \"oneshot\"\nafter = [\"manager\"]\nschedule = \"2099-01-01 00:00\"\n\
+                   command = [\"/proof/witness\", \"sleep\", \"1000\"]";
 const DEPLOY: &str = "woodward units apply /proof/trees/$HOST/acs.toml >/proof/said 2>&1; echo $?";
 
 struct Site {
@@ -36,7 +39,7 @@ impl Site {
         self.hosts[0].wait(&format!("[ $({}) = 2 ]", count_logins_command()));
         let mut programs = Vec::new();
         for (host, seen) in self.hosts.iter_mut().zip(&mut self.seen) {
-            host.wait("[ -z \"$(systemctl list-jobs --no-legend)\" ] && { [ -e /etc/systemd/system/acs.target ] || woodward is-up; }");
+            host.wait("[ -z \"$(systemctl list-jobs --no-legend | grep -v report)\" ] && { [ -e /etc/systemd/system/acs.target ] || woodward is-up; }");
             let lines = host.sh("cut -d' ' -f1,2 /run/starts");
             programs.extend(lines.lines().skip(*seen).map(str::to_owned));
             *seen = lines.lines().count();
@@ -68,11 +71,12 @@ fn install(host: &str, mode: &str) -> Bed {
     let script = format!(
         "export HOST={host}; (set -e; cd /proof; chmod +x witness; {as_acs} --install /proof
         woodward import acs-cdb . --manager-host {central} -o trees
-        mkdir -p trees/$HOST/acs.d /etc/acs; echo '{layer}' >trees/$HOST/acs.d/site.toml
+        mkdir -p trees/$HOST/acs.d /etc/acs; echo '{layer}\n{job}' >trees/$HOST/acs.d/site.toml
         woodward units install trees/$HOST/acs.toml --mode {mode}
         printf 'PATH=/proof/bin:/usr/bin:/bin\\nACS_HOST=%s\\nACS_CDB=/proof\\n' $HOST >/etc/acs/acs.env); echo $?",
         as_acs = repository("examples/mini-acs/as-acs").display(),
         central = HOSTS[0],
+        job = if host == HOSTS[0] { JOB } else { "" },
     );
     let output = bed.sh(&script);
     assert!(output.ends_with("\n0"), "{output}");
@@ -100,8 +104,18 @@ fn write_database(directory: &Path) {
 /// Returns the programs that the boot, each incident and each deploy has run.
 fn story(mode: &str) -> Vec<Vec<String>> {
     let mut site = Site::boot(mode);
-    let mut story =
-        vec![site.settle(), site.signal(0, "maciManagerJ", "KILL"), site.signal(2, "maciContainer", "STOP")];
+    let mut story = vec![site.settle()];
+    site.hosts[0].sh(if mode == "auto" {
+        "systemctl start --no-block acs-report"
+    } else {
+        "woodward start --no-wait report"
+    });
+    site.hosts[0].wait("grep -q report /run/starts");
+    story.extend([
+        site.settle(),
+        site.signal(0, "maciManagerJ", "KILL"),
+        site.signal(2, "maciContainer", "STOP"),
+    ]);
     assert_eq!(site.deploy(2), "0", "{}", site.hosts[1].sh("cat /proof/said"));
     story.push(site.settle());
     assert_eq!(site.deploy(3), "1", "{}", site.hosts[1].sh("cat /proof/said"));
@@ -116,6 +130,7 @@ fn a_site_of_native_units_behaves_as_under_woodward_run() {
     assert_eq!(
         native[1..],
         [
+            ["acs/report sleep"],
             ["acs/manager maciManagerJ"],
             ["acs/containers/DV02 maciContainer"],
             ["acs/containers/DV01 maciContainer"]
