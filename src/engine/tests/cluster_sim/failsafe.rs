@@ -7,9 +7,9 @@ use crate::random::Random;
 use crate::world::World;
 use crate::{after, report, simulate};
 use std::time::Duration;
-use woodward_engine::cluster::failsafe::Status;
+use woodward_engine::cluster::failsafe::{Message, Status};
 use woodward_engine::cluster::register::Order;
-use woodward_engine::cluster::{Fencing, Name, Request, Timing};
+use woodward_engine::cluster::{Event, Fencing, Name, Request, Timing};
 
 /// How a world uses failsafe mode.
 #[derive(Clone, Debug, Default)]
@@ -185,6 +185,38 @@ fn the_takeover_from_an_isolated_owner_is_as_fast_as_without_failsafe_mode() {
             plan.failsafe.groups.clear();
         }
     }
+}
+
+#[test]
+fn replayed_questions_do_not_delay_the_takeover_from_a_dead_owner() {
+    let mut plan = scenario(1, &["n1 n2"], &[(0, 30_000, Away(0)), (15_000, 15_000, Power(0))]);
+    plan.failsafe.replays = 100;
+    assert_eq!(up_at(&run(&plan, 19_000)), [1]);
+}
+
+/// An owner whose clock has stopped may still ask after its lease has expired.
+#[test]
+fn a_node_does_not_promise_once_it_may_have_claimed_the_group() {
+    let is_answered = |faults: &[(u64, u64, FaultKind)], delay, n: usize| {
+        let plan = scenario(1, &["n1 n2 n3"], faults);
+        let before = run(&plan, 0).store.register;
+        let mut question = Message::default();
+        (question.owner, question.standby, question.group) = (name("n1"), plan.nodes[n].clone(), name("g0"));
+        question.epoch = before.owner(&question.group).expect("it has an owner").0;
+        question.term = before.member(&question.owner).expect("it has joined").term;
+        (question.hold, question.wait) = (plan.timing.hold, plan.timing.wait);
+        let mut world = run(&plan, delay);
+        let now = world.clock(n);
+        let cluster = world.hosts[n].daemon.as_mut().expect("it runs");
+        cluster.receive_failsafe(question);
+        cluster.handle(now, 0, Event::Tick, &mut Vec::new());
+        cluster.take_failsafe_messages().iter().any(|(_, message)| message.is_promise)
+    };
+    // The takeover of n2 is sent after about three seconds, and its outcome stays unknown.
+    let unknown = [(0, 20_000, Power(0)), (2000, 18_000, StoreAway)];
+    assert_eq!([2200, 5000].map(|delay| is_answered(&unknown, delay, 1)), [true, false]);
+    // n2 runs the group, and n3 knows the newer token.
+    assert_eq!([1, 2].map(|n| is_answered(&[(0, 20_000, Power(0))], 5000, n)), [false, false]);
 }
 
 #[test]
