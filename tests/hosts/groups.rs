@@ -15,6 +15,8 @@ fn a_site_is_operated_from_one_terminal() {
     let central = CENTRAL
         .replace("gate = false", "gate = false\nfailback = \"manual\"")
         .replace("\"sleep 1000\"", "[\"sh\", \"-c\", \"echo running on $WOODWARD_NODE; exec sleep 1000\"]");
+    let central = central
+        + "[[child]]\nid = \"backup\"\nkind = \"oneshot\"\ncommand = \"sleep 1000\"\nschedule = \"0 3 29 2 *\"\n";
     let gas01 = node(&operator, &etcd, "gas01", &central);
     gas01.wait("the group to run", |host| is_up(host, "acs/manager"));
     let gas02 = node(&operator, &etcd, "gas02", &central);
@@ -46,6 +48,8 @@ fn a_site_is_operated_from_one_terminal() {
     let plan = operator.run(0, &["restart", "manager", "-H", "all", "--json"]).plan();
     assert_eq!(plan, "1 gas01 restart acs/manager");
 
+    gas01.client_ok(&["start", "backup", "--no-wait"]);
+    gas01.wait("the job to run", |host| host.row("acs/backup")["pid"].is_u64());
     operator.run(0, &["cluster", "move", "acs", "gas02", "-H", "all", "-m", "new disks"]);
     assert!(is_up(&gas02, "acs/manager"));
     operator.run(0, &["-H", "all", "cluster", "why", "acs"]).shows("new disks");
@@ -55,6 +59,7 @@ fn a_site_is_operated_from_one_terminal() {
     );
     operator.run(64, &["cluster", "drain", "gas03", "-H", "gas01"]).shows("gas01: cannot find gas03");
     operator.run(0, &["logs", "acs/manager", "-H", "gas01"]).shows("running on gas01");
+    operator.run(0, &["events", "backup", "-H", "all"]).shows("its failover group left this node");
 
     gas02.client_ok(&["stop", "acs/manager"]);
     dv01.wait("the provider to be missed", |host| host.state("antenna/manager") == "starting");

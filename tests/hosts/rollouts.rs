@@ -22,7 +22,9 @@ fn host(operator: &Operator, name: &str) -> Bed {
 fn a_repeated_rollout_continues_and_is_undone_as_one() {
     let operator = Operator::new("site = [\"a\", \"b\"]");
     let hosts = ["a", "b"].map(|name| host(&operator, name));
-    let new = format!("before_apply = [[\"test\", \"-e\", \"${{dir}}/allowed\"]]\n{TREE}nice = 1\n");
+    let migration =
+        "kind = \"oneshot\"\napply_first = true\ncommand = [\"test\", \"-e\", \"${dir}/allowed\"]";
+    let new = format!("{TREE}[[child]]\nid = \"migrate\"\n{migration}\n");
     operator.bed.write("t.toml", &new);
     fs::create_dir(operator.bed.path().join("t.d")).expect("a directory can be made");
     operator.bed.write("t.d/extra.toml", "[[child]]\nid = \"extra\"\ncommand = \"sleep 1000\"\n");

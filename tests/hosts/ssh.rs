@@ -153,13 +153,8 @@ impl Ran {
         let step = |step: &Value| {
             format!("{} {} {}", step["stage"], step["host"], step["commands"][0]).replace('"', "")
         };
-        self.json_lines()[0]["plan"]
-            .as_array()
-            .expect("the plan comes first")
-            .iter()
-            .map(step)
-            .collect::<Vec<_>>()
-            .join(", ")
+        let plan = self.json_lines().into_iter().find(|line| line["what"] == "hosts").expect("a plan");
+        plan["plan"].as_array().expect("it has steps").iter().map(step).collect::<Vec<_>>().join(", ")
     }
 
     /// Asserts that the output contains `text`, with any amount of space between its words.

@@ -192,7 +192,7 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
     let mut shared: Invocation = site
         .invocation
         .clone()
-        .keeping(|option| matches!(option, "socket" | "message" | "no-wait" | "timeout" | "json"));
+        .keeping(|option| matches!(option, "socket" | "message" | "no-wait" | "now" | "timeout" | "json"));
     if let Some(message) = message {
         shared = shared.with("message", Some(message.to_owned()));
     }

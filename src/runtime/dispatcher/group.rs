@@ -24,6 +24,8 @@ struct ActiveGroup {
     epoch: u64,
     /// Whether its services are killed instead of being stopped in order.
     killing: bool,
+    /// Whether the cluster or the end of the lease is taking the group off this node.
+    is_leaving: bool,
     /// The operator who stopped the group.
     stopped_by: Option<Who>,
     /// A description of the last failure of one of its children.
@@ -32,7 +34,13 @@ struct ActiveGroup {
 
 impl ActiveGroup {
     fn new(epoch: u64) -> ActiveGroup {
-        ActiveGroup { epoch, killing: false, stopped_by: None, last_failure: String::new() }
+        ActiveGroup {
+            epoch,
+            killing: false,
+            is_leaving: false,
+            stopped_by: None,
+            last_failure: String::new(),
+        }
     }
 }
 
@@ -71,6 +79,25 @@ impl Dispatcher {
         self.trees.shutdown == ShutdownState::Killing || of_group().is_some_and(|group_run| group_run.killing)
     }
 
+    /// Returns a failure if `line` is the end of a job's run that was stopped because its group is leaving this node. No other
+    /// node repeats that run.
+    pub(super) fn report_run_cut_short(&self, what: What, line: &FactLine) -> Option<FactLine> {
+        let is_leaving = self.active.0.get(root(&line.path)).is_some_and(|group_run| group_run.is_leaving);
+        (is_leaving && matches!(what, What::Ended { asked: true, .. }) && self.jobs.contains(&line.path))
+            .then(|| {
+                let text =
+                    "the run failed: its failover group left this node, and no other node repeats the run";
+                FactLine::note(
+                    line.at,
+                    line.incident,
+                    &line.path,
+                    line.generation,
+                    "job_failed",
+                    text.to_owned(),
+                )
+            })
+    }
+
     pub(super) fn activate_group(&mut self, group: &Arc<str>, epoch: u64) {
         let tree = self.table.trees().into_iter().find(|tree| *tree.id == **group);
         let Some(tree) = tree
@@ -94,6 +121,7 @@ impl Dispatcher {
             return self.groups.report(group, epoch, Happening::Ended { how, by: None, words });
         };
         group_run.killing |= kill;
+        group_run.is_leaving = true;
         if kill {
             let of_group = |live: &&super::LiveGeneration| root(&live.worker.child.path) == group;
             self.live.values().filter(of_group).for_each(|live| live.worker.kill());

@@ -181,7 +181,10 @@ impl Dispatcher {
         self.report_group_fact(fact, &line.path);
         let job_failure = match self.jobs.is_empty() {
             true => None,
-            false => self.jobs.observe(fact.what, &line, self.annotations.reason(&line.path)),
+            false => self
+                .jobs
+                .observe(fact.what, &line, self.annotations.reason(&line.path))
+                .or_else(|| self.report_run_cut_short(fact.what, &line)),
         };
         self.record.fact(line);
         leftovers.into_iter().chain(job_failure).for_each(|fact| self.record.fact(fact));

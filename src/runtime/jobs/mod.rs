@@ -86,6 +86,10 @@ impl Jobs {
         Jobs { by_path, files, plans: Weak::new(), is_successor, quiet: 0..0, is_waiting: false }
     }
 
+    pub(super) fn contains(&self, path: &str) -> bool {
+        self.by_path.contains_key(path)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.by_path.is_empty()
     }
