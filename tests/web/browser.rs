@@ -99,7 +99,7 @@ fn a_silent_connection_greys_the_page_out_until_it_has_reconnected() {
 }
 
 #[test]
-fn ten_windows_follow_and_control_a_service() {
+fn windows_with_more_streams_than_connections_follow_and_control_a_service() {
     run_on_tree("windows", NESTED);
 }
 

@@ -363,11 +363,14 @@ const scenarios = {
     await page.locator("#banner").waitFor({ state: "hidden" });
   },
 
-  /** Opens a service in ten windows, which all follow its output, and stops it from the last. The tree is `NESTED`. */
-  async windows(page) {
+  /**
+   * Opens a service in several windows, which all follow its output, and stops it from the last. Four windows have more
+   * streams than the browser has connections. The tree is `NESTED`.
+   */
+  async windows(page, count = "4") {
     await row(page, "t/fragile").waitFor();
     const windows = [page];
-    while (windows.length < 10) windows.push(await page.context().newPage());
+    while (windows.length < Number(count)) windows.push(await page.context().newPage());
     for (const one of windows) {
       one.setDefaultTimeout(timeout);
       if (process.env.PAGE_FROM_CHECKOUT) await usePageFromCheckout(one, page.url());
@@ -375,11 +378,11 @@ const scenarios = {
       await one.locator(".output").getByText("last words").waitFor();
       assert.equal(await one.evaluate(() => document.visibilityState), "visible");
     }
-    await button(windows[9], "Restart").click();
-    await confirmDialog(windows[9]);
+    await button(windows.at(-1), "Restart").click();
+    await confirmDialog(windows.at(-1));
     for (const one of windows) await one.locator(".output").getByText("last words").nth(1).waitFor();
-    await button(windows[9], "Stop").click();
-    await confirmDialog(windows[9]);
+    await button(windows.at(-1), "Stop").click();
+    await confirmDialog(windows.at(-1));
     for (const one of windows) await one.locator(".state").getByText("stopped by").waitFor();
   },
 
