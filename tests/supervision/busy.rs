@@ -189,7 +189,7 @@ fn a_rolling_restart_waits_for_each_instance_even_after_a_daemon_crash() {
 release = "1"
 [[child]]
 id = "w${n}"
-each = { n = [1, 2] }
+each = { n = ["1", "2"] }
 command = ["sleep", "100${release}"]
 busy = { file = "busy${n}", every = "50ms" }
 "#,
