@@ -107,7 +107,7 @@ fn a_deployment_becomes_a_tree_that_can_be_run() {
     let mut left: Vec<&str> = imported.left.iter().map(|left| &*left.key).collect();
     left.sort_unstable();
     left.dedup();
-    assert_eq!(left, ["After", "OOMPolicy", "OnFailure", "Slice", "SyslogIdentifier", "Wants"]);
+    assert_eq!(left, ["OOMPolicy", "OnFailure", "Slice", "SyslogIdentifier"]);
     let plan = back::plan_of(&imported.text);
     assert_eq!(plan.workers.len(), 8);
 }

@@ -4,8 +4,9 @@
 //!
 //! Units that woodward generated are converted back to their original tree ([`generated`]). Other units
 //! become workers of one root with `order = "dependencies"`. Those that restart one another ([`group`]) get a
-//! supervisor with the matching strategy.
+//! supervisor with the matching strategy. [`activation`] decides which of them start, and how often.
 
+mod activation;
 mod command;
 mod generated;
 pub mod group;
@@ -25,6 +26,7 @@ use super::text::Assignment;
 use crate::util::diagnostic::Place;
 
 use crate::tree::write::{self, Node, string, table};
+use activation::Activation;
 use group::{Group, Strategy};
 use ledger::Ledger;
 use worker::ServiceImporter;
@@ -209,7 +211,9 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
 /// Imports units that woodward did not generate: one root ordered by dependencies, with a supervisor for each
 /// restart group.
 fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imported) -> Node {
-    let after = group::after(graph, members);
+    let activation = Activation::new(graph, members);
+    let mut after = group::after(graph, members);
+    activation.drop_idle_waits(&mut after);
     let groups = group::groups(graph, members);
     let names: BTreeMap<usize, String> = members.iter().map(|at| (*at, stem(graph, *at))).collect();
     let mut root = Node { id: root_id(graph, members), ..Node::default() };
@@ -248,9 +252,12 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         .iter()
         .flat_map(|at| group::crash(graph, *at).restarted.into_iter().filter(move |other| other != at))
         .collect();
+    let convert = |at: &usize| (*at, ServiceImporter::new(graph, *at, members, false, follows.contains(at)));
+    let mut services: BTreeMap<usize, ServiceImporter<'_>> = members.iter().map(convert).collect();
+    let hooks = activation.apply(&mut services, &after, &groups);
     for group in &groups {
-        let node = |at: usize, imported: &mut Imported| {
-            let reader = ServiceImporter::new(graph, at, members, false, follows.contains(&at));
+        let mut node = |at: usize, imported: &mut Imported| {
+            let Some(reader) = services.remove(&at) else { return Node::default() };
             let mut node = Node { id: names[&at].clone(), lines: reader.lines, ..Node::default() };
             node.comments = vec![graph.name(at).to_owned()];
             node.comments.extend(reader.ledger.left.iter().map(Left::comment));
@@ -262,12 +269,19 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
             node
         };
         let foreign = |at: &usize, own: &[usize]| -> BTreeSet<String> {
-            after[at].iter().filter(|e| !own.contains(e)).map(|e| outside[e].clone()).collect()
+            after[at]
+                .iter()
+                .filter(|e| !own.contains(e) && !hooks.contains(*e))
+                .map(|e| outside[e].clone())
+                .collect()
         };
         if let [at] = group.members[..] {
             let mut child = node(at, imported);
             child.after = foreign(&at, &[at]).into_iter().collect();
-            root.children.push(child);
+            match hooks.contains(&at) {
+                true => root.comments.push(child.comments.join("\n")),
+                false => root.children.push(child),
+            }
             continue;
         }
         let mut child = Node { id: outside[&group.members[0]].clone(), ..Node::default() };

@@ -21,6 +21,22 @@ const DEPENDENCY_KEYS: &[&str] = &[
 /// The targets that start all enabled sockets, timers and path units. A tree starts its own.
 const TRIGGER_TARGETS: &[&str] = &["sockets.target", "timers.target", "paths.target"];
 
+/// The targets that mark a stage of the boot. woodward's own unit is ordered against them for the whole tree.
+const BOOT_TARGETS: &[&str] = &[
+    "basic.target",
+    "default.target",
+    "graphical.target",
+    "local-fs.target",
+    "multi-user.target",
+    "network-online.target",
+    "network.target",
+    "nss-lookup.target",
+    "nss-user-lookup.target",
+    "remote-fs.target",
+    "syslog.target",
+    "time-sync.target",
+];
+
 /// Returns whether a unit is part of the tree: a member, a socket or trigger of one, or a requested target.
 fn is_inside(graph: &UnitGraph, at: usize, members: &[usize]) -> bool {
     match &*graph.units[at].loaded.name.kind {
@@ -47,6 +63,11 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
             "Upholds" => "set `restart = \"permanent\"` on the other service",
             _ if edge.to.is_some_and(|to| is_inside(graph, to, members)) => continue,
             "Before" if TRIGGER_TARGETS.contains(&&*edge.name) => continue,
+            "After" | "Before" | "Wants" if BOOT_TARGETS.contains(&&*edge.name) => {
+                let text = "this applies to the whole tree; add the line to the unit that runs woodward";
+                ledger.remarks.push(format!("{}={}: {text}", edge.key, edge.name));
+                continue;
+            }
             _ => "that unit is not part of this tree",
         };
         let mut left = Left::of_unit(graph.name(at), edge.key, why);
@@ -63,7 +84,8 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
                 other.is_some_and(|other| is_inside(graph, other, members))
                     || loaded.name.kind != "service" && TRIGGER_TARGETS.contains(&name)
             };
-            if loaded.name.kind == "target" {
+            let is_at_boot = line.value.split_whitespace().all(|name| BOOT_TARGETS.contains(&name));
+            if loaded.name.kind == "target" || key == "WantedBy" && is_at_boot {
                 ledger.remark(line, "enable woodward's own unit to start the tree at boot");
             } else if !line.value.split_whitespace().all(is_covered) {
                 ledger.leave(line, no_equivalent(line));

@@ -85,9 +85,8 @@ fn every_line_of_a_cumulative_key_counts() {
     check_service(
         "ReadWritePaths=/a\nReadWritePaths=/b\nProtectHome=yes\nProtectHome=no\nReadOnlyPaths=/c\nReadOnlyPaths=/d",
         &[
-            "# left: ReadWritePaths=/a (a.service:3): no equivalent key in a tree",
-            "# left: ReadWritePaths=/b (a.service:4): no equivalent key in a tree",
-            "# left: ProtectHome=no (a.service:6): no equivalent key in a tree",
+            "# note: ReadWritePaths=/a: these paths are writable in the tree",
+            "# note: ReadWritePaths=/b: these paths are writable in the tree",
             "read_only_paths = [\"/c\", \"/d\"]",
         ],
     );

@@ -3,6 +3,7 @@
 
 mod process;
 mod run;
+mod sandbox;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,6 +36,8 @@ pub struct ServiceImporter<'s> {
     pub generated: bool,
     /// The resulting tree keys and their values.
     pub lines: Vec<(String, String)>,
+    /// The arguments of `command`. The list is empty if the unit has no command that can be imported.
+    pub command: Vec<String>,
     /// The consumed keys, and what is reported about the service.
     pub ledger: Ledger<'s>,
     /// The services that are imported together with this one.
@@ -58,6 +61,7 @@ impl<'s> ServiceImporter<'s> {
             at,
             generated,
             lines: Vec::new(),
+            command: Vec::new(),
             ledger: Ledger::new(&graph.units[at].loaded),
             members,
             restarted_by_others,
@@ -406,7 +410,7 @@ impl<'s> ServiceImporter<'s> {
                     self.note(key, "woodward supervises the process that it starts");
                 }
             }
-            _ => {}
+            _ => self.note("PIDFile", "woodward neither reads nor removes this file"),
         }
         if service.kind == "oneshot" {
             if let Some(time) = start.filter(|time| *time != INFINITY && !time.is_zero()) {
@@ -437,8 +441,21 @@ impl<'s> ServiceImporter<'s> {
         let whole = self.take("TimeoutSec").and_then(|line| values::span(&line.value));
         let signal = self.take_parsed("KillSignal", values::signal);
         let time = self.take_duration("TimeoutStopSec").or(whole);
+        let never_killed = self.take_parsed("SendSIGKILL", values::boolean) == Some(false);
+        if never_killed {
+            self.note(
+                "SendSIGKILL",
+                "a stop waits until the service exits; systemd stops waiting after its timeout",
+            );
+        }
+        if !self.generated {
+            // The services of a tree start with the default action for every signal.
+            let _ =
+                self.take_parsed("IgnoreSIGPIPE", |text| values::boolean(text).filter(|ignores| !ignores));
+        }
         match time {
             _ if signal == Some(9) => self.set("shutdown", "\"brutal_kill\""),
+            _ if never_killed => self.set("shutdown", "\"infinity\""),
             Some(time) if time.is_zero() || time == INFINITY => self.set("shutdown", "\"infinity\""),
             Some(time) => self.set("shutdown", string(&show(time))),
             None => {}

@@ -259,10 +259,7 @@ impl ServiceImporter<'_> {
                 self.set(ours, "true");
             }
         }
-        let paths = self.take_words("ReadOnlyPaths");
-        if !paths.is_empty() {
-            self.set("read_only_paths", list(paths.iter().map(|path| path.trim_start_matches(['-', '+']))));
-        }
+        self.import_read_only_paths();
         self.import_capabilities();
     }
 

@@ -211,6 +211,7 @@ impl<'s> ServiceImporter<'s> {
                     }
                     None => self.set("command", list(argv)),
                 }
+                self.command = argv.to_vec();
                 ready.iter().for_each(|(key, value)| self.set(key, value.clone()));
             }
             None if self.unit().loaded.last("Service", "ExecStart").is_some() => {
@@ -218,7 +219,8 @@ impl<'s> ServiceImporter<'s> {
             }
             None => self.set("command", list(["/bin/true"])),
         }
-        let mut before = self.take_commands("ExecStartPre");
+        let mut before = self.take_path_conditions(service);
+        before.extend(self.take_commands("ExecStartPre"));
         if self.generated {
             let made: Vec<String> =
                 before.iter().filter_map(command::created_directories).flatten().collect();
@@ -271,12 +273,43 @@ impl<'s> ServiceImporter<'s> {
         self.import_reload(service);
     }
 
+    /// Converts `ConditionPathExists=` to commands that fail the start. systemd skips the start without a
+    /// failure, so the line is not converted for a one-shot or for a service that other services wait for.
+    fn take_path_conditions(&mut self, service: &Service) -> Vec<ImportedCommand> {
+        let is_awaited = self.members.iter().any(|other| self.graph.is_after(*other, self.at));
+        if self.generated || service.kind == "oneshot" || is_awaited {
+            return Vec::new();
+        }
+        let mut tests = Vec::new();
+        for line in self.ledger.take_all("Unit", "ConditionPathExists") {
+            let text = self.expand_specifiers(&line.value).unwrap_or_default();
+            let path = text.strip_prefix('!').unwrap_or(&text);
+            if !path.starts_with('/') {
+                self.skip_line(line, "only a condition with one absolute path can be converted");
+                continue;
+            }
+            let negation = text.starts_with('!').then_some("!");
+            let words = ["/usr/bin/test"].into_iter().chain(negation).chain(["-e", path]);
+            tests.push(ImportedCommand {
+                argv: words.map(str::to_owned).collect(),
+                ..ImportedCommand::default()
+            });
+            self.ledger.remark(line, "a `before_start` hook checks this as the service's user, and fails the start that systemd would skip");
+        }
+        tests
+    }
+
     fn import_reload(&mut self, service: &Service) {
+        let reported = self.ledger.left.len();
         let lines = self.take_commands("ExecReload");
         match (ImportedCommand::sequence(&lines), &lines[..]) {
             (Some(_), [one]) if command::kill_signal(&one.line).is_some() => {
                 let signal = command::kill_signal(&one.line).unwrap_or_default();
                 self.set("reload.signal", string(&signal));
+                // woodward sends the signal itself, so a prefix that asks for privileges is honoured.
+                if self.unit().loaded.commands("Service", "ExecReload").len() == 1 {
+                    self.ledger.left.truncate(reported);
+                }
             }
             (Some(reload), _) => self.set("reload.command", list(&reload.argv)),
             (None, _) if service.kind == "notify-reload" => {

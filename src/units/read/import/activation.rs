@@ -1,0 +1,351 @@
+//! Works out which services systemd starts, and how often, and adapts the tree to it.
+//!
+//! A tree starts every child once, and `after` waits until a sibling is ready. systemd differs in three ways:
+//!
+//! * It starts only the units that are enabled, triggered or pulled in by another unit.
+//! * A failed unit holds back only the units that require it. `Wants=` and `After=` wait for the attempt.
+//! * Each activation of a unit starts all inactive units that it pulls in, so a one-shot can run many times.
+//!
+//! A difference that the tree cannot express is reported.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::graph::UnitGraph;
+use super::group::Group;
+use super::worker::ServiceImporter;
+use super::{Left, socket, timer};
+use crate::tree::write::list;
+
+type Units = BTreeSet<usize>;
+type Relation = BTreeMap<usize, Units>;
+
+/// The `[Install]` keys that make another unit start this one.
+const INSTALL_KEYS: &[&str] = &["WantedBy", "RequiredBy", "UpheldBy"];
+
+/// The tree keys that do not affect how a hook of the service runs. Only the first part of a key is listed.
+const NOT_FOR_HOOKS: &[&str] = &[
+    "description",
+    "kind",
+    "command",
+    "restart",
+    "backoff",
+    "limit",
+    "schedule",
+    "success_exit_status",
+    "health",
+    "reload",
+];
+
+/// Runs its arguments and logs a failure instead of passing it on.
+const IGNORE_FAILURE: &str = "\"$@\" || echo \"$0 failed with status $?; no service requires it\" >&2";
+
+/// How systemd activates the services of one import.
+pub struct Activation<'g> {
+    graph: &'g UnitGraph,
+    members: &'g [usize],
+    /// For each unit, the units that its start also starts.
+    pulls: Relation,
+    /// For each unit, the units whose failure prevents its start.
+    needs: Relation,
+    /// The services that become scheduled jobs.
+    jobs: Units,
+    /// The units that start at boot.
+    at_boot: Units,
+    /// The units that start at boot or through a timer, a socket or a path unit.
+    started: Units,
+}
+
+/// Returns the units that a relation leads to from `from`, in one or more steps.
+fn reachable(relation: &Relation, from: impl IntoIterator<Item = usize>) -> Units {
+    let (mut found, mut left) = (Units::new(), Vec::from_iter(from));
+    while let Some(next) = left.pop() {
+        left.extend(relation.get(&next).into_iter().flatten().copied().filter(|to| found.insert(*to)));
+    }
+    found
+}
+
+impl<'g> Activation<'g> {
+    pub fn new(graph: &'g UnitGraph, members: &'g [usize]) -> Activation<'g> {
+        let (mut pulls, mut needs, mut roots) = (Relation::new(), Relation::new(), Units::new());
+        let trigger_of = |at: usize| match &*graph.units[at].loaded.name.kind {
+            "socket" => socket::service_of(graph, at),
+            _ => timer::started_by(graph, at),
+        };
+        let triggers: BTreeMap<usize, usize> = (0..graph.units.len())
+            .filter_map(|at| Some((at, trigger_of(at).filter(|service| members.contains(service))?)))
+            .collect();
+        let is_target = |at: usize| graph.units[at].loaded.name.kind == "target";
+        let is_own = |at: usize| {
+            members.contains(&at) || triggers.contains_key(&at) || is_target(at) && graph.units[at].asked
+        };
+        for (at, unit) in graph.units.iter().enumerate() {
+            let written = graph.edges_from(at, &["Wants", "Requires", "BindsTo", "Upholds", "Requisite"]);
+            let mut edges: Vec<_> = written.filter_map(|edge| Some((Some(at), edge.key, edge.to?))).collect();
+            for key in INSTALL_KEYS.iter().filter(|_| is_own(at)) {
+                let names =
+                    unit.loaded.many("Install", key).into_iter().flat_map(|a| a.value.split_whitespace());
+                edges.extend(names.map(|name| (graph.find(&unit.loaded.name.expand(name).0), *key, at)));
+            }
+            for (from, key, to) in edges {
+                // A unit outside the import is assumed to start at boot.
+                let Some(from) = from.filter(|from| is_own(*from)) else {
+                    roots.extend(Some(to).filter(|to| is_own(*to) && key != "Requisite"));
+                    continue;
+                };
+                if key != "Requisite" {
+                    pulls.entry(from).or_default().insert(to);
+                }
+                if !matches!(key, "Wants" | "WantedBy" | "Upholds" | "UpheldBy") && graph.is_after(from, to) {
+                    needs.entry(from).or_default().insert(to);
+                }
+            }
+        }
+        let pulled: Units = pulls.values().flatten().copied().collect();
+        roots.extend(
+            (0..graph.units.len()).filter(|at| is_target(*at) && is_own(*at) && !pulled.contains(at)),
+        );
+        if roots.is_empty() {
+            // Nothing is enabled, so the import stands for `systemctl start` with the outermost units.
+            let triggered: Units = triggers.values().copied().collect();
+            let inner = reachable(&pulls, triggered.iter().copied());
+            roots.extend(members.iter().filter(|at| !triggered.contains(*at) && !inner.contains(*at)));
+            roots.extend(triggers.keys());
+        }
+        let at_boot = &reachable(&pulls, roots.iter().copied()) | &roots;
+        let mut starts = pulls.clone();
+        for (trigger, service) in &triggers {
+            starts.entry(*trigger).or_default().insert(*service);
+        }
+        let started = &reachable(&starts, roots.iter().copied()) | &roots;
+        let jobs = members.iter().copied().filter(|at| timer::is_job(graph, *at)).collect();
+        Activation { graph, members, pulls, needs, jobs, at_boot, started }
+    }
+
+    /// Removes the ordering after services that nothing starts. systemd ignores it, but a tree would wait
+    /// forever.
+    pub fn drop_idle_waits(&self, after: &mut Relation) {
+        for (late, elders) in after.iter_mut() {
+            let needed = reachable(&self.needs, [*late]);
+            elders.retain(|early| self.started.contains(early) || needed.contains(early));
+        }
+    }
+
+    /// Adapts the converted services and reports the remaining differences. Returns the one-shots that became
+    /// hooks of another service.
+    pub fn apply(
+        &self,
+        services: &mut BTreeMap<usize, ServiceImporter<'_>>,
+        after: &Relation,
+        groups: &[Group],
+    ) -> Units {
+        let hooks = self.convert_steps(services, after, groups);
+        let mut waits = waits_in_tree(after, groups);
+        for elders in waits.values_mut() {
+            elders.retain(|early| !hooks.contains(early) && !self.jobs.contains(early));
+        }
+        let optional = self.tolerate_failures(services, &waits);
+        let repeating: Vec<(usize, Units)> = services
+            .iter()
+            .filter(|(at, service)| self.started.contains(*at) && self.repeats(service))
+            .map(|(at, _)| (*at, reachable(&self.pulls, [*at])))
+            .collect();
+        for (at, service) in services.iter_mut().filter(|(at, _)| !hooks.contains(*at)) {
+            if self.started.contains(at) {
+                let starters = repeating.iter().filter(|(other, pulled)| other != at && pulled.contains(at));
+                self.report_activations(service, &starters.map(|(other, _)| *other).collect());
+                self.report_waits(service, &(&reachable(&waits, [*at]) - &optional));
+            } else if !has_key(service, "autostart") {
+                service.lines.push(("autostart".to_owned(), "false".to_owned()));
+                let text = "no unit starts this service, so it has `autostart = false`; `woodward start` starts \
+                            it, but not the services that it wants or requires";
+                service.ledger.remarks.push(text.to_owned());
+            }
+        }
+        hooks
+    }
+
+    /// Returns whether systemd can activate the service more than once without an operator.
+    fn repeats(&self, service: &ServiceImporter<'_>) -> bool {
+        self.jobs.contains(&service.at)
+            || !service.lines.iter().any(|(k, v)| k == "restart" && v == "\"temporary\"")
+    }
+
+    fn is_oneshot(&self, at: usize) -> bool {
+        self.graph.units[at].service.as_ref().is_some_and(|service| service.kind == "oneshot")
+    }
+
+    /// Returns whether the service is a one-shot that is inactive again after each run.
+    fn is_step(&self, at: usize) -> bool {
+        self.is_oneshot(at) && self.graph.units[at].service.as_ref().is_some_and(|service| !service.remains)
+    }
+
+    /// Returns whether the service is a one-shot whose result depends only on its command.
+    fn is_plain_oneshot(&self, service: &ServiceImporter<'_>) -> bool {
+        let others =
+            ["before_start", "after_ready", "runtime_max", "autostart", "listen", "success_exit_status"];
+        self.is_oneshot(service.at)
+            && !self.repeats(service)
+            && !service.command.is_empty()
+            && !others.iter().any(|key| has_key(service, key))
+    }
+
+    fn names(&self, units: impl IntoIterator<Item = usize>) -> String {
+        units.into_iter().map(|at| self.graph.name(at)).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Turns each one-shot that only prepares one repeating service into a `before_start` hook of that service.
+    /// A hook has the user, environment and limits of its service, so these must be equal.
+    fn convert_steps(
+        &self,
+        services: &mut BTreeMap<usize, ServiceImporter<'_>>,
+        after: &Relation,
+        groups: &[Group],
+    ) -> Units {
+        let mut hooks = Units::new();
+        for step in self.members.iter().copied().filter(|at| self.is_step(*at)) {
+            let naming = |relation: &Relation| -> Vec<usize> {
+                relation.iter().filter(|(_, to)| to.contains(&step)).map(|(from, _)| *from).collect()
+            };
+            let [user] = naming(&self.pulls)[..] else { continue };
+            let (Some(own), Some(other)) = (services.get(&step), services.get(&user)) else { continue };
+            let is_enabled =
+                INSTALL_KEYS.iter().any(|key| self.graph.units[step].loaded.last("Install", key).is_some());
+            let is_alone = groups.iter().any(|group| group.members == [step])
+                && after[&step].is_empty()
+                && naming(after) == [user]
+                && reachable(&self.pulls, [step]).iter().all(|at| !self.members.contains(at))
+                && self.graph.naming(step, &["Wants", "Requires"]).all(|edge| edge.from == user);
+            // The start of a unit that pulls in a running service also runs that service's one-shots.
+            let is_only_starter = services.values().all(|third| {
+                third.at == user
+                    || !self.repeats(third)
+                    || !reachable(&self.pulls, [third.at]).contains(&step)
+            });
+            let is_required = self.needs.get(&user).is_some_and(|needed| needed.contains(&step));
+            let fits =
+                self.is_plain_oneshot(own) && self.repeats(other) && hook_context(own) == hook_context(other);
+            if is_enabled || !is_alone || !is_only_starter || !fits {
+                continue;
+            }
+            let command = list(&if is_required { own.command.clone() } else { self.ignoring_failure(own) });
+            let Some(other) = services.get_mut(&user) else { continue };
+            other.lines.push(("before_start".to_owned(), command));
+            // systemd gives up when a required one-shot fails, but a tree retries a failed hook.
+            let retried = is_required && !self.jobs.contains(&user);
+            other.ledger.remarks.push(format!(
+                "{} runs before each start, so it became the `before_start` hook, which must finish within the start timeout{}",
+                self.graph.name(step),
+                if retried { "; a failed hook is retried like any failed start" } else { "" }
+            ));
+            hooks.insert(step);
+        }
+        hooks
+    }
+
+    fn ignoring_failure(&self, service: &ServiceImporter<'_>) -> Vec<String> {
+        let shell = ["/bin/sh", "-c", IGNORE_FAILURE, self.graph.name(service.at)];
+        shell.into_iter().map(str::to_owned).chain(service.command.iter().cloned()).collect()
+    }
+
+    /// Lets the one-shots that services wait for, but that none requires, finish even if their command fails.
+    /// Returns these one-shots.
+    fn tolerate_failures(
+        &self,
+        services: &mut BTreeMap<usize, ServiceImporter<'_>>,
+        waits: &Relation,
+    ) -> Units {
+        let required =
+            reachable(&self.needs, self.members.iter().copied().filter(|at| self.started.contains(at)));
+        let awaited = reachable(waits, self.started.iter().copied());
+        let mut optional = Units::new();
+        for (at, service) in services.iter_mut() {
+            if !awaited.contains(at) || required.contains(at) || !self.is_plain_oneshot(service) {
+                continue;
+            }
+            let command = list(&self.ignoring_failure(service));
+            service
+                .lines
+                .iter_mut()
+                .filter(|(key, _)| key == "command")
+                .for_each(|line| line.1.clone_from(&command));
+            let text = "no service requires this one-shot, so its failure is only logged, and the services after it start";
+            service.ledger.remarks.push(text.to_owned());
+            optional.insert(*at);
+        }
+        optional
+    }
+
+    /// Reports the starts that systemd makes and the tree does not. `starters` are the services that pull this
+    /// one in at each of their activations.
+    fn report_activations(&self, service: &mut ServiceImporter<'_>, starters: &Units) {
+        let (at, names) = (service.at, self.names(starters.iter().copied()));
+        let mut leave =
+            |why: String| service.ledger.left.push(Left::of_unit(self.graph.name(at), "Unit", &why));
+        if self.jobs.contains(&at) {
+            if self.at_boot.contains(&at) || self.pulls.values().any(|pulled| pulled.contains(&at)) {
+                leave("the tree runs this job only on its schedule; systemd also runs it for the units that want or require it".to_owned());
+            }
+        } else if self.is_step(at) && !starters.is_empty() {
+            leave(format!(
+                "the tree runs this one-shot once; systemd runs it again at each start of {names}; move its command to `before_start` there"
+            ));
+        } else if !self.at_boot.contains(&at) && !has_key(service, "listen") && !has_key(service, "autostart")
+        {
+            let text = "the tree starts this service at once; systemd starts it when a unit that wants or requires it is triggered";
+            service.ledger.remarks.push(text.to_owned());
+        } else if !starters.is_empty() && !self.repeats(service) {
+            service.ledger.remarks.push(format!(
+                "the tree leaves this service down after a failure; systemd starts it again at each start of {names}"
+            ));
+        }
+    }
+
+    /// Reports the services that hold this one back in the tree, but not under systemd.
+    fn report_waits(&self, service: &mut ServiceImporter<'_>, awaited: &Units) {
+        let needed = reachable(&self.needs, [service.at]);
+        let extra = awaited.difference(&needed).copied().filter(|at| *at != service.at);
+        // A one-shot is not retried, so its failure holds the service back until an operator acts.
+        let (oneshots, others): (Vec<usize>, Vec<usize>) = extra.partition(|at| self.is_oneshot(*at));
+        for at in oneshots {
+            let why =
+                "the tree starts this service only if that one-shot succeeds; systemd starts it in any case";
+            let mut left = Left::of_unit(self.graph.name(service.at), "After", why);
+            self.graph.name(at).clone_into(&mut left.value);
+            service.ledger.left.push(left);
+        }
+        if !others.is_empty() {
+            service.ledger.remarks.push(format!(
+                "the tree starts this service only after a successful start of {}; systemd starts it in any case",
+                self.names(others)
+            ));
+        }
+    }
+}
+
+fn has_key(service: &ServiceImporter<'_>, key: &str) -> bool {
+    service.lines.iter().any(|(other, _)| other == key)
+}
+
+/// Returns the keys of a service that can affect its hooks.
+fn hook_context<'s>(service: &'s ServiceImporter<'_>) -> BTreeSet<&'s (String, String)> {
+    let matters =
+        |key: &str| key != "ready.notify" && !NOT_FOR_HOOKS.contains(&key.split('.').next().unwrap_or(key));
+    service.lines.iter().filter(|(key, _)| matters(key)).collect()
+}
+
+/// Returns the services that each service waits for in the tree, where a group starts and is awaited as a
+/// whole.
+fn waits_in_tree(after: &Relation, groups: &[Group]) -> Relation {
+    let mut waits = after.clone();
+    for group in groups {
+        let elders: Units = group.members.iter().flat_map(|at| &after[at]).copied().collect();
+        let is_awaited =
+            |other: &&Group| *other != group && other.members.iter().any(|at| elders.contains(at));
+        let outside: Units =
+            groups.iter().filter(is_awaited).flat_map(|other| &other.members).copied().collect();
+        for at in &group.members {
+            waits.entry(*at).or_default().extend(&outside);
+        }
+    }
+    waits
+}
