@@ -150,12 +150,20 @@ class Side:
         file = self.directory / "runs" / name
         return file.read_text().split("\n")[:-1] if file.exists() else []
 
+    def is_program(self, pid: str, name: str) -> bool:
+        """Returns whether a process is a run of `name`. On a busy host, the PID of an earlier run is soon used again."""
+        try:
+            variables = Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
+        except OSError:
+            return False
+        return {f"HOME={self.directory}".encode(), f"SUPERVISOR_PROCESS_NAME={name.partition(':')[2]}".encode()} <= set(variables)
+
     def settle(self, gone: int = -1) -> States:
         """Waits until nothing is in transition and the process `gone` is not listed. Notes the states and the processes."""
         states: States = {}
 
         def is_final(name: str, state: str, pid: int) -> bool:
-            is_ready = state == "RUNNING" and pid != gone and any(run.startswith(f"{pid} ") for run in self.runs(name))
+            is_ready = state == "RUNNING" and pid != gone and any(run.startswith(f"{pid} ") for run in self.runs(name)[-1:])
             return is_ready or state in ("STOPPED", "EXITED", "FATAL")
 
         def is_settled() -> bool:
@@ -168,7 +176,7 @@ class Side:
         self.until("the processes to settle", is_settled)
         for name in sorted({*states, *(file.name for file in (self.directory / "runs").iterdir() if not file.suffix)}):
             runs = [run.split(" ", 1) for run in self.runs(name)]
-            alive = [rest for pid, rest in runs if Path(f"/proc/{pid}").exists()]
+            alive = [rest for pid, rest in runs if self.is_program(pid, name)]
             self.note(f"    {name}: {states.get(name, ('absent',))[0]}, {len(runs)} runs, alive: {alive}")
         return states
 
@@ -247,8 +255,9 @@ def daemon(side: Side) -> None:
     for options in ("-c missing.conf", "-c supervisord.conf -e loud", "-c supervisord.conf -u no-such-user", "-x", "-v"):
         side.note(f"supervisord {options}: {side.call('supervisord', *options.split()).returncode}")
 
-    # The file is found in the current directory, and the options override it.
-    side.start("-j", "other.pid", "-l", "other.log", "-e", "warn", "-s", "-d", "work", "-m", "027", pid_file="other.pid")
+    # The options override the file. After -d, the real supervisord could not read a relative path again.
+    file = f"{directory}/supervisord.conf"
+    side.start("-c", file, "-j", "other.pid", "-l", "other.log", "-e", "warn", "-s", "-d", "work", "-m", "027", pid_file="other.pid")
     side.note([(name, (directory / name).exists()) for name in ("other.log", "daemon.log", "daemon.pid")])
     side.note(f"socket: {(directory / 'supervisor.sock').is_socket()}, PID: {int(side.control('pid')) == side.pid}")
     for line, text in (("web", "out of web\n\n"), ("web stderr", "error of web\n\n"), ("-4 web", "web\n\n")):
@@ -269,6 +278,7 @@ def daemon(side: Side) -> None:
     side.note([(name, os.path.lexists(directory / name)) for name in ("other.pid", "supervisor.sock")])
 
     # Another user cannot reach the programs of a checkout in root's home directory, so only a copy of woodward is tried.
+    # It finds the file in the current directory.
     if not side.is_real and os.geteuid() == 0:
         link = directory / "bin/supervisord"
         original = link.resolve()
