@@ -9,11 +9,15 @@ use std::path::Path;
 
 use super::size::Totals;
 use super::{Asked, Imported, Remark, UniqueIds};
-use crate::plan::schedule::{Calendar, Zone};
+use crate::plan::schedule::{Calendar, Expression, Zone};
 use crate::tree::write::{Node, id, list, string, table};
 
 /// The script that feeds `$2` to the command `$1`, which the shell `$0` runs.
 const WITH_INPUT: &str = "printf %s \"$2\" | \"$0\" -c \"$1\"";
+/// The script that has the shell `$0` run the command `$1`.
+const WITHOUT_INPUT: &str = "\"$0\" -c \"$1\"";
+/// The lowest and highest value of each of the five time fields, for cronie's `~`.
+const RANGES: [(u32, u32); 5] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 
 /// Whose crontab is imported.
 pub(crate) enum Owner {
@@ -27,7 +31,7 @@ pub(crate) enum Owner {
 /// One job of a crontab.
 struct Entry<'t> {
     place: String,
-    /// The five fields, or a name such as `@daily`.
+    /// The time fields, or a name such as `@daily`.
     times: String,
     /// The rest of the line: the command, after the user in the system format.
     rest: &'t str,
@@ -100,6 +104,7 @@ pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String
     }
     for why in [
         "cron starts a job even while its previous run is going; the tree skips that run (see `overlap`)",
+        "cron lets the background processes of a job run on; the tree kills them when the job exits, so scripts must wait for them",
         "cron mails the output of a job; the tree logs it, and a failed run causes an alert",
     ] {
         out.notes.push(Remark { place: shown.clone(), what: String::new(), why: why.to_owned() });
@@ -116,13 +121,30 @@ fn split_line(place: String, line: &str) -> Line<'_> {
     {
         return Line::Variable { place, name, value: unquote(value.trim()) };
     }
-    let (mut fields, mut rest) = (Vec::new(), line);
-    for _ in 0..if line.starts_with('@') { 1 } else { 5 } {
+    // In cronie, a leading `-` only keeps the job out of syslog.
+    let (mut fields, mut rest) = (Vec::new(), line.strip_prefix('-').unwrap_or(line));
+    for _ in 0..count_time_fields(rest) {
         let (field, after) = first_word(rest);
         fields.push(field);
         rest = after;
     }
     Line::Job(Entry { place, times: fields.join(" "), rest })
+}
+
+/// Returns how many fields of a line are its schedule. supercronic allows six or seven, and no command looks like such a field.
+fn count_time_fields(line: &str) -> usize {
+    let is_field = |word: &str| word.chars().all(|c| c.is_ascii_digit() || "*?/,-#L".contains(c));
+    let is_weekday = |word: &str| {
+        let day = word.split([',', '-', '#']).next().unwrap_or(word);
+        Expression::parse(&format!("* * * * {day}")).is_ok()
+    };
+    let mut words = line.split_whitespace().skip(5);
+    match (words.next(), words.next()) {
+        _ if line.starts_with('@') => 1,
+        (Some(day), Some(year)) if (is_field(day) || is_weekday(day)) && is_field(year) => 7,
+        (Some(sixth), _) if is_field(sixth) => 6,
+        _ => 5,
+    }
 }
 
 fn first_word(text: &str) -> (&str, &str) {
@@ -184,7 +206,8 @@ fn convert(
         Owner::User(user) => (Some(&**user), entry.rest),
         Owner::Unknown => (None, entry.rest),
     };
-    let (command, input) = split_input(rest);
+    // cronie's `-n` only withholds the mail about a successful run.
+    let (command, input) = split_input(rest.strip_prefix("-n ").map_or(rest, str::trim_start));
     if command.trim().is_empty() {
         let user = if let Owner::System = owner { ", a user" } else { "" };
         return Err(format!("expected NAME=VALUE, or five time fields{user} and a command"));
@@ -202,13 +225,35 @@ fn convert(
              a daemon must become a service: remove its `kind` and `restart`",
         );
     } else {
-        node.set("schedule", schedule(&entry.times, variables)?);
+        let times = standard_times(&entry.times, &command)?;
+        if entry.times.contains('~') {
+            note(&format!(
+                "cron picks a random time for `~` whenever it starts; the tree always uses {}",
+                times.join(", ")
+            ));
+        }
+        node.set("schedule", schedule(&times, variables)?);
+    }
+    let is_in_word = !rest[..rest.find('%').unwrap_or(0)].ends_with([' ', '\t']);
+    let is_open = ['"', '\'', '`'].iter().any(|quote| command.matches(*quote).count() % 2 == 1);
+    if input.is_some() && (is_open || (is_in_word && command.contains('+'))) {
+        note(
+            "the command ends at an unescaped `%`, as in cron; if it belongs to the command, as in `date +%F`, write `\\%`",
+        );
     }
     let shell = variables.get("SHELL").copied().unwrap_or("/bin/sh");
+    let script = if input.is_some() { WITH_INPUT } else { WITHOUT_INPUT };
+    let script = match command.contains(">(") && !starts_background_process(&command) {
+        // A shell does not wait for a process substitution. All processes inherit descriptor 9, and `$(...)` waits until it is closed.
+        true => Some(format!("{{ unused=$({{ {script}; }} 9>&1 >&8 8>&-); }} 8>&1")),
+        false => input.is_some().then(|| script.to_owned()),
+    };
     node.set(
         "command",
-        match &input {
-            Some(input) => list(["/bin/sh", "-c", WITH_INPUT, shell, &command, input]),
+        match &script {
+            Some(script) => {
+                list(["/bin/sh", "-c", script, shell, &command].into_iter().chain(input.as_deref()))
+            }
             None => list([shell, "-c", &command]),
         },
     );
@@ -257,20 +302,66 @@ fn starts_background_process(command: &str) -> bool {
     has_ampersand && !names.any(|name| name == "wait")
 }
 
+/// Rewrites the time fields of cronie and supercronic as the expressions of a tree. `seed` decides the value of each `~`.
+fn standard_times(times: &str, seed: &str) -> Result<Vec<String>, String> {
+    let fields: Vec<&str> = times.split(' ').collect();
+    if let Ok(seven) = <[&str; 7]>::try_from(fields.as_slice()) {
+        let expression = Expression::with_seconds(seven)
+            .map_err(|why| format!("cannot read the schedule \"{times}\": {why}"))?;
+        return Ok(expression.to_systemd());
+    }
+    if fields.len() == 6 {
+        return Err(format!(
+            "the schedule \"{times}\" may begin with the second or end with the year; write five fields, or seven with both"
+        ));
+    }
+    if fields.len() != 5 {
+        return Ok(vec![times.to_owned()]);
+    }
+    let random = crc32fast::hash(seed.as_bytes());
+    let rewritten = fields.iter().zip(RANGES).map(|(field, (least, most))| {
+        // cron reads only the first three letters of a name.
+        let mut letters = 0;
+        let short = field.chars().filter(|c| {
+            letters = if c.is_ascii_alphabetic() { letters + 1 } else { 0 };
+            letters <= 3
+        });
+        let short: String = short.collect();
+        let pick = |item: &str| {
+            let (first, last) = item.split_once('~')?;
+            let bound =
+                |text: &str, default: u32| if text.is_empty() { Some(default) } else { text.parse().ok() };
+            let (first, last) = (bound(first, least)?, bound(last, most)?);
+            Some((first + random % last.checked_sub(first)?.checked_add(1)?).to_string())
+        };
+        short
+            .split(',')
+            .map(|item| pick(item).unwrap_or_else(|| item.to_owned()))
+            .collect::<Vec<_>>()
+            .join(",")
+    });
+    Ok(vec![rewritten.collect::<Vec<_>>().join(" ")])
+}
+
 /// Returns the value of `schedule`. `CRON_TZ` and `RANDOM_DELAY` are variables of cronie.
-fn schedule(times: &str, variables: &BTreeMap<&str, &str>) -> Result<String, String> {
+fn schedule(times: &[String], variables: &BTreeMap<&str, &str>) -> Result<String, String> {
     let set = |name| variables.get(name).copied().filter(|value| !value.is_empty());
     let zone = set("CRON_TZ").map(Zone::named).transpose()?;
-    if Calendar::parse(times, zone.as_ref())?.next(0).is_none() {
-        return Err(format!("the schedule \"{times}\" matches no date; comment the line out"));
+    for one in times {
+        if Calendar::parse(one, zone.as_ref())?.next(0).is_none() {
+            return Err(format!("the schedule \"{one}\" matches no date; comment the line out"));
+        }
     }
-    let mut pairs = vec![("at", string(times))];
+    let mut pairs = vec![("at", if let [one] = times { string(one) } else { list(times) })];
     pairs.extend(set("CRON_TZ").map(|zone| ("zone", string(zone))));
     if let Some(delay) = set("RANDOM_DELAY") {
         let minutes: u16 = delay.parse().map_err(|_| "RANDOM_DELAY is not a number of minutes".to_owned())?;
         pairs.push(("spread", string(&format!("{minutes}m"))));
     }
-    Ok(if pairs.len() == 1 { string(times) } else { table(pairs) })
+    Ok(match times {
+        [one] if pairs.len() == 1 => string(one),
+        _ => table(pairs),
+    })
 }
 
 /// Splits the rest of a line into the command and its standard input.

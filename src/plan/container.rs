@@ -313,6 +313,16 @@ impl Container {
     }
 }
 
+/// Makes the wrapper of an enclosed service keep the container's files (`container.keep`).
+pub(crate) fn keep_files(plan: &mut WorkerPlan) {
+    // The wrapper inherits these limits, so its arguments would not show that they have changed.
+    let limits =
+        plan.identity.limits.iter().map(|(resource, soft, hard)| format!("{resource:?}={soft}:{hard}"));
+    let flag = format!("--keep={}", limits.collect::<Vec<_>>().join(","));
+    let starts = std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart);
+    starts.chain(plan.after_stop.first_mut()).for_each(|command| command.insert(2, flag.clone()));
+}
+
 /// Returns how many of the leading arguments after `--` are for `contain` itself: the limits and [`SPEAKS`].
 pub fn own_words(words: &[String]) -> usize {
     words.iter().take_while(|word| word.starts_with(LIMIT) || *word == SPEAKS).count()

@@ -164,28 +164,29 @@ fn a_remark_names_the_file_that_contains_the_key() {
 }
 
 #[test]
-fn an_include_cannot_redefine_a_service_or_include_itself() {
+fn an_included_service_can_be_adjusted_and_a_file_cannot_include_itself() {
     let bed = project();
     let error = |text: &str| import(&bed, text, "docker").expect_err("it is refused").join("\n");
-    let twice = error("include: [more/compose.yaml]\nservices: {extra: {image: other}}\n");
-    assert!(twice.contains("services.extra is defined differently"), "{twice}");
+    let main = "include: [more/compose.yaml]\nservices: {extra: {image: other, shm_size: 1m}}\n";
+    let tree = import(&bed, main, "docker").expect("it is valid").text;
+    assert!(
+        ["image = \"other\"", "--shm-size", "/more/x:/x"].iter().all(|part| tree.contains(part)),
+        "{tree}"
+    );
     let cycle = error("include: [compose.yaml, compose.yaml]\n");
     assert!(cycle.contains("does the file include itself?"), "{cycle}");
 }
 
 #[test]
-fn a_failed_health_check_cannot_stop_a_service_for_good() {
-    let bed = project();
-    let service = |restart: &str| {
-        let text = format!("services:\n  a: {{image: a, restart: {restart}, healthcheck: {{test: ping}}}}\n");
-        import(&bed, &text, "docker").expect("it is valid")
-    };
-    assert!(service("always").text.contains("\nhealth = "));
-    let temporary = service("no");
-    assert!(
-        !temporary.text.contains("\nhealth = ") && temporary.notes[0].what == "services.a.healthcheck",
-        "{temporary:?}"
-    );
+fn neither_a_failed_health_check_nor_a_slow_start_stops_a_service() {
+    for restart in ["always", "no"] {
+        let text = format!(
+            "services:\n  a: {{image: a, restart: {restart}, healthcheck: {{test: ping}}}}\n  \
+             b: {{image: b, depends_on: {{a: {{condition: service_healthy}}}}}}\n"
+        );
+        let tree = import(&project(), &text, "docker").expect("it is valid").text;
+        assert!(tree.contains("action = \"report\"") && tree.contains("within = \"infinity\""), "{tree}");
+    }
 }
 
 #[test]

@@ -112,7 +112,7 @@ echo "$*" | sed 's/ --\(ulimit\|label\)=[^ ]*//g' >> asked
 case $1 in
     run) exec sleep 1000 ;;
     container) echo true ;;
-    network) [ "$2" = create ] ;;
+    network) [ "$2" = create ] || [ "$3" = '--format={{.Id}}' ] ;;
 esac
 "#;
 
@@ -174,11 +174,11 @@ fn a_compose_file_becomes_a_tree_that_runs() {
         asked.find(text).unwrap_or_else(|| panic!("docker was not asked for {text:?}:\n{asked}"))
     };
     let network = at("network create shop_default");
-    let db = at("run --rm --name=shop-db-1 --network=shop_default --network-alias db postgres");
+    let db = at("run --name=shop-db-1 --log-driver=none --network=shop_default --network-alias db postgres");
     at("exec shop-db-1 pg_isready");
     let here = bed.path().display();
     let web = at(&format!(
-        "run --rm --name=shop-web-1 --network=shop_default --publish=8080:80 --volume={here}/www:/www:ro \
+        "run --name=shop-web-1 --log-driver=none --network=shop_default --publish=8080:80 --volume={here}/www:/www:ro \
          --volume=shop_data:/data --env=MODE --network-alias web nginx:1"
     ));
     assert!(network < db && db < web, "{asked}");

@@ -123,6 +123,39 @@ fn an_imported_crontab_runs_its_commands_as_cron_does() {
 }
 
 #[test]
+fn an_imported_job_waits_for_its_process_substitutions() {
+    let mut bed = Bed::new();
+    let job = "@yearly tee >(sleep 1; cat >late)%data";
+    bed.write("mine", &format!("SHELL=/bin/bash\nHOME={}\n{job}\n", bed.path().display()));
+    let (code, _, all) = run(&bed, &["import", "crontab", "mine", "-o", "t.toml"]);
+    assert_eq!(code, Some(0), "{all}");
+    bed.run(&["t.toml"]);
+    bed.wait_until_up();
+    bed.client_ok(&["start", "mine/tee"]);
+    assert_eq!(bed.read("late"), "data\n");
+    bed.stop();
+}
+
+#[test]
+fn import_crontab_reads_the_dialects_of_cronie_and_supercronic() {
+    let bed = Bed::new();
+    for (line, status, expected) in [
+        ("5 */30 * * * * * sync", 0, "schedule = \"*-*-* *:00,30:05\""),
+        ("0 0 3 1 * MON 2190 sync", 0, "at = [\"2190-*-01 03:00:00\", \"Mon 2190-*-* 03:00:00\"]"),
+        ("0 */5 * * * * sync", 78, "write five fields, or seven"),
+        ("-0 3 * January Tues-Thurs -n sync", 0, "schedule = \"0 3 * Jan Tue-Thu\""),
+        ("59~ ~0 * * * sync", 0, "the tree always uses 59 0 * * *"),
+        ("9~1 0 * * * sync", 78, "not a valid minute"),
+        ("0 3 * * * sleep 5", 0, "\"sleep 5\""),
+        ("@daily tar cf $(date +%F).tar .", 0, "ends at an unescaped `%`"),
+    ] {
+        bed.write("jobs", line);
+        let (code, text, all) = run(&bed, &["import", "crontab", "jobs"]);
+        assert!(code == Some(status) && (text + &all).contains(expected), "{line}: {all}");
+    }
+}
+
+#[test]
 fn import_crontab_reads_the_system_format_and_drops_nothing_silently() {
     let bed = Bed::new();
     bed.write(

@@ -224,6 +224,7 @@ class Comparison:
         self.same("healthcheck.disable", check.get("disable", False) or check.get("test") == ["NONE"], bool(self.flag("--no-healthcheck")))
         if not health:
             return self.same("healthcheck", False, bool(check) and not self.is_reported("healthcheck:"))
+        self.same("healthcheck.action", "report", health.get("action"))
         kind, *words = check["test"]
         self.same("healthcheck.test", ["/bin/sh", "-c"] * (kind == "CMD-SHELL") + words, health["exec"])
         for key, own, default in [("interval", "every", "30s"), ("timeout", "timeout", "30s"), ("start_period", "start_after", "0s")]:

@@ -233,5 +233,5 @@ fn a_compose_project_has_its_networks_terminals_and_ports(mut host: Host) {
     );
     assert_eq!(networks.trim(), "shop_back shop_front");
     host.shut_down();
-    assert_eq!(host.sh("$RUNTIME ps --all --quiet"), "");
+    assert_eq!(host.sh("$RUNTIME ps --quiet"), "");
 }

@@ -19,6 +19,20 @@ pub(super) struct Host {
     former_network: Option<File>,
 }
 
+fn start_dockerd(bed: &Bed) -> Child {
+    let mut dockerd = Command::new(repository("tests/beds/docker/run"))
+        .arg(bed.path())
+        .args(["sh", "-c", "echo ready; exec cat"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the script runs");
+    let mut line = String::new();
+    BufReader::new(dockerd.stdout.take().expect("it is piped")).read_line(&mut line).expect("a line");
+    assert_eq!(line, "ready\n", "the Docker Engine did not start");
+    dockerd
+}
+
 impl Host {
     pub fn podman() -> Host {
         let bed = Bed::new();
@@ -28,24 +42,22 @@ impl Host {
 
     pub fn docker() -> Host {
         let bed = Bed::new();
-        let mut dockerd = Command::new(repository("tests/beds/docker/run"))
-            .arg(bed.path())
-            .args(["sh", "-c", "echo ready; exec cat"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("the script runs");
-        let mut line = String::new();
-        BufReader::new(dockerd.stdout.take().expect("it is piped")).read_line(&mut line).expect("a line");
+        let dockerd = start_dockerd(&bed);
         let (client, directory) = (repository("target/beds/docker/usr/bin"), bed.path().display());
         let environment = vec![
             ("PATH", format!("{}:{}", client.display(), std::env::var("PATH").unwrap_or_default())),
             ("DOCKER_HOST", format!("unix://{directory}/docker.sock")),
             ("DOCKER_CONFIG", format!("{directory}/client")),
         ];
-        let host = Host { runtime: "docker", environment, dockerd: Some(dockerd), bed, former_network: None };
-        assert_eq!(line, "ready\n", "the Docker Engine did not start");
-        host.with_root()
+        Host { runtime: "docker", environment, dockerd: Some(dockerd), bed, former_network: None }.with_root()
+    }
+
+    /// Kills the Docker Engine with its containers and its `/run`, as a reboot does, and starts it again. podman has no engine.
+    pub fn restart_engine(&mut self) {
+        if let Some(mut dockerd) = self.dockerd.take() {
+            dockerd.wait().expect("it exits when its input is closed");
+            self.dockerd = Some(start_dockerd(&self.bed));
+        }
     }
 
     /// Makes the directory `root` for images.

@@ -3,5 +3,6 @@
 mod compose;
 mod engines;
 mod host;
+mod over_time;
 mod podman;
 mod volumes;

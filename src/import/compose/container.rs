@@ -120,6 +120,7 @@ impl<'a> Project<'a> {
         let name = self.container_name(service, number);
         let mut pairs =
             vec![("image", string(&image)), ("engine", string(self.runtime)), ("name", string(&name))];
+        pairs.push(("keep", "true".to_owned()));
         pairs.extend(run.network.map(|network| ("network", string(&network))));
         let lists = [("mounts", run.mounts), ("ports", run.ports), ("options", run.options)];
         pairs.extend(

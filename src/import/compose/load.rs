@@ -227,18 +227,20 @@ impl Loader<'_> {
                 node.value = own.cloned().map_or(Value::Null, Value::Text);
             }
         }
+        // A definition that the document already has is merged over the included one.
         for section in merge::SECTIONS {
-            let (Some(ours), Some(theirs)) = (document.peek(section), included.get_mut(section)) else {
+            let (Some(ours), Some(theirs)) = (document.get_mut(section), included.get_mut(section)) else {
                 continue;
             };
-            let ours: BTreeMap<&str, &Yaml> =
-                ours.peek_pairs().iter().map(|(name, node)| (name.as_str(), node)).collect();
+            let mut ours: BTreeMap<&str, &mut Yaml> =
+                ours.pairs_mut().iter_mut().map(|(name, node)| (name.as_str(), node)).collect();
             let Value::Map(theirs) = &mut theirs.value else { continue };
-            for (name, node) in theirs.extract_if(.., |(name, _)| ours.contains_key(name.as_str())) {
-                if *ours[name.as_str()] != node {
-                    let why =
-                        format!("{section}.{name} is defined differently in an included file and outside it");
-                    self.report.error(node.place, why);
+            let shared: Vec<_> =
+                theirs.extract_if(.., |(name, _)| ours.contains_key(name.as_str())).collect();
+            for (name, mut base) in shared {
+                if let Some(own) = ours.remove(name.as_str()).filter(|own| **own != base) {
+                    merge::overlay_onto(&mut base, std::mem::take(own), &[section, name.as_str()]);
+                    *own = base;
                 }
             }
         }

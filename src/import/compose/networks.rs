@@ -14,6 +14,10 @@ impl<'a> Project<'a> {
         let yaml = service.yaml;
         if let Some(mode) = yaml.text_of("network_mode") {
             run.network = Some(self.namespace_mode(mode));
+            if mode.starts_with("service:") || mode.starts_with("container:") {
+                let why = "when that container exits, this service fails and its `restart` applies, whereas Compose leaves it running without a network";
+                self.report.note(yaml.place, &format!("{}.network_mode", service.path), why);
+            }
             return;
         }
         let listed = yaml.get("networks").into_iter().flat_map(Yaml::pairs);

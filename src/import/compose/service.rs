@@ -138,9 +138,9 @@ impl<'a> Project<'a> {
                 self.report.note(profiles.place, &what, NO_AUTOSTART_NOTE);
             }
         }
-        let is_restarted = self.convert_restart(service, node);
+        self.convert_restart(service, node);
         self.convert_stop(service, node);
-        self.convert_health(service, is_restarted, node);
+        self.convert_health(service, node);
         if let Some(deploy) = yaml.get("deploy") {
             SWARM_KEYS
                 .iter()
@@ -276,8 +276,7 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// Sets the restart type, and returns whether woodward would restart the service if it became unhealthy.
-    fn convert_restart(&mut self, service: &Service<'a>, node: &mut Node) -> bool {
+    fn convert_restart(&mut self, service: &Service<'a>, node: &mut Node) {
         let policy = self.restart_policy(service);
         let is_oneshot = self.awaited.contains(&(service.name, Condition::Completed));
         match policy {
@@ -296,7 +295,6 @@ impl<'a> Project<'a> {
             }
             _ => {}
         }
-        policy != Restart::No && !is_oneshot
     }
 
     fn convert_stop(&mut self, service: &Service<'a>, node: &mut Node) {
@@ -312,7 +310,7 @@ impl<'a> Project<'a> {
 
     /// Returns the duration for `key`. `context` begins the message of an error.
     fn duration(&mut self, mapping: &Yaml, context: &str, key: &str) -> Option<Duration> {
-        // The bound keeps the interval from overflowing when it is multiplied by the retries.
+        // The bound keeps a deadline from overflowing.
         let time =
             words::duration(mapping.text_of(key)?).filter(|time| u32::try_from(time.as_secs()).is_ok());
         if time.is_none() {
@@ -322,9 +320,9 @@ impl<'a> Project<'a> {
         time
     }
 
-    fn convert_health(&mut self, service: &Service<'a>, is_restarted: bool, node: &mut Node) {
-        let is_awaited = self.awaited.contains(&(service.name, Condition::Healthy))
-            && !self.awaited.contains(&(service.name, Condition::Completed));
+    fn convert_health(&mut self, service: &Service<'a>, node: &mut Node) {
+        let is_oneshot = self.awaited.contains(&(service.name, Condition::Completed));
+        let is_awaited = self.awaited.contains(&(service.name, Condition::Healthy)) && !is_oneshot;
         let path = format!("{}.healthcheck", service.path);
         let check = service.yaml.get("healthcheck");
         let Some((check, probe)) = check.and_then(|check| Some((check, self.probe(check, &path)?))) else {
@@ -344,21 +342,23 @@ impl<'a> Project<'a> {
         let misses = retries.filter(|retries| *retries > 0).unwrap_or(3).min(1000);
         let show = |time: Duration| string(&durations::show(time));
         if is_awaited {
-            let within = (start_after + every * misses).max(Duration::from_secs(60));
-            node.set("ready", table([("exec", list(&probe)), ("within", show(within))]));
+            // Compose never kills a service for starting slowly.
+            node.set("ready", table([("exec", list(&probe)), ("within", string("infinity"))]));
         }
-        if !is_restarted {
+        if is_oneshot {
             check.consume();
-            let used = if is_awaited { "is only the readiness probe" } else { "is not run" };
-            let why =
-                format!("the check {used}, because a failure would stop a service that is never restarted");
-            return self.report.note(check.place, &path, &why);
+            return self.report.note(
+                check.place,
+                &path,
+                "the check is not run, because the service is a one-shot",
+            );
         }
         let mut health = vec![
             ("exec", list(&probe)),
             ("every", show(every)),
             ("timeout", show(timeout)),
             ("misses", misses.to_string()),
+            ("action", string("report")),
         ];
         if !start_after.is_zero() {
             health.push(("start_after", show(start_after)));
@@ -370,8 +370,6 @@ impl<'a> Project<'a> {
             "start_interval",
             "woodward chooses the interval of its readiness probes",
         );
-        let why = "woodward restarts a service that fails its health check, whereas Compose only marks it as unhealthy";
-        self.report.note(super::yaml::Place::default(), "health checks", why);
     }
 
     /// Returns the command of a health check, unless it is disabled or has none.

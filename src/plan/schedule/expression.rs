@@ -97,6 +97,19 @@ impl Expression {
         })
     }
 
+    /// Parses the seven fields of supercronic, which begin with the second and end with the year.
+    #[cfg(feature = "full")]
+    pub(crate) fn with_seconds(fields: [&str; 7]) -> Result<Expression, String> {
+        let [second, minute, hour, day, month, weekday, year] =
+            fields.map(|field| if field == "?" { "*" } else { field });
+        Ok(Expression {
+            seconds: parse_list(second, SECOND, "-", false)?,
+            years: if year == "*" { None } else { Some(parse_list(year, YEAR, "-", false)?) },
+            either_day: day != "*" && weekday != "*",
+            ..Expression::cron([minute, hour, day, month, weekday])?
+        })
+    }
+
     fn systemd(mut words: &[&str]) -> Result<Expression, String> {
         if words.is_empty() {
             return Err("it is empty".to_owned());

@@ -19,6 +19,8 @@ mod tests;
 use std::time::Duration;
 
 pub(crate) use calendar::{Calendar, Zone};
+#[cfg(feature = "full")]
+pub(crate) use expression::Expression;
 
 use crate::util::values::{durations, quantities};
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Container, OWNER_LABEL, bundle, is_monitor, owner_id, with_retries};
+use super::{Container, OWNER_LABEL, bundle, is_monitor, owner_ids, with_retries};
 use crate::os::sidecar;
 use crate::plan::container::Engine;
 use crate::util::report::Failure;
@@ -40,9 +40,7 @@ impl Container {
     /// Removes what is left of the container, including the runtime's record of it. This implements `--end`.
     pub(super) async fn clean_up(&self) -> Result<(), Failure> {
         let group = sidecar::lent();
-        // If no cgroup could be delegated, the container was labeled with the owner ID that needs no cgroup.
-        let mut names = vec![owner_id(group.as_deref()), owner_id(None)];
-        names.retain(|name| !name.is_empty());
+        let names = owner_ids(group.as_deref());
         let found = match self.is_removable(&names).await {
             // A runtime that is not installed cannot have started anything.
             Err(_) if !self.is_runtime_installed() => Ok(None),
@@ -50,7 +48,11 @@ impl Container {
             found => found,
         };
         if found == Ok(Some(true)) {
-            self.remove().await?;
+            let is_kept = self.keep.is_some()
+                && self.put_away().await.map_err(|why| self.failure("keep the files of", &why))?;
+            if !is_kept {
+                self.remove().await?;
+            }
         }
         if self.engine.is_runtime() {
             let _ = fs::remove_dir_all(bundle::directory(&self.name));

@@ -20,14 +20,15 @@ impl Container {
         if notifies || std::env::var_os("WATCHDOG_USEC").is_some() {
             own.extend(notify_socket_options());
         }
-        own.push(format!("--label={OWNER_LABEL}={}", owner_id(group)));
+        own.push(format!("--label={OWNER_LABEL}={}", owner_id(group.filter(|_| !self.is_reused()))));
         let given = RunArguments::parse(words);
         let words = words.iter().cloned();
         if self.engine.is_runtime() {
             return bundle::create(self.engine, &self.name, group, own.into_iter().chain(words));
         }
         own.push(format!("--label={START_LABEL}={}", *START_ID));
-        own.extend(["--rm".to_owned(), format!("--name={}", self.name)]);
+        own.extend(self.keep.is_none().then(|| "--rm".to_owned()));
+        own.push(format!("--name={}", self.name));
         let is_given = |option: &String| {
             given.values("--ulimit").any(|limit| limit.split('=').next() == option.split('=').nth(1))
         };

@@ -21,6 +21,7 @@ mod bundle;
 mod cleanup;
 mod command;
 mod images;
+mod keep;
 mod memory;
 mod networks;
 mod signals;
@@ -84,6 +85,9 @@ pub struct Args {
     /// Connect the command to the terminal
     #[arg(long, requires = "exec")]
     tty: bool,
+    /// Keep the container's files for as long as its arguments and this text stay the same
+    #[arg(long, value_name = "TEXT")]
+    keep: Option<String>,
     /// Name of the container [default: derived from the service's path]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -116,7 +120,7 @@ pub fn run(args: Args) -> ExitCode {
     };
     let has_tty =
         !args.exec && RunArguments::parse(&args.words[own_words(&args.words)..]).is_on("--tty", "-t");
-    let container = Container { engine: args.engine, name, has_tty };
+    let container = Container { engine: args.engine, name, has_tty, keep: args.keep };
     if args.exec {
         let is_starting = match args.engine {
             Engine::Docker => args.early && !container.is_running(),
@@ -179,6 +183,8 @@ struct Container {
     name: String,
     /// Whether the container has a terminal (`--tty`).
     has_tty: bool,
+    /// Set if the container's files are kept. The text stands for the configuration that is not among the arguments.
+    keep: Option<String>,
 }
 
 impl Container {
@@ -263,6 +269,12 @@ fn owner_id(group: Option<&str>) -> String {
         Some(group) => group.to_owned(),
         None => std::env::var("WOODWARD_PATH").unwrap_or_default(),
     }
+}
+
+/// Returns the IDs that this service may have given its container. The second one is used if no cgroup could be delegated, and
+/// for a container that outlasts the cgroup.
+fn owner_ids(group: Option<&str>) -> Vec<String> {
+    [owner_id(group), owner_id(None)].into_iter().filter(|id| !id.is_empty()).collect()
 }
 
 /// Decodes a runtime's exit code. Like shells, runtimes report death by a signal as 128 plus its number.

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use tokio::sync::mpsc;
 
 use super::{
-    Container, EXIT_NOT_STARTED, POLL_INTERVAL, RUNTIME_TIMEOUT, START_ID, START_LABEL, bundle,
+    Container, EXIT_NOT_STARTED, OWNER_LABEL, POLL_INTERVAL, RUNTIME_TIMEOUT, START_ID, START_LABEL, bundle,
     decode_exit_code, is_monitor, label, networks, owner_id,
 };
 use crate::os::sidecar::{self, Running};
@@ -38,24 +38,32 @@ enum StartOutcome {
 
 impl Container {
     /// Returns `words` with named volumes, or how this process exits if the container is not to be started. Pulling an image can
-    /// take long, so a request to stop interrupts it. Other signals are kept in `early`.
+    /// take long, so a request to stop interrupts it. Other signals are kept in `early`. The flag is set if an existing container
+    /// is to be started again.
     pub(super) async fn prepare(
         &self,
         words: &[String],
+        group: Option<&str>,
         signals: &mut mpsc::UnboundedReceiver<Signal>,
         early: &mut VecDeque<Signal>,
-    ) -> ControlFlow<UnitExit, Vec<String>> {
+    ) -> ControlFlow<UnitExit, (Vec<String>, bool)> {
         // A runtime that is not installed is reported by the attempt to start it.
         if self.engine.is_runtime() || !self.is_runtime_installed() {
-            return ControlFlow::Continue(words.to_vec());
+            return ControlFlow::Continue((words.to_vec(), false));
         }
         let (own, arguments) = words.split_at(own_words(words));
-        let named = self.with_named_volumes(arguments);
+        let named = async {
+            let arguments = self.with_named_volumes(arguments).await?;
+            match self.keep {
+                Some(_) => self.resume(own, &arguments, group).await,
+                None => Ok((arguments, false)),
+            }
+        };
         tokio::pin!(named);
         loop {
             tokio::select! {
                 named = &mut named => return match named {
-                    Ok(arguments) => ControlFlow::Continue([own, &arguments].concat()),
+                    Ok((arguments, is_resumed)) => ControlFlow::Continue(([own, &arguments].concat(), is_resumed)),
                     Err(why) => {
                         print_stderr(self.failure("start", &why));
                         ControlFlow::Break(UnitExit::Code(EXIT_NOT_STARTED))
@@ -120,6 +128,10 @@ impl Container {
             let hint = "stop that container, or set another `name` in `container`";
             return Err(self.failure("start", why).hint(hint));
         }
+        // The start has failed for another reason, because `resume` has removed any outdated container.
+        if self.keep.is_some() && self.kept_checksum().await != Ok(None) {
+            return Ok(false);
+        }
         print_stderr(format_args!(
             "removing the container {} left by an earlier start or by another program",
             self.name
@@ -141,7 +153,12 @@ impl Container {
     ) -> Result<StartOutcome, Failure> {
         let pid = Pid::from_raw(engine.pid());
         let running = async {
-            let query = self.running_query(&format!("eq {} \"{}\"", label(START_LABEL), *START_ID));
+            // A reused container has the labels of its first start, and `resume` has stopped it.
+            let (name, value) = match self.is_reused() {
+                true => (OWNER_LABEL, owner_id(None)),
+                false => (START_LABEL, START_ID.to_string()),
+            };
+            let query = self.running_query(&format!("eq {} {value:?}", label(name)));
             while !self.stays_attached()
                 || !sidecar::asked(&query).await.is_ok_and(|output| output.trim() == "true")
             {
@@ -226,7 +243,7 @@ mod tests {
     #[tokio::test]
     async fn a_stop_during_an_oci_start_is_not_treated_as_a_failure() {
         for engine in [Engine::Crun, Engine::Runc] {
-            let container = Container { engine, name: "t.web".to_owned(), has_tty: false };
+            let container = Container { engine, name: "t.web".to_owned(), has_tty: false, keep: None };
             // This process ignores SIGTERM.
             let command = ["sh", "-c", "trap '' TERM; while :; do sleep 1; done"].map(str::to_owned);
             let mut running = Running::like_this_one(&command).unwrap();

@@ -16,7 +16,10 @@ use crate::os::container::{announce, name_wrapper};
 use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::container::{Engine, own_words};
 use crate::tools::systemd::attend::UnitExit;
-use crate::util::report::{Code, Failure};
+use crate::util::report::{Code, Failure, print_stderr};
+
+/// How long a container that has lost its network may take to stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Container {
     /// Starts the container, forwards signals to it, and returns how it exited.
@@ -51,14 +54,21 @@ impl Container {
             .map_err(|e| failed("wait for the container runtime's processes", e.into()))?;
         let group = sidecar::lend();
         let mut early = VecDeque::new();
-        let words = match self.prepare(words, &mut signals, &mut early).await {
-            ControlFlow::Continue(words) => words,
+        let (words, is_resumed) = match self.prepare(words, group.as_deref(), &mut signals, &mut early).await
+        {
+            ControlFlow::Continue(prepared) => prepared,
             ControlFlow::Break(end) => return Ok(end),
         };
-        let command =
-            self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?;
+        let run = RunArguments::parse(&words[own_words(&words)..]);
+        let has_input = run.is_on("--interactive", "-i");
+        let command = match is_resumed {
+            true => self.runtime_command(&["start", "--attach", &format!("--interactive={has_input}")]),
+            false => {
+                self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?
+            }
+        };
         let command = with_sockets(command);
-        if self.has_tty && RunArguments::parse(&words[own_words(&words)..]).is_on("--interactive", "-i") {
+        if self.has_tty && has_input {
             terminal::relay_input().map_err(|e| failed("create a terminal", e))?;
         }
         let process = match self.start(&command, group.as_deref(), &mut signals, &mut early).await? {
@@ -77,6 +87,9 @@ impl Container {
         let target = self.signal_target(process);
         tokio::pin!(target);
         let mut known = None;
+        let (lost, overdue) = (self.network_lost(&run), tokio::time::sleep(STOP_TIMEOUT));
+        tokio::pin!(lost, overdue);
+        let mut is_cut_off = false;
         loop {
             tokio::select! {
                 biased;
@@ -87,6 +100,13 @@ impl Container {
                     }
                 }
                 () = ended.ended() => break,
+                other = &mut lost, if !is_cut_off => {
+                    print_stderr(format_args!("stopping the container {}, because it shares the network of {other}, which has exited", self.name));
+                    is_cut_off = true;
+                    early.push_back(Signal::SIGTERM);
+                    overdue.as_mut().reset(tokio::time::Instant::now() + STOP_TIMEOUT);
+                }
+                () = &mut overdue, if is_cut_off => break,
                 answer = &mut target, if known.is_none() => known = Some(answer),
                 Some(signal) = next_signal(&mut early, &mut signals) => {
                     if known.is_none() {
@@ -96,6 +116,9 @@ impl Container {
                     self.forward_signal(signal, first, stop).await;
                 }
             }
+        }
+        if is_cut_off {
+            return Ok(UnitExit::Code(1));
         }
         Ok(match waitpid(Pid::from_raw(process), None) {
             Ok(WaitStatus::Exited(_, code)) => decode_exit_code(code),

@@ -135,14 +135,14 @@ impl Container {
         }
     }
 
-    async fn query(&self, arguments: &[&str]) -> Result<String, String> {
+    pub(super) async fn query(&self, arguments: &[&str]) -> Result<String, String> {
         let arguments = arguments.iter().map(|argument| (*argument).to_owned());
         sidecar::asked(&self.runtime_program().into_iter().chain(arguments).collect::<Vec<_>>()).await
     }
 }
 
 /// Waits for a pull, and keeps the service manager from counting it toward the start timeout.
-async fn announcing_pull<T>(image: &str, pull: impl Future<Output = T>) -> T {
+pub(super) async fn announcing_pull<T>(image: &str, pull: impl Future<Output = T>) -> T {
     /// The time that systemd is to allow after each message. woodward allows the service's `ready.within` instead.
     const EXTENSION: Duration = Duration::from_secs(60);
     let Some(manager) = Manager::find() else { return pull.await };
@@ -158,7 +158,7 @@ async fn announcing_pull<T>(image: &str, pull: impl Future<Output = T>) -> T {
     }
 }
 
-fn is_unknown_image(error: &str) -> bool {
+pub(super) fn is_unknown_image(error: &str) -> bool {
     let error = error.to_lowercase();
     ["no such image", "image not known", "failed to find image", "unsupported transport"]
         .iter()
@@ -238,6 +238,18 @@ impl RunArguments {
     pub(super) fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
         let named = self.options.iter().filter(move |option| option.name == name);
         named.map(|option| option.value.as_deref().unwrap_or_default())
+    }
+
+    pub(super) fn image(&self) -> &str {
+        self.rest.first().map_or("", String::as_str)
+    }
+
+    /// Replaces the image with one that is never pulled.
+    pub(super) fn use_local_image(&mut self, image: String) {
+        self.options.push(RunOption::new("--pull", Some("never")));
+        if let Some(first) = self.rest.first_mut() {
+            *first = image;
+        }
     }
 
     fn last(&self, name: &'static str) -> Option<&str> {

@@ -61,6 +61,14 @@ pub const CONTAINER: &[Key] = &[
         .sample("true")
         .beside("image = 'absent', engine = 'podman'"),
     key(
+        "keep",
+        Kind::Boolean,
+        "false",
+        "Keep the container's files until its image or configuration changes.",
+    )
+    .sample("true")
+    .beside("image = 'absent', engine = 'podman'"),
+    key(
         "options",
         Kind::Strings,
         "",

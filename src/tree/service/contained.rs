@@ -188,6 +188,22 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
     }
     let inner = |outer: &str, key: &str| settings.table(outer).and_then(|table| table.span(key));
+    if table.boolean("keep") {
+        if table.get("rootfs").is_some() {
+            refuse(
+                at("keep"),
+                "`keep` requires `image`",
+                "remove `keep`; changes to a `rootfs` are always kept",
+            );
+        }
+        for span in [inner("ready", "notify"), inner("health", "watchdog")].into_iter().flatten() {
+            refuse(
+                span,
+                "a container with `keep` cannot use the notify socket",
+                "use another probe, or remove `keep`",
+            );
+        }
+    }
     let kill = settings.table("stop").and_then(|table| table.keyword("kill"));
     if let (Some(span), Some("group" | "process")) = (inner("stop", "kill"), kill) {
         let hint = "leave it out: the signal goes to the container's first process, and the others are killed when it exits";

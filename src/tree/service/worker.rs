@@ -90,6 +90,9 @@ pub fn worker(
     let mut plan = build_plan(reader, &settings, path.clone(), oneshot, engines, own.span);
     if let Some((container, _)) = &contained {
         container.enclose(&mut plan);
+        if settings.table("container").is_some_and(|table| table.boolean("keep")) {
+            crate::plan::container::keep_files(&mut plan);
+        }
         if mode != Mode::Template {
             contained::advise(reader.report(), &settings, &plan);
         }
