@@ -255,9 +255,9 @@ def daemon(side: Side) -> None:
     for options in ("-c missing.conf", "-c supervisord.conf -e loud", "-c supervisord.conf -u no-such-user", "-x", "-v"):
         side.note(f"supervisord {options}: {side.call('supervisord', *options.split()).returncode}")
 
-    # The options override the file. After -d, the real supervisord could not read a relative path again.
-    file = f"{directory}/supervisord.conf"
-    side.start("-c", file, "-j", "other.pid", "-l", "other.log", "-e", "warn", "-s", "-d", "work", "-m", "027", pid_file="other.pid")
+    # The options override the file. After -d, the real supervisord would not find relative paths again at a SIGHUP.
+    paths = [f"-c{directory}/supervisord.conf", f"-j{directory}/other.pid", f"-l{directory}/other.log", f"-d{directory}/work"]
+    side.start(*paths, "-e", "warn", "-s", "-m", "027", pid_file="other.pid")
     side.note([(name, (directory / name).exists()) for name in ("other.log", "daemon.log", "daemon.pid")])
     side.note(f"socket: {(directory / 'supervisor.sock').is_socket()}, PID: {int(side.control('pid')) == side.pid}")
     for line, text in (("web", "out of web\n\n"), ("web stderr", "error of web\n\n"), ("-4 web", "web\n\n")):
