@@ -32,6 +32,13 @@ impl Container {
         group: Option<&str>,
     ) -> Result<(Vec<String>, bool), String> {
         let mut run = RunArguments::parse(arguments);
+        // podman would start a stopped container as part of this service.
+        if let Some(other) = network_owner(&run)
+            && self.query(&["container", "inspect", "--format={{.State.Running}}", other]).await?.trim()
+                != "true"
+        {
+            return Err(format!("it shares the network of {other}, which is not running"));
+        }
         let checksum = self.checksum(own, &run).await?;
         let is_ours = self.is_removable(&owner_ids(group)).await? == Some(true);
         let mut added = vec![format!("--label={KEEP_LABEL}={checksum}")];
@@ -145,8 +152,7 @@ impl Container {
 
     /// Resolves when the container whose network this one shares has exited, and returns its name. Its next run has a new network.
     pub(super) async fn network_lost(&self, run: &RunArguments) -> String {
-        let other = run.values("--network").find_map(|mode| mode.strip_prefix("container:"));
-        if let Some(other) = other.filter(|_| self.keep.is_some()) {
+        if let Some(other) = network_owner(run).filter(|_| self.keep.is_some()) {
             let exit = async {
                 if self.engine == Engine::Docker {
                     return self.query(&["wait", other]).await.ok().map(drop);
@@ -165,4 +171,9 @@ impl Container {
         }
         std::future::pending().await
     }
+}
+
+/// Returns the name of the container whose network is shared.
+fn network_owner(run: &RunArguments) -> Option<&str> {
+    run.values("--network").find_map(|mode| mode.strip_prefix("container:"))
 }
