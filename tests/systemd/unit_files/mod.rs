@@ -1,6 +1,7 @@
 //! Tests of reading, linting and importing unit files.
 
 mod back;
+mod behaviour;
 mod consumed;
 mod fates;
 

@@ -231,11 +231,15 @@ impl<'g> Activation<'g> {
             let Some(other) = services.get_mut(&user) else { continue };
             other.lines.push(("before_start".to_owned(), command));
             // systemd gives up when a required one-shot fails, but a tree retries a failed hook.
-            let retried = is_required && !self.jobs.contains(&user);
+            let difference = match (self.jobs.contains(&user), is_required) {
+                (true, _) => "",
+                (false, false) => "; the start timeout includes it",
+                (false, true) => "; the start timeout includes it, and a failed hook is retried",
+            };
             other.ledger.remarks.push(format!(
-                "{} runs before each start, so it became the `before_start` hook, which must finish within the start timeout{}",
+                "{} runs before each start, so it became the `before_start` hook{}",
                 self.graph.name(step),
-                if retried { "; a failed hook is retried like any failed start" } else { "" }
+                difference
             ));
             hooks.insert(step);
         }

@@ -68,6 +68,11 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
                 ledger.remarks.push(format!("{}={}: {text}", edge.key, edge.name));
                 continue;
             }
+            "After" | "Before" if edge.to.is_none() && !is_generated => {
+                let text = "that unit was not found on this host, so the line has no effect";
+                ledger.remarks.push(format!("{}={}: {text}", edge.key, edge.name));
+                continue;
+            }
             _ => "that unit is not part of this tree",
         };
         let mut left = Left::of_unit(graph.name(at), edge.key, why);

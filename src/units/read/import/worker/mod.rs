@@ -243,7 +243,7 @@ impl<'s> ServiceImporter<'s> {
             "no" if follows => "transient",
             "no" => "temporary",
             "always" => "permanent",
-            "on-failure" => "transient",
+            "on-failure" | "on-abnormal" => "transient",
             other => {
                 let (word, nearest) = match other {
                     "on-success" => ("permanent", "always"),
@@ -341,7 +341,12 @@ impl<'s> ServiceImporter<'s> {
     fn import_exit_statuses(&mut self, service: &Service, word: &str) {
         let mut success = self.take_parsed_words("SuccessExitStatus", values::status);
         let mut force = self.take_parsed_words("RestartForceExitStatus", values::status);
-        let prevent = self.take_parsed_words("RestartPreventExitStatus", values::status);
+        let mut prevent = self.take_parsed_words("RestartPreventExitStatus", values::status);
+        if service.restart == "on-abnormal" {
+            // Only a signal or a timeout restarts such a service.
+            let codes = (1..=255).map(Status::Code);
+            prevent.extend(codes.filter(|code| !success.contains(code) && !force.contains(code)));
+        }
         let clean: Vec<Status> = CLEAN_SIGNALS.iter().copied().map(Status::Signal).collect();
         if service.kind != "oneshot"
             && word == "transient"

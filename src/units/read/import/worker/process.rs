@@ -59,6 +59,14 @@ impl ServiceImporter<'_> {
         if !limits.is_empty() {
             self.set("limits", table(limits));
         }
+        if self.unit().loaded.last("Service", "RuntimeDirectoryMode").is_some_and(|line| line.value == "0755")
+        {
+            self.note("RuntimeDirectoryMode", "this is the default");
+        }
+        let hooks = ["ExecStartPre", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"];
+        if hooks.iter().all(|key| self.unit().loaded.many("Service", key).is_empty()) {
+            self.note("PermissionsStartOnly", "the service has no other command that this would apply to");
+        }
         let mut directories = Vec::new();
         for (key, root, _) in DIRECTORIES {
             for line in self.unit().loaded.many("Service", key).into_iter().filter(|a| a.value.contains(':'))
