@@ -31,6 +31,8 @@ pub(super) struct Change<'m> {
     last: Vec<Supervised>,
     /// The units that start again because they had been parked.
     parked: BTreeSet<String>,
+    /// The units that were inactive before the change, and had not crashed.
+    idle: BTreeSet<String>,
 }
 
 /// The predicted effect on one unit, as a row of the report.
@@ -50,7 +52,8 @@ impl<'m> Change<'m> {
         start: Option<String>,
     ) -> Result<Change<'m>, Failure> {
         let names: BTreeSet<&str> = old.iter().chain(new).map(|(name, _)| *name).collect();
-        let UnitStates { active, mut marked, mut parked, instances } = query_unit_states(manager, &names)?;
+        let UnitStates { active, mut marked, mut parked, idle, instances } =
+            query_unit_states(manager, &names)?;
         let [old, new] = [old, new].map(|files| Model::of(files.iter().copied(), &instances));
         let outdated = environment_files::outdated(manager, &new, &active)?;
         marked.extend(outdated.iter().cloned());
@@ -81,7 +84,7 @@ impl<'m> Change<'m> {
                 list.extend(Supervised::find(manager, name, old, new)?);
             }
         }
-        Ok(Change { manager, forecast, first, last, parked })
+        Ok(Change { manager, forecast, first, last, parked, idle })
     }
 
     /// Formats the prediction as a table or as JSON.
@@ -139,7 +142,13 @@ impl<'m> Change<'m> {
         }
         let (starts, restarts) = (self.forecast.of(What::Start), self.forecast.of(What::Restart));
         self.enqueue_jobs(&starts).map_err(|failure| failure.hint(recovery_hint(&starts)))?;
-        startup::wait_until_up(self.manager, &[starts, restarts].concat(), wait)?;
+        let mut watched = [starts, restarts].concat();
+        if !watched.is_empty() {
+            // A changed service that was waiting for a failed sibling starts as soon as the sibling is up.
+            watched
+                .extend(self.forecast.of(What::Reread).into_iter().filter(|unit| self.idle.contains(*unit)));
+        }
+        startup::wait_until_up(self.manager, &watched, wait)?;
         deploy(&self.last, wait)
     }
 
@@ -214,6 +223,8 @@ struct UnitStates {
     marked: BTreeSet<String>,
     /// The units that have failed after automatic restarts.
     parked: BTreeSet<String>,
+    /// The units that are inactive and have not been restarted automatically.
+    idle: BTreeSet<String>,
     /// The loaded instances of template units.
     instances: BTreeSet<String>,
 }
@@ -234,6 +245,7 @@ fn query_unit_states(manager: &Manager, names: &BTreeSet<&str>) -> Result<UnitSt
         for (set, is_member) in [
             (&mut states.instances, !names.contains(unit.get("Id"))),
             (&mut states.active, is_active),
+            (&mut states.idle, unit.get("ActiveState") == "inactive" && unit.get("NRestarts") == "0"),
             (&mut states.marked, is_active && unit.get("Markers").contains("needs-restart")),
             (
                 &mut states.parked,
