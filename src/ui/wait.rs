@@ -46,8 +46,9 @@ pub(crate) struct Timeout {
 #[derive(Clone)]
 enum Subject {
     Text(String),
-    /// A text that applies unless a busy service of the daemon at this socket delays an operation.
-    TextOrBusy(String, PathBuf),
+    /// A text that applies unless a busy service of the daemon at this socket delays an operation. The last field
+    /// is the service that is known to delay this command, or is empty.
+    TextOrBusy(String, PathBuf, String),
     Paths(PathBuf, Vec<String>),
 }
 
@@ -96,16 +97,17 @@ impl WaitMonitor {
     pub(crate) fn waiting_for(&self, text: impl Into<String>) {
         let mut subject = self.subject.locked();
         *subject = Some(match subject.take() {
-            Some(Subject::TextOrBusy(_, socket)) => Subject::TextOrBusy(text.into(), socket),
+            Some(Subject::TextOrBusy(_, socket, known)) => Subject::TextOrBusy(text.into(), socket, known),
             _ => Subject::Text(text.into()),
         });
     }
 
     /// Makes a busy service of this daemon that delays an operation take precedence over [`WaitMonitor::waiting_for`].
-    pub(crate) fn look_for_busy_services(&self, socket: &Path) {
+    /// Other services may delay other operations, so the service `known` is named first.
+    pub(crate) fn look_for_busy_services(&self, socket: &Path, known: &str) {
         let mut subject = self.subject.locked();
-        if let Some(Subject::Text(text)) = &*subject {
-            *subject = Some(Subject::TextOrBusy(text.clone(), socket.to_owned()));
+        if let Some(Subject::Text(text) | Subject::TextOrBusy(text, ..)) = &*subject {
+            *subject = Some(Subject::TextOrBusy(text.clone(), socket.to_owned(), known.to_owned()));
         }
     }
 }
@@ -191,8 +193,10 @@ impl Subject {
     fn describe(&self) -> String {
         match self {
             Subject::Text(text) => text.clone(),
-            Subject::TextOrBusy(text, socket) => {
-                status(socket).and_then(|rows| describe_delay(rows.iter())).unwrap_or_else(|| text.clone())
+            Subject::TextOrBusy(text, socket, known) => {
+                let rows = status(socket).unwrap_or_default();
+                let known_first = rows.iter().filter(|row| row.path == *known).chain(&rows);
+                describe_delay(known_first).unwrap_or_else(|| text.clone())
             }
             Subject::Paths(socket, paths) => match status(socket) {
                 Some(rows) => printable(&describe_cause(&rows, paths)).into_owned(),
@@ -226,7 +230,9 @@ fn describe_cause(rows: &[Row], paths: &[String]) -> String {
     });
     let is_in_tree =
         |row: &&Row| paths.iter().any(|path| path.split('/').next() == row.path.split('/').next());
-    cause.or_else(|| describe_delay(rows.iter().filter(is_in_tree))).unwrap_or_else(|| match paths.first() {
+    // Other services of the tree may be delaying other operations.
+    let meant_first = rows.iter().filter(is_meant).chain(rows).filter(is_in_tree);
+    cause.or_else(|| describe_delay(meant_first)).unwrap_or_else(|| match paths.first() {
         Some(path) => format!("the operation on {path} to finish"),
         None => "the operation to finish".to_owned(),
     })

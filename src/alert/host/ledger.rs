@@ -124,7 +124,8 @@ impl Ledger {
         // Among equals the news come first, so that a long list cannot push them out of a message.
         items.sort_by_key(|item| {
             let is_active = item.problem.phase == Phase::Active;
-            Reverse((item.severity(), is_active, item.is_news(), item.problem.opened))
+            let problem = &item.problem;
+            Reverse((item.severity(), is_active, item.is_news(), problem.label.severity, problem.opened))
         });
         Some(items)
     }

@@ -18,7 +18,7 @@ use crate::os::clock;
 use crate::record::format::{is_within, parent};
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::State;
-use crate::ui::progress::ProgressPrinter;
+use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::Style;
 use crate::ui::wait::{self, Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
@@ -204,6 +204,11 @@ fn send_one(
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
         let printed = printer.step(&step, clock::wall());
         wait::print(&if args.json { format!("{text}\n") } else { printed });
+        if let Step::Fact(fact) = &step
+            && is_about_busy(fact)
+        {
+            wait.waiting_for_paths(&endpoint.socket, vec![path.to_owned(), fact.path.clone()]);
+        }
         if let Step::Plan { goes_along, .. } = step {
             wait.waiting_for_paths(&endpoint.socket, [&[path.to_owned()], &goes_along[..]].concat());
             along = goes_along;

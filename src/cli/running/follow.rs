@@ -116,7 +116,7 @@ impl<'a> Follower<'a> {
                 self.style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
             }
             Step::Fact(fact) if is_about_busy(&fact) => {
-                self.wait.look_for_busy_services(&self.endpoint.socket);
+                self.wait.look_for_busy_services(&self.endpoint.socket, &fact.path);
                 let open = self.close_line();
                 self.style.for_locale(&format!("{open}{}  {}\n", fact.path, printable(&fact.text)))
             }

@@ -42,7 +42,7 @@ impl Fault {
             _ if is_failure => "ended",
             _ if row.job_miss().is_some() => "job_missed",
             _ if row.schedule().is_some() => "job_skipped",
-            State::Up if !restarts_often => "sick",
+            State::Up | State::Starting if !restarts_often => "sick",
             // The restarts are due to a sibling or a dependency.
             _ if reason.starts_with("restarted with ") || reason.starts_with("exited when ") => return None,
             _ => CRASH_LOOP,

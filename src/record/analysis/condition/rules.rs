@@ -117,10 +117,13 @@ impl<'a> Forest<'a> {
                 .or_else(|| lost_provider(row))
                 .or_else(|| self.frequent_restarts(at))
                 .unwrap_or_else(|| RUNNING.clone()),
-            State::Starting => self.frequent_restarts(at).unwrap_or_else(|| match &row.waits_for {
-                Some(probe) => Verdict::new(Starting, format!("It is starting and waits for {probe}.")),
-                None => Verdict::new(Starting, "It is starting."),
-            }),
+            State::Starting => {
+                let trouble = missing_device(row).or_else(|| self.frequent_restarts(at));
+                trouble.unwrap_or_else(|| match &row.waits_for {
+                    Some(probe) => Verdict::new(Starting, format!("It is starting and waits for {probe}.")),
+                    None => Verdict::new(Starting, "It is starting."),
+                })
+            }
             State::Backoff => Verdict::new(Degraded, sentence("It is waiting to be restarted", cause(row))),
             State::Parked if row.next.is_some() => {
                 Verdict::new(Failed, sentence("It is parked (left down) until its next retry", cause(row)))
@@ -344,6 +347,14 @@ impl<'a> Forest<'a> {
 /// Returns the dependency for which the health checks of a row are suspended.
 fn checks_wait_for(row: &Row) -> Option<String> {
     row.health.as_ref()?.now().waits_for
+}
+
+/// A device is awaited without a time limit, so its absence would otherwise never become a problem. The probe's last
+/// result follows in parentheses once it has failed.
+fn missing_device(row: &Row) -> Option<Verdict> {
+    let probe = row.waits_for.as_deref()?;
+    let is_missing = probe.starts_with("device ") && probe.ends_with(')');
+    is_missing.then(|| Verdict::new(Degraded, format!("It is waiting for the {probe}.")))
 }
 
 fn lost_provider(row: &Row) -> Option<Verdict> {
