@@ -104,6 +104,7 @@ pub(crate) enum Update {
 }
 
 /// A message to the dispatcher.
+#[allow(clippy::large_enum_variant, reason = "the whole request is boxed")]
 pub(super) enum Request {
     /// Waits for the busy services, unless `now` is set. `earlier` continues a wait of the same operation.
     Defer { interruption: Interruption, now: bool, earlier: Option<Wait>, updates: Updates },

@@ -65,7 +65,9 @@ struct Waiting {
 impl Waiting {
     fn send(&self, update: Update) {
         // A requester that is gone is noticed in the next turn.
-        let _ = self.updates.as_ref().map(|updates| updates.send((update, self.wait.clone())));
+        if let Some(updates) = &self.updates {
+            let _ = updates.send((update, self.wait.clone()));
+        }
     }
 }
 

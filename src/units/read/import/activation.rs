@@ -266,7 +266,7 @@ impl<'g> Activation<'g> {
             if !awaited.contains(at) || required.contains(at) || !self.is_plain_oneshot(service) {
                 continue;
             }
-            let command = list(&self.ignoring_failure(service));
+            let command = list(self.ignoring_failure(service));
             service
                 .lines
                 .iter_mut()
