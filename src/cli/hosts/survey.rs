@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::cli::control::selection::Selection;
 use crate::control::client::Client;
-use crate::control::cluster::condition::ClusterReport;
+use crate::control::cluster::condition::{ClusterReport, Failsafe};
 use crate::control::hosts::preview;
 use crate::control::hosts::protocol::{Group, Match, Query, Revision, Survey, tree_of};
 use crate::control::message::Problem;
@@ -119,6 +119,7 @@ fn read_daemons(
                     owner,
                     verdict: cluster.verdict(part),
                     outage: outage.clone(),
+                    is_in_failsafe_mode: matches!(cluster.failsafe(part), Some(Failsafe::Active)),
                 });
             }
         }
@@ -209,6 +210,16 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
         |group: &Group| is_whole || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
     for group in &survey.groups {
         let is_selected = is_asked(group) || paths.iter().any(|path| tree_of(path) == group.name);
+        if group.is_in_failsafe_mode {
+            // The owner's tree does not show the outage, and a standby knows the owner even without a lease.
+            let is_owner = survey.owns(group);
+            if is_whole || (is_owner && is_selected) {
+                let role = if is_owner { "" } else { "standby for " };
+                let reason = format!("{role}{}", explain(&group.name, &group.verdict));
+                verdicts.push(Verdict::new(group.verdict.condition, reason));
+            }
+            continue;
+        }
         if let Some(outage) = group.outage.as_ref().filter(|_| is_selected) {
             // What the node last heard about the group may no longer be true.
             let reason = format!("{} cannot run here: {}", group.name, outage.error);
@@ -216,7 +227,12 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
             verdicts.push(Verdict::new(if known { Condition::Failed } else { Condition::Unknown }, reason));
             continue;
         }
+        let has_tree = report.roots().any(|root| root.row.path.as_str() == group.name.as_str());
         match &group.owner {
+            // After a reboot, etcd still names this node as the owner, although the group does not run here.
+            Some(_) if is_whole && survey.owns(group) && !has_tree => {
+                verdicts.push(Verdict::new(group.verdict.condition, explain(&group.name, &group.verdict)));
+            }
             _ if survey.owns(group) || !is_asked(group) => {}
             Some(_) if is_whole && group.verdict.condition != Condition::Healthy => {
                 let reason = format!("standby for {}", explain(&group.name, &group.verdict));

@@ -171,6 +171,9 @@ pub(crate) struct Group {
     /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may then be out of date.
     #[serde(default)]
     pub outage: Option<Problem>,
+    /// Whether the group is running in failsafe mode. The nodes then hear from its owner directly.
+    #[serde(default)]
+    pub is_in_failsafe_mode: bool,
 }
 
 /// What one PATH argument means on a host.
