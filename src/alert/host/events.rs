@@ -45,7 +45,8 @@ impl EventReader {
                 self.failed.insert(path.clone(), fact.outcome().to_owned());
                 tracker.note_failure(now, path);
             }
-            FactKind::Restart if fact.number("count") != Some(0) || fact.flag("own_limit") => {
+            // The period is 0 after a run of `min_uptime`. Other uncounted restarts are requested or are those of an external child.
+            FactKind::Restart if fact.number("count") != Some(0) || fact.number("period") == Some(0) => {
                 if let Some(how) = self.failed.get(path) {
                     tracker.note_crash(now, warning(CRASH_LOOP, format!("It restarts often: {how}.")));
                 }

@@ -263,7 +263,7 @@ pub const INHERITED: &[Key] = &[
     key(
         "cpu_scheduling_reset_on_fork",
         Kind::Boolean,
-        "false",
+        "",
         "Whether new processes and threads of the service lose its real-time policy and negative nice value.",
     )
     .means(Apply::Restart, Unit::InFile, Container::Refused(USE_CHRT))

@@ -154,8 +154,11 @@ impl<'m> Change<'m> {
 
     fn enqueue_jobs(&self, starts: &[&str]) -> Result<(), Failure> {
         self.manager.daemon_reload()?;
-        if !self.parked.is_empty() {
-            self.manager.systemctl(&["reset-failed"], self.parked.iter().map(String::as_str))?;
+        // This clears the count of automatic restarts, so that crashes of the old release are not blamed on the new one.
+        let restarts = self.forecast.of(What::Restart);
+        let counted: Vec<&str> = self.parked.iter().map(String::as_str).chain(restarts).collect();
+        if !counted.is_empty() {
+            self.manager.systemctl(&["reset-failed"], counted)?;
         }
         // The starts come first, because a restarted unit may have to be ordered after them.
         if !starts.is_empty() {

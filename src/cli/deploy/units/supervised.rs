@@ -22,7 +22,7 @@ pub(super) struct Supervised {
     pub unit: String,
     client: Client,
     endpoint: Endpoint,
-    /// The query that names the tree file and the variables that change.
+    /// The query that names the tree file and the variables.
     query: String,
     has_new_variables: bool,
 }
@@ -51,9 +51,8 @@ impl Supervised {
         let source = expand(new.words.get(2).map_or("", String::as_str));
         let mut query =
             format!("file={}", encode(&absolute(&through_links(Path::new(&source))).to_string_lossy()));
-        for (name, value) in
-            new.variables.iter().filter(|(name, value)| old.variables.get(*name) != Some(value))
-        {
+        // All variables are sent, because the old file may have been installed without being deployed.
+        for (name, value) in &new.variables {
             query += &format!("&var.{}={}", encode(name), encode(&expand(value)));
         }
         let silent = || {
