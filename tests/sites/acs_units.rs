@@ -11,8 +11,8 @@ use super::examples::count_logins_command;
 use crate::support::bed::repository;
 use crate::systemd::units::bed::Bed;
 
-/// The hosts share a network namespace, and each has a loopback address as its name.
-const HOSTS: [&str; 3] = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+/// The hosts share a network namespace, and each name stands for a loopback address.
+const HOSTS: [&str; 3] = ["central", "dv01", "dv02"];
 /// Records each program that a service runs. Release 3 is broken.
 const WITNESS: &str = "#!/bin/sh\necho \"$WOODWARD_PATH ${1##*/} $$\" >>/run/starts\n[ \"$RELEASE\" != 3 ] && exec env \"$@\"\n";
 /// A job on the central host whose run outlasts the crash of its dependency.
@@ -70,10 +70,11 @@ fn install(host: &str, mode: &str) -> Bed {
     let layer = "[vars]\naccount = \"root\"\nm = 6\nstart = [\"/proof/witness\"]\nace = \"/proof/ace\"\ntmp = \"/run\"";
     let script = format!(
         "export HOST={host}; (set -e; cd /proof; chmod +x witness; {as_acs} --install /proof
+        printf '127.0.0.1 central\\n127.0.0.2 dv01\\n127.0.0.3 dv02\\n' >>/etc/hosts
         woodward import acs-cdb . --manager-host {central} -o trees
         mkdir -p trees/$HOST/acs.d /etc/acs; echo '{layer}\n{job}' >trees/$HOST/acs.d/site.toml
         woodward units install trees/$HOST/acs.toml --mode {mode}
-        printf 'PATH=/proof/bin:/usr/bin:/bin\\nACS_HOST=%s\\nACS_CDB=/proof\\n' $HOST >/etc/acs/acs.env); echo $?",
+        printf 'PATH=/proof/bin:/usr/bin:/bin\\nACS_HOST=%s\\nACS_CDB=/proof\\n' $(getent hosts $HOST | cut -d' ' -f1) >/etc/acs/acs.env); echo $?",
         as_acs = repository("examples/mini-acs/as-acs").display(),
         central = HOSTS[0],
         job = if host == HOSTS[0] { JOB } else { "" },

@@ -56,7 +56,11 @@ async function startRelay(link) {
     const upstream = connect(Number(port), hostname);
     let isDead = false;
     for (const [from, to] of [[browser, upstream], [upstream, browser]]) {
-      from.pipe(new Transform({ transform: (data, _, done) => done(null, (isDead ||= relay.isCut) ? undefined : data) })).pipe(to, { end: false });
+      const transform = (data, _, done) => {
+        isDead ||= relay.isCut;
+        done(null, isDead ? undefined : data);
+      };
+      from.pipe(new Transform({ transform })).pipe(to, { end: false });
       from.on("error", () => {}).on("close", () => isDead || to.end()).unref();
     }
   }).unref();
