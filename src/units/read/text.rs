@@ -1,7 +1,7 @@
 //! Parses a unit file into assignments, keeping the source position of every character of a value.
 //!
 //! A line that ends in a backslash continues on the next line. The backslash becomes a space, the next line's
-//! leading whitespace is dropped, and comments in between are skipped.
+//! leading whitespace is kept, and comments in between are skipped.
 //!
 //! Lines that systemd ignores produce warnings. Lines that make it reject the whole file produce errors.
 
@@ -157,6 +157,9 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
             pending.take().unwrap_or_else(|| LogicalLine { is_utf8: true, ..LogicalLine::default() });
         logical.is_utf8 &= std::str::from_utf8(raw[index]).is_ok();
         let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
+        if !logical.segments.is_empty() {
+            logical.text.push_str(&line[..line.len() - trimmed.len()]);
+        }
         let column = line.chars().count() - trimmed.chars().count() + 1;
         logical.segments.push((logical.text.len(), number, u32::try_from(column).unwrap_or(u32::MAX)));
         let text = trimmed.strip_suffix('\r').unwrap_or(trimmed);
@@ -311,7 +314,7 @@ mod tests {
 
     #[test]
     fn a_continuation_skips_comments_and_ends_at_an_empty_line() {
-        check("[S]\nA=b\\\n  c\nB=d", &[("S", "A", "b c"), ("S", "B", "d")]);
+        check("[S]\nA=b\\\n  c\nB=d", &[("S", "A", "b   c"), ("S", "B", "d")]);
         check("[S]\nA=b \\\n# no\n ; no \\\nc\nB=d", &[("S", "A", "b  c"), ("S", "B", "d")]);
         check("[S]\nA=b\\\n\nB=d", &[("S", "A", "b"), ("S", "B", "d")]);
         check("[S]\nA=b\\\\\nB=d", &[("S", "A", "b\\\\"), ("S", "B", "d")]);
@@ -321,14 +324,14 @@ mod tests {
 
     #[test]
     fn every_character_of_a_value_has_its_line_and_column() {
-        let parsed = check("[S]\n A = one \\\n#\n  two\\\nthree", &[("S", "A", "one  two three")]);
+        let parsed = check("[S]\n A = one \\\n#\n  two\\\nthree", &[("S", "A", "one    two three")]);
         let a = &parsed.assignments[0];
         let at = |offset| {
             let place = a.place(offset);
             (place.line, place.column)
         };
         assert_eq!(a.key_at, (2, 2));
-        assert_eq!((at(0), at(2), at(5), at(7), at(9)), ((2, 6), (2, 8), (4, 3), (4, 5), (5, 1)));
+        assert_eq!((at(0), at(2), at(7), at(9), at(11)), ((2, 6), (2, 8), (4, 3), (4, 5), (5, 1)));
     }
 
     #[test]
