@@ -713,7 +713,7 @@ fn group_restarts_skip_held_and_stopped_children() {
 }
 
 #[test]
-fn a_supervisor_restart_stops_a_held_child_and_leaves_it_down() {
+fn a_supervisor_with_a_held_child_restarts_with_its_group_only_after_the_release() {
     check(
         "supervisor t intensity=3 strategy=one_for_all
          supervisor t/s
@@ -722,10 +722,10 @@ fn a_supervisor_restart_stops_a_held_child_and_leaves_it_down() {
          worker t/c",
         "boot => open t, open s, start s/a, start s/b, ready s, start c, ready t, reply ok
          s/a: hold => reply ok
-         c exit 1 => restart c 1, ask s/b 5000
+         c exit 1 => restart c 1, start c
+         s/a: release => reply ok, ask s/b 5000
          s/b exit 0 => ask s/a 5000
-         s/a exit 0 => close s, open s, start s/b, ready s, start c
-         s/a: release => reply ok, start s/a",
+         s/a exit 0 => close s, open s, start s/a, start s/b, ready s",
     );
 }
 

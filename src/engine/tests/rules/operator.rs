@@ -106,13 +106,13 @@ fn restart_does_not_stop_a_service_that_could_not_start_again() {
 fn a_hold_protects_a_service_from_the_restart_of_a_supervisor_above_it() {
     let rows = rows_after(
         "supervisor t strategy=rest_for_one\n worker t/names\n supervisor t/s\n worker t/s/camera",
-        "boot => open t, start names, open s, start camera, ready s, ready t, reply ok
-         camera: hold => reply ok
+        "boot => open t, start names, open s, start s/camera, ready s, ready t, reply ok
+         s/camera: hold => reply ok
          s: restart => reply Held
          t: restart => reply Held
          names: restart => restart names 0, ask names 5000
          names exit 0 => start names, reply ok
-         camera: release => reply ok, ask camera 5000",
+         s/camera: release => reply ok, ask s/camera 5000",
     );
     assert!(rows.contains("camera Stopping"), "{rows}");
 }
