@@ -74,7 +74,7 @@ fn install(host: &str, mode: &str) -> Bed {
         woodward import acs-cdb . --manager-host {central} -o trees
         mkdir -p trees/$HOST/acs.d /etc/acs; echo '{layer}\n{job}' >trees/$HOST/acs.d/site.toml
         woodward units install trees/$HOST/acs.toml --mode {mode}
-        printf 'PATH=/proof/bin:/usr/bin:/bin\\nACS_HOST=%s\\nACS_CDB=/proof\\n' $(getent hosts $HOST | cut -d' ' -f1) >/etc/acs/acs.env); echo $?",
+        printf 'PATH=/proof/bin:/usr/bin:/bin\\nACS_HOST=%s\\nACS_CDB=/proof\\nACS_NAME_SERVICE=corbaloc::central:3001/NameService\\n' $(getent hosts $HOST | cut -d' ' -f1) >/etc/acs/acs.env); echo $?",
         as_acs = repository("examples/mini-acs/as-acs").display(),
         central = HOSTS[0],
         job = if host == HOSTS[0] { JOB } else { "" },
