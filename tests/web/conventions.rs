@@ -120,7 +120,9 @@ fn a_slow_refusal_reaches_the_page_as_the_outcome() {
     let opened = console.request("POST /v1/apply", &headers, "").json();
     let poll = format!("GET /poll/{}", opened["poll"].as_str().expect("the response has begun"));
     bed.write("go", "");
-    bed.wait("the refusal", |_| console.request(&poll, &headers, "").body.contains("failed before the apply"));
+    bed.wait("the refusal", |_| {
+        console.request(&poll, &headers, "").body.contains("failed before the apply")
+    });
     drop(console);
     bed.stop();
 }

@@ -24,7 +24,7 @@ use super::Rendered;
 use super::systemctl::slices_of;
 use super::systemctl::unit_patterns;
 use crate::plan::container::OWN;
-use crate::plan::{WorkerPlan, programs};
+use crate::plan::{WorkerPlan, for_each_string, programs};
 use crate::units::manifest;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::timestamps;
@@ -62,6 +62,10 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     let units = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
     let mut files = collect_tree_files(&here, source.file_name().map(PathBuf::from).unwrap_or_default());
     files.extend(units.iter().flat_map(|unit| referenced_paths(&unit.text, &there, &here)));
+    // A supervised unit does not describe its services.
+    for mut worker in rendered.plan.workers.iter().cloned() {
+        for_each_string(&mut worker, &mut |text| files.extend(referenced_paths(text, &there, &here)));
+    }
     check_inside_tree_dir(&files, &source)?;
 
     let work = StagingDir::new()?;
