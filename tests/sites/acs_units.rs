@@ -18,6 +18,9 @@ const WITNESS: &str = "#!/bin/sh\necho \"$WOODWARD_PATH ${1##*/} $$\" >>/run/sta
 /// A job on the central host whose run outlasts the crash of its dependency.
 const JOB: &str = "[[child]]\nid = \"report\"\nkind = \"oneshot\"\nafter = [\"manager\"]\nschedule = \"2099-01-01 00:00\"\n\
                    command = [\"/proof/witness\", \"sleep\", \"1000\"]";
+/// Makes an antenna call its container. An imported tree only probes the port, because a real container has no corbaloc name.
+const CALL: &str = "[[child]]\nid = \"containers\"\n[[child.child]]\nid = \"NAME\"\n\
+                    health = { corbaloc = \"corbaloc::${addr}:${ports}/Container\", operation = \"ping\" }";
 const DEPLOY: &str = "woodward units apply /proof/trees/$HOST/acs.toml >/proof/said 2>&1; echo $?";
 
 struct Site {
@@ -72,12 +75,12 @@ fn install(host: &str, mode: &str) -> Bed {
         "export HOST={host}; (set -e; cd /proof; chmod +x witness; {as_acs} --install /proof
         printf '127.0.0.1 central\\n127.0.0.2 dv01\\n127.0.0.3 dv02\\n' >>/etc/hosts
         woodward import acs-cdb . --manager-host {central} -o trees
-        mkdir -p trees/$HOST/acs.d /etc/acs; echo '{layer}\n{job}' >trees/$HOST/acs.d/site.toml
+        mkdir -p trees/$HOST/acs.d /etc/acs; echo '{layer}\n{children}' >trees/$HOST/acs.d/site.toml
         woodward units install trees/$HOST/acs.toml --mode {mode}
         printf 'PATH=/proof/bin:/usr/bin:/bin\\nACS_HOST=%s\\nACS_CDB=/proof\\nACS_NAME_SERVICE=corbaloc::central:3001/NameService\\n' $(getent hosts $HOST | cut -d' ' -f1) >/etc/acs/acs.env); echo $?",
         as_acs = repository("examples/mini-acs/as-acs").display(),
         central = HOSTS[0],
-        job = if host == HOSTS[0] { JOB } else { "" },
+        children = if host == HOSTS[0] { JOB.to_owned() } else { CALL.replace("NAME", &host.to_uppercase()) },
     );
     let output = bed.sh(&script);
     assert!(output.ends_with("\n0"), "{output}");
