@@ -14,7 +14,7 @@ use crate::systemd::units::bed::Bed;
 /// The hosts share a network namespace, and each name stands for a loopback address.
 const HOSTS: [&str; 3] = ["central", "dv01", "dv02"];
 /// Records each program that a service runs. Release 3 is broken.
-const WITNESS: &str = "#!/bin/sh\necho \"$WOODWARD_PATH ${1##*/} $$\" >>/run/starts\n[ \"$RELEASE\" != 3 ] && exec env \"$@\"\n";
+const WITNESS: &str = "#!/bin/sh\necho \"$WOODWARD_PATH ${1##*/} $$\" >>/run/ACS_INSTANCE.0/starts\n[ \"$RELEASE\" != 3 ] && exec env \"$@\"\n";
 /// A job on the central host whose run outlasts the crash of its dependency.
 const JOB: &str = "[[child]]\nid = \"report\"\nkind = \"oneshot\"\nafter = [\"manager\"]\nschedule = \"2099-01-01 00:00\"\n\
                    command = [\"/proof/witness\", \"sleep\", \"1000\"]";
@@ -43,7 +43,7 @@ impl Site {
         let mut programs = Vec::new();
         for (host, seen) in self.hosts.iter_mut().zip(&mut self.seen) {
             host.wait("[ -z \"$(systemctl list-jobs --no-legend | grep -v report)\" ] && { [ -e /etc/systemd/system/acs.target ] || woodward is-up; }");
-            let lines = host.sh("cut -d' ' -f1,2 /run/starts");
+            let lines = host.sh("cut -d' ' -f1,2 /run/ACS_INSTANCE.0/starts");
             programs.extend(lines.lines().skip(*seen).map(str::to_owned));
             *seen = lines.lines().count();
         }
@@ -53,7 +53,9 @@ impl Site {
 
     /// Sends a signal to a program, and waits until it has been started again.
     fn signal(&mut self, host: usize, program: &str, signal: &str) -> Vec<String> {
-        let pid = format!("awk '$2 == \"{program}\" {{ pid = $3 }} END {{ print pid }}' /run/starts");
+        let pid = format!(
+            "awk '$2 == \"{program}\" {{ pid = $3 }} END {{ print pid }}' /run/ACS_INSTANCE.0/starts"
+        );
         let before = self.hosts[host].sh(&pid);
         assert_eq!(self.hosts[host].sh(&format!("kill -{signal} {before}")), "");
         self.hosts[host].wait(&format!("[ $({pid}) != {before} ]"));
@@ -114,7 +116,7 @@ fn story(mode: &str) -> Vec<Vec<String>> {
     } else {
         "woodward start --no-wait report"
     });
-    site.hosts[0].wait("grep -q report /run/starts");
+    site.hosts[0].wait("grep -q report /run/ACS_INSTANCE.0/starts");
     story.extend([
         site.settle(),
         site.signal(0, "maciManagerJ", "KILL"),
