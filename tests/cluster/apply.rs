@@ -99,6 +99,9 @@ fn every_failover_key_takes_effect_or_is_refused_or_explained() {
         table.apply(&bed, "failure_timeout", r#""1m""#);
         table.apply(&bed, "start_within", r#""5m""#);
         table.apply(&bed, "priority", "5");
+        table.apply(&bed, "failsafe", "true");
+        bed.wait("failsafe mode to be shown", |bed| cluster_status(bed)["groups"][0]["failsafe"].is_object());
+        table.apply(&bed, "failsafe", "false");
         table.apply(&bed, "fencing", r#"{ command = ["true"], policy = "best_effort" }"#);
         let fence = bed.client(&["cluster", "fence", "--test", "n0", "--json"]);
         assert!(String::from_utf8_lossy(&fence.stdout).contains("\"true\""), "{fence:?}");

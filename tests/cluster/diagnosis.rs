@@ -13,8 +13,11 @@ use crate::support::bed::{Bed, kill, repository};
 use crate::support::daemon::daemon_pid;
 use crate::support::etcd::Etcd;
 
-/// The messages in the first column of the table. The tests below produce each of them.
-const TABLE_MESSAGES: [&str; 15] = [
+/// The messages in the first column of the table. The tests below produce each of them, except that
+/// `failsafe.rs` produces the first.
+const TABLE_MESSAGES: [&str; 17] = [
+    "It is running in failsafe mode",
+    "failsafe mode is unavailable",
     "its node was dead",
     "no quorum",
     "etcd refuses this node",
@@ -145,6 +148,14 @@ fn every_troubleshooting_row_is_covered_by_a_test() {
     let rows = table.unwrap_or_default().lines().filter(|line| line.starts_with("| `"));
     let output: BTreeSet<&str> = rows.filter_map(|row| row.split('`').nth(1)).collect();
     assert_eq!(output, TABLE_MESSAGES.into_iter().collect());
+}
+
+#[test]
+fn failsafe_mode_without_a_standby_is_reported_as_unavailable() {
+    let mut night = TestCluster::new(Etcd::with_members(1));
+    let one = night.add_node("n1", &long_lease_tree().replacen("gate", "failsafe = true\ngate", 1));
+    night.wait_until_up(one);
+    night.wait_for(one, "failsafe mode is unavailable");
 }
 
 #[test]
