@@ -368,10 +368,10 @@ const scenarios = {
   },
 
   /**
-   * Opens a service in several windows, which all follow its output, and stops it from the last. Four windows have more
+   * Opens a service in several windows, which all follow its output, and stops it from the last. Even four windows have more
    * streams than the browser has connections. The tree is `NESTED`.
    */
-  async windows(page, count = "4") {
+  async windows(page, count = "10") {
     await row(page, "t/fragile").waitFor();
     const windows = [page];
     while (windows.length < Number(count)) windows.push(await page.context().newPage());
