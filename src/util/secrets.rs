@@ -216,15 +216,11 @@ fn find(text: &str) -> Vec<Range<usize>> {
     if memchr::memchr3(b':', b'=', b'-', text.as_bytes()).is_none() {
         return found;
     }
-    let mut at = 0;
-    while let Some(scheme) = text[at..].find("://") {
-        at += scheme + 3;
-        found.extend(url_password(text, at).or_else(|| url_token(text, at)));
+    if text.contains('@') {
+        found = logins_in_addresses(text);
     }
-    found.extend(text.match_indices("@tcp(").filter_map(|(end, _)| dsn_password(text, end)));
-    found.extend(text.match_indices("jdbc:oracle:").filter_map(|(start, _)| oracle_password(text, start)));
     let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-    at = 0;
+    let mut at = 0;
     while let Some(start) = text[at..].find(is_in_name).map(|offset| at + offset) {
         at = until(text, start, |c| !is_in_name(c));
         if let Some(value) = named_value(text, start..at).or_else(|| login_password(text, start..at)) {
@@ -237,6 +233,15 @@ fn find(text: &str) -> Vec<Range<usize>> {
         !range.is_empty() && !rest.starts_with(HIDDEN) && !is_reference(&text[range.clone()])
     });
     found
+}
+
+/// Returns where the URLs and DSNs in `text` have passwords or tokens. Each of these is followed by an `@`.
+fn logins_in_addresses(text: &str) -> Vec<Range<usize>> {
+    let authorities = text.match_indices("://").map(|(at, separator)| at + separator.len());
+    let urls = authorities.filter_map(|start| url_password(text, start).or_else(|| url_token(text, start)));
+    let dsns = text.match_indices("@tcp(").filter_map(|(end, _)| dsn_password(text, end));
+    let oracle = text.match_indices("jdbc:oracle:").filter_map(|(start, _)| oracle_password(text, start));
+    urls.chain(dsns).chain(oracle).collect()
 }
 
 /// `$TOKEN`, `${env.TOKEN}` and `$(cat file)` say where a secret is and do not contain it.
@@ -325,6 +330,12 @@ fn is_odbc_password(before: &str, word: &str, after: &str) -> bool {
 /// Returns the value that follows `name`, if the name marks it as a secret.
 fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     let (before, word, after) = (&text[..name.start], &text[name.clone()], &text[name.end..]);
+    let is_option = word.starts_with('-');
+    // Most words of a text have no value, and that is cheaper to see than whether they name a secret.
+    if !is_option && !after.trim_start_matches([' ', '"', '\'', '\\', ARGUMENT_QUOTE]).starts_with(['=', ':'])
+    {
+        return None;
+    }
     let is_authorization = ends_with(word, "authorization");
     let is_secret = is_authorization || names_a_secret(word) || is_odbc_password(before, word, after);
     if !is_secret || word.starts_with("--no-") {
@@ -345,7 +356,6 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
             .or_else(|| quoted(text, start))
             .or_else(|| Some(bare(text, start, &[])));
     }
-    let is_option = word.starts_with('-');
     if let Some(rest) =
         after.strip_prefix(':').filter(|_| is_authorization || word.contains('-') && !is_option)
     {
