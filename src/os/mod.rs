@@ -301,10 +301,10 @@ impl Os {
         self.client.follow(path, generation, pid)
     }
 
-    /// Sets a callback that delivers pending sd_notify messages. It runs before each exit is reported, so
-    /// that a process's last messages come first. Without cgroups it also runs after each start. Only the
-    /// first callback is kept.
-    fn set_notify_flush(&self, flush: impl Fn() + Send + Sync + 'static) {
+    /// Sets a callback that delivers the pending sd_notify messages of a service. It runs before each exit is
+    /// reported, so that a process's last messages come first. Without cgroups it also runs after each start.
+    /// Only the first callback is kept.
+    fn set_notify_flush(&self, flush: impl Fn(&str) + Send + Sync + 'static) {
         let _ = self.client.notify_flush.set(Box::new(flush));
     }
 

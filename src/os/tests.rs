@@ -766,7 +766,7 @@ async fn without_cgroups_a_notification_sent_before_the_start_report_is_delivere
     let mut word = [0; 4];
     nix::unistd::read(&reader, &mut word).expect("a pipe");
     assert_eq!(&word, b"sent");
-    bed.os.client.notify_flush.get().expect("a server")();
+    bed.os.client.notify_flush.get().expect("a server")("t/a");
     assert!(notices.try_recv().is_err(), "its sender is unknown");
     events.started().await;
     let notice = tokio::time::timeout(crate::wait::timeout(), notices.recv()).await;

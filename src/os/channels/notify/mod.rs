@@ -149,9 +149,13 @@ impl NotifyServer {
             on_unauthorized: Mutex::new(Box::new(on_unauthorized)),
         });
         let hearing = Arc::downgrade(&subscribers);
-        os.set_notify_flush(move || {
+        os.set_notify_flush(move |path| {
             let Some(subscribers) = hearing.upgrade() else { return };
             subscribers.retry_deferred();
+            // Most services do not use sd_notify, and each socket costs a system call.
+            if !subscribers.lock().contains_key(path) {
+                return;
+            }
             let sockets = subscribers.sockets().clone();
             for socket in sockets.iter().filter_map(Weak::upgrade) {
                 let heard = |_: &usize| {

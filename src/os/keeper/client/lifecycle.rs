@@ -65,14 +65,16 @@ impl Client {
         }
         if let State::Ended(_) = state {
             let mut table = self.lock();
-            let place = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation);
-            if let Some(place) = place.filter(|place| place.stage == SlotState::Requested) {
-                // If the process started and exited between two reports, only this PID links its sd_notify
-                // messages to the service.
-                place.pid = pid;
+            if let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) {
+                if place.stage == SlotState::Requested {
+                    // If the process started and exited between two reports, only this PID links its
+                    // sd_notify messages to the service.
+                    place.pid = pid;
+                }
+                let path = place.path.clone();
+                drop(table);
+                self.flush_notify_messages(&path);
             }
-            drop(table);
-            self.flush_notify_messages();
         }
         let mut table = self.lock();
         let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
@@ -122,7 +124,7 @@ impl Client {
         events.into_iter().flatten().for_each(|event| self.call_sink(slot, generation, event));
         match role {
             Role::Main if exited => self.handle_main_exit(slot, &path, generation),
-            Role::Main if !over => self.finish_start(slot),
+            Role::Main if !over => self.finish_start(slot, &path),
             _ => {}
         }
         if over {
@@ -159,24 +161,24 @@ impl Client {
         }
     }
 
-    /// Delivers the pending sd_notify messages. They must come before a process's exit, because they may give
-    /// the reason for it or name a new main process.
-    pub(super) fn flush_notify_messages(&self) {
+    /// Delivers the pending sd_notify messages of a service. They must come before a process's exit, because
+    /// they may give the reason for it or name a new main process.
+    pub(super) fn flush_notify_messages(&self, path: &str) {
         if let Some(flush) = self.notify_flush.get() {
-            flush();
+            flush(path);
         }
     }
 
     /// Releases what was needed only for the start, now that the main process has executed its program.
-    fn finish_start(&self, slot: u32) {
+    fn finish_start(&self, slot: u32, path: &str) {
         if self.cgroups.is_none() {
             // The process may have sent sd_notify messages before its PID was known.
-            self.flush_notify_messages();
+            self.flush_notify_messages(path);
         }
         self.retire_stale_cgroups();
         let mut table = self.lock();
         self.undefine(&mut table, slot);
-        let child = table.children.get(&table.slots[slot as usize].path);
+        let child = table.children.get(path);
         child.and_then(|child| child.group.as_ref()).inspect(|group| group.open_ahead());
     }
 
@@ -223,11 +225,11 @@ impl Client {
         match outcome {
             Outcome::Executed if matches!(before, Staging::Watched) => {
                 place.stage = SlotState::Running;
-                let role = place.role;
+                let (path, role) = (place.path.clone(), place.role);
                 drop(table);
                 self.call_sink(slot, generation, ProcessEvent::Started { pid });
                 if role == Role::Main {
-                    self.finish_start(slot);
+                    self.finish_start(slot, &path);
                 }
                 return;
             }

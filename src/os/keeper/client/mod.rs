@@ -59,8 +59,8 @@ pub(in crate::os) struct Client {
     /// Whether spared processes from an earlier run are still alive.
     pub has_spared: bool,
     pub lease: lease::LeaseTracker,
-    /// Delivers the pending sd_notify messages.
-    pub notify_flush: OnceLock<Box<dyn Fn() + Send + Sync>>,
+    /// Delivers the pending sd_notify messages of the service with the given path.
+    pub notify_flush: OnceLock<Box<NotifyFlush>>,
     /// The callback set by [`crate::os::Os::on_leftovers`].
     leftovers: Mutex<Option<Arc<LeftoversCallback>>>,
 }
@@ -69,6 +69,7 @@ pub(in crate::os) struct Client {
 pub(in crate::os) const TIMEOUT: Duration = Duration::from_secs(10);
 
 type LeftoversCallback = dyn Fn(u64, String) + Send + Sync;
+type NotifyFlush = dyn Fn(&str) + Send + Sync;
 
 /// An event that the client sends to its own task.
 pub(in crate::os) enum LocalEvent {

@@ -124,7 +124,8 @@ impl Client {
             }
             LocalEvent::Adopted(slot, generation, ended) => {
                 if ended.is_some() {
-                    self.flush_notify_messages();
+                    let path = self.lock().slots[slot as usize].path.clone();
+                    self.flush_notify_messages(&path);
                 }
                 let (path, pid) = {
                     let mut table = self.lock();
