@@ -68,6 +68,8 @@ impl Dispatcher {
                         false => live.worker.request_stop(),
                     }
                     self.advance_worker(generation);
+                    // The worker's event would be handled only after the effects of a thousand other stops.
+                    self.deliver_due_stop_signal(generation);
                 }
             }
             Effect::Kill { generation } => {

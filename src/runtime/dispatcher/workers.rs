@@ -157,10 +157,7 @@ impl Dispatcher {
                 }
                 self.feed_engine(Event::Ready { generation });
             }
-            WorkerEvent::StopSignalDue => {
-                live.worker.deliver_stop_signal();
-                self.persistence.passed_steps.push((generation, Some(StopSent::Signal)));
-            }
+            WorkerEvent::StopSignalDue => self.deliver_due_stop_signal(generation),
             WorkerEvent::StopInputTyped => {
                 self.persistence.passed_steps.push((generation, Some(StopSent::Input)))
             }
@@ -231,6 +228,16 @@ impl Dispatcher {
                     self.feed_engine(Event::Extended { generation, by });
                 }
             }
+        }
+    }
+
+    /// Sends a generation's stop signal if it is due, and has that recorded at the end of this turn.
+    pub(super) fn deliver_due_stop_signal(&mut self, generation: Gen) {
+        if let Some(live) = self.live.get(&generation)
+            && live.worker.take_due_stop_signal()
+        {
+            live.worker.deliver_stop_signal();
+            self.persistence.passed_steps.push((generation, Some(StopSent::Signal)));
         }
     }
 

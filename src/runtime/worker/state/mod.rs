@@ -156,6 +156,8 @@ pub(super) struct Progress {
     helpers: u32,
     leftovers: Leftovers,
     readiness: Readiness,
+    /// Whether the stop signal has been announced to the dispatcher, which has not sent it yet.
+    is_stop_signal_due: bool,
     killed: bool,
     /// Whether the `after_stop` hooks have timed out after an unrequested exit.
     hooks_timed_out: bool,
@@ -316,6 +318,7 @@ impl WorkerState {
             helpers: 0,
             leftovers: Leftovers::Unknown,
             readiness: Readiness::NotProbed,
+            is_stop_signal_due: false,
             killed: false,
             hooks_timed_out: false,
             outcome: None,

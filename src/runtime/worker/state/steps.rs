@@ -234,9 +234,15 @@ impl WorkerState {
             self.context.os.kill(&self.child.path, self.generation.0);
             self.context.os.command_over(&self.child.path, self.generation.0);
         } else {
+            self.lock().is_stop_signal_due = true;
             self.report(WorkerEvent::StopSignalDue);
         }
         Step::Signalled
+    }
+
+    /// Returns whether the stop signal is due, in which case the caller must deliver it.
+    pub(in crate::runtime) fn take_due_stop_signal(&self) -> bool {
+        std::mem::take(&mut self.lock().is_stop_signal_due)
     }
 
     /// Sends the stop signal that [`WorkerEvent::StopSignalDue`] has announced.
