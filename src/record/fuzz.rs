@@ -18,7 +18,7 @@ pub(crate) fn history(lines: &[&[u8]]) {
     }
     for fact in &facts {
         let mut packed = PackedEvents::default();
-        packed.push(fact);
+        packed.push(fact, &fact.fields_as_json());
         let again = packed.iter(&fact.path).next().and_then(|event| event.decode()).expect("an event");
         // JSON does not preserve the last digit of every floating-point number.
         assert!(again.fields.keys().eq(fact.fields.keys()));

@@ -613,8 +613,8 @@ impl Inner {
             fresh.facts.reserve(usual.0);
             fresh.lines.reserve(usual.1);
         }
-        history::encode(&line, &mut fresh.lines);
-        ledger.push(&line);
+        let fields = history::encode(&line, &mut fresh.lines);
+        ledger.push(&line, fields);
         fresh.facts.push(line);
     }
 

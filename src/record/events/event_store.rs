@@ -41,7 +41,7 @@ impl EventStore {
     pub(in crate::record) fn restore(&mut self, line: &FactLine) {
         if self.paths.get(line.path.as_str()).is_none_or(|facts| !facts.contains(line.seq)) {
             self.last_seq = self.last_seq.max(line.seq);
-            self.push(line);
+            self.push(line, &line.fields_as_json());
         }
     }
 
@@ -56,14 +56,14 @@ impl EventStore {
         self.last_seq
     }
 
-    /// Adds an event that already has its sequence number.
-    pub(in crate::record) fn push(&mut self, line: &FactLine) {
+    /// Adds an event that already has its sequence number. `fields` must equal [`FactLine::fields_as_json`].
+    pub(in crate::record) fn push(&mut self, line: &FactLine, fields: &[u8]) {
         let facts = match self.paths.get_mut(line.path.as_str()) {
             Some(facts) => facts,
             None => self.paths.entry(line.path.as_str().into()).or_default(),
         };
         let before = facts.size();
-        facts.push(line);
+        facts.push(line, fields);
         if facts.len() > self.max_per_path {
             facts.pop_front();
         }
@@ -142,7 +142,7 @@ mod tests {
     fn push(ledger: &mut EventStore, path: &str, incident: u64, text: &str) {
         let mut line = FactLine::note(0, incident, path, 1, "test", text.to_owned());
         line.seq = ledger.next_seq();
-        ledger.push(&line);
+        ledger.push(&line, b"");
     }
 
     fn texts(lines: Vec<FactLine>) -> Vec<String> {
@@ -170,7 +170,7 @@ mod tests {
         push(&mut ledger, "t/b", 1, "of another");
         let mut set = crate::record::steady::clock_set(5000, 5000);
         set.seq = ledger.next_seq();
-        ledger.push(&set);
+        ledger.push(&set, &set.fields_as_json());
         let found: Vec<_> =
             ledger.within_clock_corrected("t/a").into_iter().map(|fact| (fact.at, fact.text)).collect();
         assert_eq!(found, [(5000, "before".to_owned())]);

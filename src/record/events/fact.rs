@@ -163,6 +163,11 @@ impl FactLine {
         self
     }
 
+    /// Returns the fields as a JSON object, or nothing if there are none.
+    pub(in crate::record) fn fields_as_json(&self) -> Vec<u8> {
+        if self.fields.is_empty() { Vec::new() } else { serde_json::to_vec(&self.fields).unwrap_or_default() }
+    }
+
     /// Returns a numeric field.
     pub fn number(&self, name: &str) -> Option<u64> {
         self.fields.get(name)?.as_u64()

@@ -13,6 +13,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use crc32fast::hash as crc32;
+use serde::Serialize;
 
 use super::fact::FactLine;
 use super::history_tail;
@@ -109,10 +110,36 @@ pub(in crate::record) fn create_directory(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
-/// Appends the history line of an event, including the newline.
-pub(in crate::record) fn encode(fact: &FactLine, into: &mut Vec<u8>) {
-    // Serializing strings, numbers and booleans into memory cannot fail.
-    frame(into, |into| drop(serde_json::to_writer(into, fact)));
+/// Appends the history line of an event, including the newline. Returns the JSON of its `fields` within that line, which is
+/// empty if it has none.
+///
+/// The event is written as its `Serialize` implementation would write it. That implementation takes twice as long, because it
+/// escapes each key, and a restart records four events.
+pub(in crate::record) fn encode<'b>(fact: &FactLine, into: &'b mut Vec<u8>) -> &'b [u8] {
+    fn put(into: &mut Vec<u8>, key: &str, value: &impl Serialize) {
+        into.extend_from_slice(key.as_bytes());
+        // Serializing strings, numbers and booleans into memory cannot fail.
+        let _ = serde_json::to_writer(into, value);
+    }
+    let FactLine { seq, at, incident, path, generation, kind, text, fields } = fact;
+    let mut json_of_fields = 0..0;
+    frame(into, |into| {
+        put(into, r#"{"seq":"#, seq);
+        put(into, r#","at":"#, at);
+        put(into, r#","incident":"#, incident);
+        put(into, r#","path":"#, path);
+        put(into, r#","generation":"#, generation);
+        put(into, r#","kind":"#, kind);
+        put(into, r#","text":"#, text);
+        if !fields.is_empty() {
+            let key = r#","fields":"#;
+            let start = into.len() + key.len();
+            put(into, key, fields);
+            json_of_fields = start..into.len();
+        }
+        into.push(b'}');
+    });
+    &into[json_of_fields]
 }
 
 /// Like [`encode`], but for an event that is already JSON.
@@ -183,9 +210,13 @@ mod tests {
 
     #[test]
     fn encoding_from_json_gives_the_same_line() {
-        let mut line = Vec::new();
-        encode_json(&serde_json::to_vec(&fact(1)).expect("plain values"), &mut line);
-        assert_eq!(line, bytes(1));
+        let without_fields = FactLine::note(u64::MAX, 0, "t/\"ä\"", 0, "a\\b", "\u{1}\t☎".to_owned());
+        for fact in [fact(1).with("changed", vec!["a", "b\n"]), without_fields] {
+            let (mut expected, mut line) = (Vec::new(), Vec::new());
+            encode_json(&serde_json::to_vec(&fact).expect("plain values"), &mut expected);
+            assert_eq!(encode(&fact, &mut line), fact.fields_as_json());
+            assert_eq!(line, expected);
+        }
     }
 
     #[test]

@@ -35,9 +35,9 @@ pub(in crate::record) struct PackedEvent<'p> {
 }
 
 impl PackedEvents {
-    /// Appends an event.
-    pub(in crate::record) fn push(&mut self, fact: &FactLine) {
-        let mut entry = Vec::with_capacity(128);
+    /// Appends an event. `fields` must equal [`FactLine::fields_as_json`].
+    pub(in crate::record) fn push(&mut self, fact: &FactLine, fields: &[u8]) {
+        let mut entry = Vec::with_capacity(64 + fact.text.len() + fields.len());
         let kind = KINDS.iter().position(|kind| kind.name == fact.kind).map_or(0, |at| at as u64 + 1);
         for number in [fact.seq, fact.incident, fact.at, fact.generation, kind] {
             write_varint(&mut entry, number);
@@ -52,10 +52,7 @@ impl PackedEvents {
             write_varint(&mut entry, fact.text.len() as u64 + 1);
             entry.extend_from_slice(fact.text.as_bytes());
         }
-        if !fact.fields.is_empty() {
-            // Serializing strings, numbers and booleans into memory cannot fail.
-            let _ = serde_json::to_writer(&mut entry, &fact.fields);
-        }
+        entry.extend_from_slice(fields);
         if self.count < EXACT_FIT_COUNT {
             self.bytes.reserve_exact(varint_len(entry.len()) + entry.len());
         }
@@ -197,7 +194,7 @@ mod tests {
     fn a_buffer_with_few_events_has_no_spare_capacity() {
         let mut packed = PackedEvents::default();
         for fact in facts().iter().take(EXACT_FIT_COUNT as usize) {
-            packed.push(fact);
+            packed.push(fact, &fact.fields_as_json());
             assert_eq!(packed.bytes.capacity(), packed.size());
         }
     }
@@ -205,7 +202,7 @@ mod tests {
     #[test]
     fn events_survive_a_round_trip() {
         let mut packed = PackedEvents::default();
-        facts().iter().for_each(|fact| packed.push(fact));
+        facts().iter().for_each(|fact| packed.push(fact, &fact.fields_as_json()));
         assert_eq!(read(&packed), facts());
         assert!(packed.contains(3) && !packed.contains(1000));
     }
@@ -214,7 +211,7 @@ mod tests {
     fn the_oldest_events_are_removed_first_and_their_space_reclaimed() {
         let mut packed = PackedEvents::default();
         for round in 0..100 {
-            facts().iter().for_each(|fact| packed.push(fact));
+            facts().iter().for_each(|fact| packed.push(fact, &fact.fields_as_json()));
             (0..facts().len()).filter(|_| round > 0).for_each(|_| packed.pop_front());
         }
         assert_eq!((packed.len(), read(&packed)), (facts().len(), facts()));

@@ -112,7 +112,9 @@ fn a_limited_list_keeps_open_incidents_and_then_the_newest() {
 
 fn write(file: &Path, events: impl IntoIterator<Item = FactLine>) {
     let mut bytes = Vec::new();
-    events.into_iter().for_each(|fact| history::encode(&fact, &mut bytes));
+    for fact in events {
+        history::encode(&fact, &mut bytes);
+    }
     std::fs::write(file, bytes).expect("written");
 }
 
