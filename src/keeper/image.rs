@@ -174,9 +174,15 @@ impl Image {
     /// Like [`Image::encode`], with more environment variables. They are given as names and values, so that
     /// the caller need not allocate a string for each.
     pub fn encode_with<'a>(&self, more: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Vec<u8> {
+        // A generic function is compiled with its caller's optimization level, which is for size in the daemon.
+        self.encode_with_slice(&more.collect::<Vec<_>>())
+    }
+
+    fn encode_with_slice(&self, more: &[(&[u8], &[u8])]) -> Vec<u8> {
+        let more = more.iter().copied();
         let mut head = Header { version: VERSION, ..Header::default() };
         head.arguments = self.arguments.len() as u32;
-        let variables = self.environment.len() + more.clone().count();
+        let variables = self.environment.len() + more.len();
         head.environment = variables as u32;
         head.limits = self.limits.len() as u32;
         head.stdin = self.stdin as u32;

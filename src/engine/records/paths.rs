@@ -177,15 +177,17 @@ impl PathTable {
 
     /// Returns the full path as text.
     pub fn spell(&self, id: PathId) -> String {
-        let mut names = Vec::new();
-        let mut at = id;
-        while at != FOREST && names.len() < 1000 {
-            let Some(place) = self.records.get(at.0 as usize) else { break };
-            names.push(&*place.name);
-            at = place.parent;
+        let record = |at: PathId| self.records.get(at.0 as usize).filter(|_| at != FOREST);
+        let upwards = std::iter::successors(record(id), |place| record(place.parent)).take(1000);
+        // Every event and every row spells its path, so this allocates only once.
+        let mut text = String::with_capacity(upwards.clone().map(|place| place.name.len() + 1).sum());
+        for (depth, place) in upwards.enumerate() {
+            if depth > 0 {
+                text.insert(0, '/');
+            }
+            text.insert_str(0, &place.name);
         }
-        names.reverse();
-        names.join("/")
+        text
     }
 
     pub fn contains(&self, id: PathId) -> bool {

@@ -55,10 +55,13 @@ pub(in crate::os) fn image<'a>(
     let identity = &program.identity;
     let variable = |(name, value): &(String, String)| encoding::into_bytes([name, "=", value].concat());
     let login = login_environment(identity, &program.environment)?;
-    let is_plain =
-        |(name, value): &&(String, String)| !encoding::has_raw_bytes(name) && !encoding::has_raw_bytes(value);
-    let (plain, others): (Vec<_>, Vec<_>) = program.environment.iter().partition(is_plain);
-    let plain = plain.into_iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+    let (mut plain, mut others) = (Vec::with_capacity(program.environment.len()), Vec::new());
+    for pair @ (name, value) in program.environment.iter() {
+        match encoding::has_raw_bytes(name) || encoding::has_raw_bytes(value) {
+            true => others.push(pair),
+            false => plain.push((name.as_bytes(), value.as_bytes())),
+        }
+    }
     let image = Image {
         program: file.as_os_str().as_bytes().to_vec(),
         arguments: program.command.iter().map(|word| encoding::to_bytes(word)).collect(),
@@ -76,7 +79,7 @@ pub(in crate::os) fn image<'a>(
         limits: identity.limits.iter().map(|limit| clamp_limit(&program.path, *limit)).collect(),
         bound: program.bound != Bound::No,
     };
-    Ok((image, plain.collect()))
+    Ok((image, plain))
 }
 
 /// Returns the variables that a login of the user would set, as systemd and Docker do. Variables in `given`
