@@ -7,6 +7,9 @@
 //!
 //! The keeper and the daemon both map a shared page, the [`Turn`], which records which of them reads the
 //! pipes. The other one must not touch the pipes or the segments.
+//!
+//! An epoll registration makes every write to a pipe slower, even while no thread waits for it. So while the
+//! daemon reads the pipes, the keeper unregisters those that it finds readable, until its next check.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
@@ -86,6 +89,8 @@ struct LogPipe {
 pub(crate) struct LogPipes {
     logs: Vec<Option<LogPipe>>,
     epoll: Epoll,
+    /// The slots of the pipes that are temporarily not in `epoll`.
+    unwatched: Vec<u32>,
     null: OwnedFd,
     turn: Turn,
     pub page: OwnedFd,
@@ -103,6 +108,7 @@ impl LogPipes {
         Ok(LogPipes {
             logs: Vec::new(),
             epoll: Epoll::new()?,
+            unwatched: Vec::new(),
             null,
             turn: Turn::map(&page)?,
             page,
@@ -110,7 +116,7 @@ impl LogPipes {
         })
     }
 
-    /// Returns a descriptor that is readable when any of the pipes is.
+    /// Returns a descriptor that is readable when any of the watched pipes is.
     pub fn fd(&self) -> RawFd {
         self.epoll.fd()
     }
@@ -140,6 +146,7 @@ impl LogPipes {
     }
 
     pub fn drop(&mut self, slot: u32) {
+        self.unwatched.retain(|unwatched| *unwatched != slot);
         if let Some(log) = self.logs.get_mut(slot as usize).and_then(Option::take) {
             self.epoll.remove(log.fifo.as_raw_fd());
         }
@@ -183,13 +190,36 @@ impl LogPipes {
 
     /// Moves a bounded amount of output from each readable pipe into its segment.
     pub fn drain(&mut self) {
+        for (_, log) in self.readable() {
+            log.drain(self.null.as_raw_fd());
+        }
+    }
+
+    /// Stops watching the readable pipes until [`LogPipes::watch_all`], and returns whether there were any.
+    pub fn unwatch_readable(&mut self) -> bool {
+        let mut slots = Vec::new();
+        for (slot, log) in self.readable() {
+            self.epoll.remove(log.fifo.as_raw_fd());
+            slots.push(slot);
+        }
+        self.unwatched.extend(&slots);
+        !slots.is_empty()
+    }
+
+    /// Watches all pipes again. If Linux lacks the memory to watch a pipe, the next call retries.
+    pub fn watch_all(&mut self) {
+        self.unwatched.retain(|&slot| {
+            let log = self.logs.get(slot as usize).and_then(Option::as_ref);
+            log.is_some_and(|log| self.epoll.add(log.fifo.as_raw_fd(), libc::EPOLLIN, slot.into()).is_err())
+        });
+    }
+
+    /// Returns up to 64 watched pipes that have output, each with its slot.
+    fn readable(&self) -> impl Iterator<Item = (u32, &LogPipe)> {
         let mut events = [libc::epoll_event { events: 0, u64: 0 }; 64];
         let n = self.epoll.wait(&mut events, Some(Duration::ZERO));
-        for event in &events[..n] {
-            if let Some(log) = self.logs.get(event.u64 as usize).and_then(Option::as_ref) {
-                log.drain(self.null.as_raw_fd());
-            }
-        }
+        let slots = events.into_iter().take(n).map(|event| event.u64 as u32);
+        slots.filter_map(|slot| Some((slot, self.logs.get(slot as usize)?.as_ref()?)))
     }
 }
 

@@ -63,7 +63,8 @@ pub(crate) const LOG_TAKEOVER_DELAY: u64 = SECOND / 100;
 const MAX_MESSAGES: usize = 64;
 
 /// How the keeper monitors the log pipes. Pending output makes it ping the daemon, and it takes over the
-/// pipes if there is no answer.
+/// pipes if there is no answer. The pipes that caused a ping are not watched again until the state is
+/// `Watching` or `Draining`.
 pub(crate) enum LogMonitor {
     /// The keeper reads the pipes itself.
     Draining,
@@ -414,11 +415,13 @@ impl Keeper {
 
     pub fn watch_logs(&mut self) {
         self.log_monitor = LogMonitor::Watching;
+        self.logs.watch_all();
         let _ = self.epoll.change(self.logs.fd(), libc::EPOLLIN | libc::EPOLLONESHOT, LOGS_EVENT);
     }
 
     pub fn start_draining_logs(&mut self) {
         self.log_monitor = LogMonitor::Draining;
+        self.logs.watch_all();
         let _ = self.epoll.change(self.logs.fd(), libc::EPOLLIN, LOGS_EVENT);
     }
 
@@ -426,8 +429,13 @@ impl Keeper {
         if self.logs.is_ours() {
             self.logs.drain();
         } else if matches!(self.log_monitor, LogMonitor::Watching) {
-            self.log_monitor = LogMonitor::Pinged;
             self.ping_daemon(now);
+            if self.logs.unwatch_readable() {
+                self.log_monitor = LogMonitor::Pinged;
+            } else {
+                // The daemon has just emptied the pipe, so only the next write shows which pipe is busy.
+                self.watch_logs();
+            }
         }
     }
 

@@ -12,6 +12,8 @@ use std::ffi::CString;
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::fd::{FromRawFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::parent_id;
 use std::path::Path;
 use std::time::Duration;
 
@@ -34,7 +36,7 @@ fn main() {
 fn tests(filter: Option<&str>) {
     // SAFETY: no thread has been started yet.
     unsafe { common::inherited::reset() };
-    let tests: [(&str, fn()); 12] = [
+    let tests: [(&str, fn()); 13] = [
         (
             "killing_the_daemon_loses_no_exit_and_duplicates_no_start",
             killing_the_daemon_loses_no_exit_and_duplicates_no_start,
@@ -56,6 +58,10 @@ fn tests(filter: Option<&str>) {
             without_a_daemon_the_keeper_stops_the_services_on_sigterm,
         ),
         ("log_pipes_are_drained_while_the_daemon_is_down", log_pipes_are_drained_while_the_daemon_is_down),
+        (
+            "a_busy_pipe_is_unwatched_between_pings_and_drained_if_the_daemon_hangs",
+            a_busy_pipe_is_unwatched_between_pings_and_drained_if_the_daemon_hangs,
+        ),
         (
             "a_signal_received_between_daemons_goes_to_the_next_one",
             a_signal_received_between_daemons_goes_to_the_next_one,
@@ -213,6 +219,16 @@ fn log_pipes_are_drained_while_the_daemon_is_down() {
     assert!(bytes[64..].iter().all(|&b| b == b'x'));
 }
 
+fn a_busy_pipe_is_unwatched_between_pings_and_drained_if_the_daemon_hangs() {
+    let bed = Bed::new("busy");
+    assert_eq!(bed.line("watched while idle:"), "true");
+    bed.line("unwatched at ping 1");
+    // Only the pipe causes pings, so the second one shows that the keeper has watched it again.
+    bed.line("unwatched at ping 2");
+    let segment = || fs::read(bed.dir.join("segment")).expect("a segment");
+    bed.wait("output in the segment", |_| segment().ends_with(b"last").then_some(()));
+}
+
 fn a_signal_received_between_daemons_goes_to_the_next_one() {
     let bed = Bed::new("fleeting");
     // After the fourth daemon exits, the backoff leaves one second without a daemon.
@@ -303,6 +319,7 @@ fn daemon(dir: &Path, role: &str) {
             std::process::exit(1);
         }
         "logs" => write_after_daemon_dies(&daemon, empty),
+        "busy" => answer_one_ping(&daemon),
         "fleeting" => exit_four_times(&daemon),
         "listening" => log_signals(&daemon),
         "helper" if empty => {
@@ -393,6 +410,7 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
                     }
                 }
                 OwnedReport::Entry { state: State::Running, .. }
+                | OwnedReport::Logs
                 | OwnedReport::Other
                 | OwnedReport::Orphans(_) => {}
                 OwnedReport::Ping => daemon.request(&Order::Pong, &[]),
@@ -506,6 +524,60 @@ fn ignore_pings(daemon: &Daemon, empty: bool) {
     daemon.request(&Order::Logs, &[]);
     File::from(fifo).write_all(b"x").expect("written");
     std::thread::sleep(Duration::from_secs(3600));
+}
+
+/// Leaves output in a log pipe, answers the first ping, and hangs at the second. Logs whether the keeper watches the pipe.
+fn answer_one_ping(daemon: &Daemon) {
+    if daemon.dir.join("fifo").exists() {
+        daemon.wait();
+    }
+    let (fifo, segment) = log_files(daemon);
+    daemon.request(&Order::Log { slot: 0 }, &[&fifo, &segment]);
+    daemon.request(&Order::Logs, &[]);
+    // The keeper carries out requests in order, so it has the pipe once this service has started.
+    daemon.define(0, "s", "/bin/sleep", &["1000"]);
+    daemon.spawn(0, 1, "");
+    daemon.started(0);
+    let mut fifo = File::from(fifo);
+    daemon.log(&format!("watched while idle: {}", is_watched_by_keeper(&fifo)));
+    fifo.write_all(b"x").expect("written");
+    let (mut pings, mut is_taken) = (0, false);
+    while pings < 2 {
+        for report in daemon.receive() {
+            match report {
+                OwnedReport::Ping => {
+                    if !is_watched_by_keeper(&fifo) {
+                        pings += 1;
+                        daemon.log(&format!("unwatched at ping {pings}"));
+                    }
+                    if pings < 2 {
+                        daemon.request(&Order::Pong, &[]);
+                    }
+                }
+                // On a busy machine an answer can be so late that the keeper takes the pipe. It reports both
+                // that and the return of the pipe.
+                OwnedReport::Logs => {
+                    is_taken = !is_taken;
+                    match is_taken {
+                        true => daemon.request(&Order::Logs, &[]),
+                        false => fifo.write_all(b"x").expect("written"),
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+    fifo.write_all(b"last").expect("written");
+    std::thread::sleep(Duration::from_secs(3600));
+}
+
+/// Returns whether any epoll instance of the keeper, which is the parent of this process, contains `file`.
+fn is_watched_by_keeper(file: &File) -> bool {
+    let inode = format!(" ino:{:x} ", file.metadata().expect("an open file").ino());
+    let descriptors =
+        fs::read_dir(format!("/proc/{}/fdinfo", parent_id())).expect("the keeper's descriptors");
+    let mut infos = descriptors.flatten().filter_map(|entry| fs::read_to_string(entry.path()).ok());
+    infos.any(|info| info.lines().any(|line| line.starts_with("tfd:") && line.contains(&inode)))
 }
 
 /// The first four daemons exit immediately. The fifth logs the signals that it receives.

@@ -147,6 +147,7 @@ pub enum OwnedReport {
     End,
     Orphans(u64),
     Ping,
+    Logs,
     Signalled(u8),
     Lease(Standing),
     Bound(String, u64),
@@ -208,6 +209,7 @@ impl Daemon {
                 Report::End => OwnedReport::End,
                 Report::Orphans { count } => OwnedReport::Orphans(count),
                 Report::Ping => OwnedReport::Ping,
+                Report::Logs => OwnedReport::Logs,
                 Report::Signalled { signal } => OwnedReport::Signalled(signal),
                 Report::Lease(standing) => OwnedReport::Lease(standing),
                 Report::Bound { group, term } => {
