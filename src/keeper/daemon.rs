@@ -132,7 +132,8 @@ impl Keeper {
             self.daemon.state = DaemonState::Backoff { until: now + SECOND / 100 };
             return;
         }
-        let Ok((ours, theirs)) = sys::channel() else { return self.schedule_daemon_restart(now, now) };
+        let Ok((mut ours, theirs)) = sys::channel() else { return self.schedule_daemon_restart(now, now) };
+        self.move_above_windows(&mut ours);
         let extras = [(CHANNEL as u32, theirs)];
         let image = ImageSource::Bytes(&self.daemon.image);
         let start = StartRequest {
@@ -145,7 +146,8 @@ impl Keeper {
         };
         let born = sys::since_boot();
         match self.starter.start(&start, now) {
-            Ok(child) => {
+            Ok(mut child) => {
+                self.move_above_windows(&mut child.pidfd);
                 self.owners[child.slot] = SlotOwner::Daemon;
                 let _ = self.epoll.add(child.pidfd.as_raw_fd(), libc::EPOLLIN, DAEMON_EVENT);
                 self.table.save_daemon(&ProcessIdentity::for_child(&child, born));

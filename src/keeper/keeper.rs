@@ -220,10 +220,12 @@ impl Keeper {
         } else {
             Vec::new()
         };
-        let starter = Starter::new(slots, inherited, true)?;
         // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does not
-        // keep it open.
-        let lock = lock.try_clone().unwrap_or(lock);
+        // keep it open. This also enlarges the descriptor table, which is slow once a child shares it.
+        let mut lock = OwnedFd::from(lock);
+        sys::move_above(&mut lock, start::first_fd_above_windows(slots));
+        // The other slots take a millisecond, so `run` adds them while the daemon is starting.
+        let starter = Starter::new(1, inherited, true)?;
         let signals = open_signalfd(config.init)?;
         let mut keeper = Keeper::new(starter, slots)?;
         keeper.epoll.add(signals.as_raw_fd(), libc::EPOLLIN, SIGNAL_EVENT)?;
@@ -232,7 +234,8 @@ impl Keeper {
         keeper.notifier = config.notify.as_deref().and_then(|address| Notifier::new(address).ok());
         keeper.daemon.state = DaemonState::Backoff { until: 0 };
         keeper.init = config.init;
-        keeper.enable_replacement(config, &inherited, lock);
+        keeper.enable_replacement(config, &inherited, File::from(lock));
+        keeper.trim_at = Some(sys::now() + SECOND);
         keeper.systemd = SystemdState::new(sys::now());
         let stored: Vec<_> = held.iter().map(|held| (held.slot, held.generation)).collect();
         let mut held = held.into_iter().map(|held| held.pidfd).collect();
@@ -240,6 +243,10 @@ impl Keeper {
         match TableFile::open(&config.state) {
             Ok((tab, past)) => {
                 keeper.table.file = Some(tab);
+                if !past.is_empty() {
+                    // The pidfds of adopted processes must not take the numbers of the windows.
+                    keeper.starter.grow_to(slots)?;
+                }
                 let (alive, ended) = keeper.take_over(past, &mut held, &|name, generation| {
                     (config.members)(&config.state, name, generation)
                 });
@@ -345,6 +352,9 @@ impl Keeper {
         let mut now = sys::now();
         self.run_due_timers(now);
         self.send_reports();
+        if let Err(e) = self.starter.grow_to(self.owners.len()) {
+            log_line(&format!("cannot prepare for {} concurrent starts: {e}", self.owners.len()));
+        }
         loop {
             if let Some(code) = self.exit_code_if_done() {
                 self.kill_leftovers();
@@ -364,6 +374,12 @@ impl Keeper {
             self.send_reports();
             self.reaped_pidfds.drain(..).for_each(|pidfd| self.epoll.remove(pidfd.as_raw_fd()));
         }
+    }
+
+    /// Renumbers a descriptor that will be closed later. Below the starter's windows, a child that hangs in exec would keep
+    /// it open, and then the next descriptor that gets its number.
+    pub fn move_above_windows(&self, fd: &mut OwnedFd) {
+        sys::move_above(fd, start::first_fd_above_windows(self.owners.len()));
     }
 
     pub fn exit_code_if_done(&self) -> Option<u8> {

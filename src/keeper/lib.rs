@@ -166,7 +166,6 @@ pub fn look(state: &Path) -> io::Result<usize> {
 fn run_keeper(config: &Config, lock: File, handed: Option<Handover>) -> u8 {
     match keeper::Keeper::new_process(config, lock, handed) {
         Ok(keeper) => {
-            trim_memory();
             let code = keeper.run();
             if config.init { init::terminate_remaining(code) } else { code }
         }

@@ -108,7 +108,7 @@ struct Slot {
 // SAFETY: the slot owns its memory, so it can move to the keeper thread of a host program.
 unsafe impl Send for Slot {}
 
-/// Starts processes, using a fixed set of slots.
+/// Starts processes, using a limited number of slots.
 pub(crate) struct Starter {
     slots: Vec<Slot>,
     null: OwnedFd,
@@ -153,10 +153,16 @@ impl Starter {
             inherited,
             clone3,
         };
-        for _ in 0..slots.min(MAX_SLOTS) {
-            let window = (0..WINDOW)
-                .map(|_| sys::copy_above(starter.null.as_raw_fd(), 3))
-                .collect::<io::Result<_>>()?;
+        starter.grow_to(slots)?;
+        Ok(starter)
+    }
+
+    /// Adds slots until there are `slots`. Their windows take the lowest free descriptor numbers, and a child that
+    /// hangs in exec keeps every descriptor below its window open.
+    pub fn grow_to(&mut self, slots: usize) -> io::Result<()> {
+        while self.slots.len() < slots.min(MAX_SLOTS) {
+            let window =
+                (0..WINDOW).map(|_| sys::copy_above(self.null.as_raw_fd(), 3)).collect::<io::Result<_>>()?;
             // SAFETY: this creates a new anonymous mapping. Only the pages that are touched use memory.
             let base = unsafe {
                 let protection = libc::PROT_READ | libc::PROT_WRITE;
@@ -168,9 +174,9 @@ impl Starter {
             }
             // SAFETY: this is the first page of the new mapping.
             sys::check(unsafe { libc::mprotect(base, PAGE, libc::PROT_NONE) })?;
-            starter.slots.push(Slot { base: base.cast(), window, used: 0, since: None });
+            self.slots.push(Slot { base: base.cast(), window, used: 0, since: None });
         }
-        Ok(starter)
+        Ok(())
     }
 
     /// Returns whether another process may be started now.

@@ -37,7 +37,8 @@ impl Keeper {
     /// Starts watching the directory for deletions. If inotify is unavailable, deletions go unnoticed.
     pub fn watch_state_dir(&mut self, path: &Path) {
         self.state_dir.path = path.to_owned();
-        let Some(removals) = watch_removals(path) else { return };
+        let Some(mut removals) = watch_removals(path) else { return };
+        self.move_above_windows(&mut removals);
         let _ = self.epoll.add(removals.as_raw_fd(), libc::EPOLLIN, STATE_EVENT);
         self.state_dir.removals = Some(removals);
     }

@@ -17,7 +17,7 @@ use std::os::unix::process::parent_id;
 use std::path::Path;
 use std::time::Duration;
 
-use woodward_keeper::wire::{HELPER, MARK, Message, Order, State, Status, Targets};
+use woodward_keeper::wire::{EXTRAS, HELPER, MARK, Message, Order, State, Status, Targets};
 
 mod common;
 
@@ -36,12 +36,13 @@ fn main() {
 fn tests(filter: Option<&str>) {
     // SAFETY: no thread has been started yet.
     unsafe { common::inherited::reset() };
-    let tests: [(&str, fn()); 13] = [
+    let tests: [(&str, fn()); 14] = [
         (
             "killing_the_daemon_loses_no_exit_and_duplicates_no_start",
             killing_the_daemon_loses_no_exit_and_duplicates_no_start,
         ),
         ("an_exec_that_hangs_delays_nothing_else", an_exec_that_hangs_delays_nothing_else),
+        ("the_lock_and_the_channel_are_above_the_windows", the_lock_and_the_channel_are_above_the_windows),
         (
             "a_daemon_that_sends_invalid_messages_is_restarted",
             a_daemon_that_sends_invalid_messages_is_restarted,
@@ -145,6 +146,26 @@ fn an_exec_that_hangs_delays_nothing_else() {
     // Many other services start and exit while the first one hangs in exec.
     bed.line("200 ended while one hangs");
     bed.line("then it ran");
+}
+
+/// A child that hangs in exec keeps every descriptor up to the end of its window open. Unused windows refer to `/dev/null`.
+fn the_lock_and_the_channel_are_above_the_windows() {
+    let bed = Bed::new("windows");
+    bed.line("service ");
+    let entries = fs::read_dir(format!("/proc/{}/fd", bed.keeper.id())).expect("the keeper's descriptors");
+    let open: Vec<(u32, String)> = entries
+        .flatten()
+        .filter_map(|entry| {
+            let target = fs::read_link(entry.path()).ok()?.display().to_string();
+            Some((entry.file_name().to_str()?.parse().ok()?, target))
+        })
+        .filter(|(number, _)| *number > 2)
+        .collect();
+    let numbers = |name: &'static str| open.iter().filter(move |fd| fd.1.contains(name)).map(|fd| fd.0);
+    assert!(numbers("/dev/null").count() >= 4 * EXTRAS, "there are at least four windows: {open:?}");
+    for name in ["keeper.pid", "socket:", "pidfd"] {
+        assert!(numbers(name).min() > numbers("/dev/null").max(), "{name} in {open:?}");
+    }
 }
 
 fn a_daemon_that_sends_invalid_messages_is_restarted() {
@@ -319,6 +340,12 @@ fn daemon(dir: &Path, role: &str) {
             std::process::exit(1);
         }
         "logs" => write_after_daemon_dies(&daemon, empty),
+        "windows" => {
+            daemon.define(0, "s", "/bin/sleep", &["1000"]);
+            daemon.spawn(0, 1, "");
+            daemon.log(&format!("service {}", daemon.started(0)));
+            daemon.wait();
+        }
         "busy" => answer_one_ping(&daemon),
         "fleeting" => exit_four_times(&daemon),
         "listening" => log_signals(&daemon),
