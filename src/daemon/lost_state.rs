@@ -12,6 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use nix::unistd::{Pid, getsid};
 use woodward_keeper::Noted;
 
 use super::existing::keeper_of;
@@ -36,7 +37,7 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     if has_table && !in_any_session || woodward_keeper::served(&places.run).is_some() {
         return Ok(());
     }
-    let mut processes = processes();
+    let mut processes = session_leaders();
     let mut supervised = HashSet::new();
     for daemon in processes.iter().filter_map(|pid| Daemon::read(*pid)) {
         let has_same_history = is_same(daemon.history.as_deref(), places.history.as_deref());
@@ -75,11 +76,13 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     Ok(())
 }
 
-/// Returns the processes of this container.
-fn processes() -> Vec<i32> {
+/// Returns the session leaders in this container. A keeper starts its daemon and every service in a new session.
+fn session_leaders() -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(|pid| shares(*pid, "pid") && is_same(Some(&proc(*pid, "root/")), Some(Path::new("/"))))
+    // This test comes first, because it is much cheaper than a lookup in `/proc`.
+    pids.filter(|pid| getsid(Some(Pid::from_raw(*pid))).is_ok_and(|session| session.as_raw() == *pid))
+        .filter(|pid| shares(*pid, "pid") && is_same(Some(&proc(*pid, "root/")), Some(Path::new("/"))))
         .collect()
 }
 
@@ -126,7 +129,7 @@ impl Daemon {
 
 /// Returns the main processes that belong to the run state `run`, in start order. A process is recognized by the log pipe that
 /// it writes to, or by the event of its start.
-fn services(processes: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
+fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
     let last = last_events(history);
     let by_pid: HashMap<i64, &FactLine> = last
         .values()
@@ -136,11 +139,7 @@ fn services(processes: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted>
     let pipes = fs::canonicalize(run).unwrap_or_else(|_| run.to_owned()).join("log");
     let booted = clock::wall().saturating_sub(clock::lasting().0);
     let mut best = HashMap::new();
-    // Every service is started as the leader of a session.
-    let leads = |pid: &i32| {
-        nix::unistd::getsid(Some(nix::unistd::Pid::from_raw(*pid))).is_ok_and(|id| id.as_raw() == *pid)
-    };
-    for pid in processes.iter().copied().filter(leads) {
+    for &pid in leaders {
         let began = booted + clock::started(pid) * TICK;
         let recorded = by_pid.get(&i64::from(pid)).filter(|fact| {
             (fact.at + 2 * TICK).checked_sub(began).is_some_and(|delay| delay <= RECORDING_DELAY)

@@ -53,12 +53,12 @@ use crate::runtime::faults::Faults;
 use crate::runtime::own_unit::OwnUnit;
 use crate::runtime::task::Tasks;
 use crate::runtime::{self, Ends, KernelConfig};
-use crate::settings::{Chaos, Flag, Setting, Settings};
+use crate::settings::{self, Chaos, Flag, Loaded, Refused, Setting, Settings};
 use crate::util::report::{Code, Failure, background, print_stderr};
 use member::{Joined, Member};
 use signals::handle_signals;
 use startup::{
-    InitialTrees, effective_settings, groups_from_external_token, load_initial_trees, load_settings,
+    InitialTrees, choose_settings, effective_settings, groups_from_external_token, load_initial_trees,
     socket_group,
 };
 use status::{notify_service_manager, trim_memory_after_changes};
@@ -167,13 +167,15 @@ async fn supervise(
 ) -> Result<u8, Failure> {
     let running = trees_running.get();
     let signals = os.signals();
-    let InitialTrees { plans, warnings, applied, is_successor, saved } = load_initial_trees(&args, running)?;
+    let read = settings::load(&args.set);
+    let InitialTrees { plans, warnings, applied, is_successor, saved } =
+        load_initial_trees(&args, read.as_ref().ok().map(|loaded| &loaded.settings), running)?;
     if !running {
         warnings.iter().for_each(print_stderr);
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));
         trees::pinned_directory(&plans).inspect(|warning| print_stderr(warning));
     }
-    let checked = check_settings(&args, is_successor)?;
+    let checked = check_settings(&args, read, is_successor)?;
     let (settings, group) = (checked.settings, checked.group);
     if !running {
         trees::check_strict_groups(&plans, &settings)?;
@@ -276,9 +278,13 @@ struct CheckedSettings {
     invalid_alerts: Vec<String>,
 }
 
-/// Loads the settings, and leaves out those that are invalid but not worth stopping for.
-fn check_settings(args: &Args, is_successor: bool) -> Result<CheckedSettings, Failure> {
-    let (loaded, settings_error) = load_settings(args, is_successor)?;
+/// Checks the settings, and leaves out those that are invalid but not worth stopping for.
+fn check_settings(
+    args: &Args,
+    read: Result<Loaded, Refused>,
+    is_successor: bool,
+) -> Result<CheckedSettings, Failure> {
+    let (loaded, settings_error) = choose_settings(args, read, is_successor)?;
     let settings = loaded.settings.clone();
     let mut refused = Vec::from_iter(settings_error.into_iter().chain(loaded.ignored().cloned()));
     let group = match socket_group(&settings) {

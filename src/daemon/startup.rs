@@ -12,7 +12,7 @@ use crate::plan::{Plan, accounts};
 use crate::runtime::applied::{Applied, Source, StartCommand};
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::saved::Saved;
-use crate::settings::{self, Loaded, Setting, Settings};
+use crate::settings::{self, Loaded, Refused, Setting, Settings};
 use crate::tree::Options;
 use crate::util::atomic_file;
 use crate::util::diagnostic::Diagnostic;
@@ -50,13 +50,17 @@ fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>),
 /// Services that are found running are then compared with the files as in an apply. The files are then read with
 /// the environment and host name that the run started with, so that a different login or systemd invocation
 /// restarts nothing.
-pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTrees, Failure> {
+pub(super) fn load_initial_trees(
+    args: &Args,
+    settings: Option<&Settings>,
+    running: bool,
+) -> Result<InitialTrees, Failure> {
     let earlier = Applied::kept(&args.run);
     if let Some(applied) = earlier.as_ref().filter(|earlier| earlier.is_ours()) {
         let (plans, _) = load_applied_trees(applied)?;
         let mut applied = applied.clone();
         if applied.start_command().is_none() {
-            applied = applied.started_by(start_command(args));
+            applied = applied.started_by(start_command(args, settings));
             // If saving fails, the next daemon finds out again.
             let _ = applied.keep();
         }
@@ -68,7 +72,7 @@ pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTr
             saved: Saved::resume(args.history.as_deref(), &args.run),
         });
     }
-    let command = start_command(args);
+    let command = start_command(args, settings);
     let is_takeover =
         |earlier: &&Applied| running && earlier.was_started_by(&command, args.trees.at.as_deref());
     if let Some(earlier) = earlier.as_ref().filter(is_takeover)
@@ -129,9 +133,9 @@ pub(super) fn load_initial_trees(args: &Args, running: bool) -> Result<InitialTr
 }
 
 /// Returns what `woodward run` was told to start.
-fn start_command(args: &Args) -> StartCommand {
+fn start_command(args: &Args, settings: Option<&Settings>) -> StartCommand {
     let files: Vec<PathBuf> = args.trees.files.iter().map(|file| trees::absolute(file)).collect();
-    let directory = settings::load(&args.set).ok().map(|loaded| trees::absolute(&loaded.settings.trees));
+    let directory = settings.map(|settings| trees::absolute(&settings.trees));
     let is_all = |directory: &PathBuf| {
         files.iter().all(|file| file.parent() == Some(directory))
             && trees::installed_tree_files(directory).is_ok_and(|installed| installed == files)
@@ -170,11 +174,15 @@ fn fall_back_to_applied(
     Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved })
 }
 
-/// Loads the settings. If they have become invalid, a daemon that follows another uses the previous daemon's
-/// settings, and also returns a warning.
-pub(super) fn load_settings(args: &Args, follows: bool) -> Result<(Loaded, Option<String>), Failure> {
+/// Returns the settings to run with. If those that were `read` are invalid, a daemon that follows another uses the
+/// previous daemon's settings, and also returns a warning.
+pub(super) fn choose_settings(
+    args: &Args,
+    read: Result<Loaded, Refused>,
+    follows: bool,
+) -> Result<(Loaded, Option<String>), Failure> {
     let kept = args.run.join("settings.json");
-    let why = match settings::load(&args.set) {
+    let why = match read {
         Ok(loaded) => {
             // Save a copy. Without it, an invalid settings file would make every later daemon exit until the
             // file is fixed. The write is atomic, so a full disk leaves the previous copy intact.
@@ -256,8 +264,9 @@ mod tests {
             notified: false,
         };
         let start = |set: &str| {
-            let begun = load_initial_trees(&args(set), false).unwrap_or_else(|failure| panic!("{failure}"));
-            load_settings(&args(set), begun.is_successor)
+            let begun =
+                load_initial_trees(&args(set), None, false).unwrap_or_else(|failure| panic!("{failure}"));
+            choose_settings(&args(set), settings::load(&args(set).set), begun.is_successor)
                 .map(|(_, why)| why.is_some())
                 .map_err(|failure| failure.code)
         };
@@ -266,7 +275,7 @@ mod tests {
         assert_eq!(start("chaos=on"), Ok(false));
         assert_eq!(start("chaos=perhaps"), Ok(true));
         let full = Args { run: dir.path().join("nowhere"), ..args("chaos=on") };
-        assert!(load_initial_trees(&full, false).is_err());
-        assert!(load_initial_trees(&full, true).is_ok(), "services that were found are looked after");
+        assert!(load_initial_trees(&full, None, false).is_err());
+        assert!(load_initial_trees(&full, None, true).is_ok(), "services that were found are looked after");
     }
 }

@@ -167,7 +167,12 @@ impl Controller {
     /// Like [`Controller::home`], but also returns the directory of this process's cgroup in that hierarchy.
     fn location(self) -> &'static (Home, PathBuf) {
         static HOMES: OnceLock<[(Home, PathBuf); 4]> = OnceLock::new();
-        &HOMES.get_or_init(|| Controller::ALL.map(locate_controller))[self as usize]
+        let locate_all = || {
+            let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+            let mounts = mounts::read().unwrap_or_default();
+            Controller::ALL.map(|controller| locate_controller(controller, &groups, &mounts))
+        };
+        &HOMES.get_or_init(locate_all)[self as usize]
     }
 }
 
@@ -183,9 +188,7 @@ pub fn without_leaf(group: &str) -> &str {
     above.map_or(group, |above| if above.is_empty() { "/" } else { above })
 }
 
-fn locate_controller(controller: Controller) -> (Home, PathBuf) {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let mounts = mounts::read().unwrap_or_default();
+fn locate_controller(controller: Controller, groups: &str, mounts: &[Mount]) -> (Home, PathBuf) {
     let writable = |file: &Path| nix::unistd::access(file, nix::unistd::AccessFlags::W_OK).is_ok();
     for line in groups.lines() {
         let mut fields = line.splitn(3, ':');

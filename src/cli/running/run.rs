@@ -108,7 +108,7 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     let settings = settings::load(&args.set).map_err(cannot_run_with_settings)?;
     settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
     let settings = settings.settings;
-    let id = first_id(&mut args.trees, &settings)?;
+    let (id, ids) = identify(&mut args.trees, &settings)?;
     // Check an explicit socket before creating anything, so that a refused run leaves nothing behind.
     args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
     let init = args.trees.init || std::process::id() == 1;
@@ -133,7 +133,6 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
             .hint("the tree is already running; see woodward status, or change it with woodward apply FILE"),
         _ => failure,
     })?;
-    let ids = tree_ids(&args.trees);
     if args.socket.is_none() {
         ensure_trees_are_not_running(ids.as_deref().unwrap_or(std::slice::from_ref(&id)), &host)?;
     }
@@ -167,14 +166,24 @@ fn socket_from_environment() -> Option<PathBuf> {
     Some(socket)
 }
 
-/// Returns the name used for the socket and the state directories: the ID of the first tree. If no files were
-/// given, fills in those installed on this host.
-///
-/// For a subtree, the name is its path in the form `acs+logging`, which cannot be the ID of a tree.
-fn first_id(trees: &mut Trees, settings: &Settings) -> Result<String, Failure> {
+/// Returns the results of [`first_id`] and [`tree_ids`], and usually reads each file only once. If no files were given,
+/// fills in those installed on this host.
+fn identify(trees: &mut Trees, settings: &Settings) -> Result<(String, Option<Vec<String>>), Failure> {
     if trees.files.is_empty() {
         trees.files = installed_tree_files(&settings.trees)?;
     }
+    let ids = tree_ids(trees);
+    let id = match ids.iter().flatten().next() {
+        Some(first) if trees.at.is_none() => first.clone(),
+        _ => first_id(trees)?,
+    };
+    Ok((id, ids))
+}
+
+/// Returns the name used for the socket and the state directories: the ID of the first tree.
+///
+/// For a subtree, the name is its path in the form `acs+logging`, which cannot be the ID of a tree.
+fn first_id(trees: &Trees) -> Result<String, Failure> {
     if let Some(at) = &trees.at {
         if trees.files.len() != 1 {
             return Err(Failure::usage("cannot run a subtree: --at needs exactly one tree file")
@@ -205,7 +214,7 @@ pub(in crate::cli) fn tree_ids(trees: &Trees) -> Option<Vec<String>> {
 /// Returns the name under which `woodward run` stores the state of these trees.
 #[cfg(feature = "full")]
 pub(in crate::cli) fn state_name(trees: &mut Trees) -> Result<String, Failure> {
-    first_id(trees, &settings::load(&[]).map_err(cannot_read_settings)?.settings)
+    identify(trees, &settings::load(&[]).map_err(cannot_read_settings)?.settings).map(|(id, _)| id)
 }
 
 /// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory of another session, or
