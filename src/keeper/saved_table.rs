@@ -2,7 +2,7 @@
 //! processes if this one is killed.
 //!
 //! ```text
-//! header (one page): magic, PID namespace, boot ID
+//! header (4 KiB): magic, PID namespace, boot ID
 //! index 0: the daemon    index 1 + slot: that entry    each index holds two copies of a record
 //! ```
 //!
@@ -19,6 +19,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -250,8 +251,8 @@ impl TableFile {
 
     fn reserve_space(&mut self, at: usize) -> bool {
         let places = (at + 1).next_multiple_of(CHUNK).min(MAX_INDEXES);
-        let from = HEADER + self.reserved * 2 * RECORD;
-        let length = (places - self.reserved) * 2 * RECORD;
+        let pages = pages_of(self.reserved..places, crate::memory::page_size());
+        let (from, length) = (pages.start, pages.len());
         // SAFETY: the call takes no pointers.
         let result =
             unsafe { libc::fallocate(self.file.as_raw_fd(), 0, from as libc::off_t, length as libc::off_t) };
@@ -277,6 +278,13 @@ impl TableFile {
         self.file.read_exact_at(&mut bytes, from)?;
         self.file.write_all_at(&bytes, from)
     }
+}
+
+/// Returns the byte range of the pages that contain the records of these indexes. A store needs disk space
+/// for its whole page, which can be larger than a block of the file system.
+fn pages_of(indexes: Range<usize>, page: usize) -> Range<usize> {
+    let [from, to] = [indexes.start, indexes.end].map(|index| HEADER + index * 2 * RECORD);
+    from - from % page..to.next_multiple_of(page).min(LENGTH)
 }
 
 /// Returns the newest valid record at each index that has one.
@@ -448,6 +456,14 @@ mod tests {
         let (mut tab, _) = TableFile::open(&dir.0).expect("the table again");
         tab.write(record_index(7), &saved_entry(4, Stage::Alive));
         assert_eq!(dir.saved_entries(), [(record_index(7), saved_entry(4, Stage::Alive))]);
+    }
+
+    #[test]
+    fn disk_space_is_reserved_in_whole_pages_without_growing_the_file() {
+        assert_eq!(pages_of(0..CHUNK, 4 << 10), 4 << 10..48 << 10);
+        assert_eq!(pages_of(0..CHUNK, 64 << 10), 0..64 << 10);
+        assert_eq!(pages_of(CHUNK..2 * CHUNK, 16 << 10), 32 << 10..96 << 10);
+        assert_eq!(pages_of(SLOTS..MAX_INDEXES, 64 << 10).end, LENGTH);
     }
 
     #[test]

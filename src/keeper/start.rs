@@ -27,11 +27,16 @@ use crate::wire::{EXTRAS, KILLED_ON_ENTRY};
 pub(crate) const HUNG_START: u64 = 100_000_000;
 
 const STACK: usize = 64 << 10;
-const PAGE: usize = 4 << 10;
+/// The inaccessible bytes below the stack. `mprotect` rounds up to whole pages, so this is the largest page
+/// size of aarch64.
+const GUARD: usize = 64 << 10;
+/// The bytes that are reserved for the job.
+const JOB: usize = 4 << 10;
+const _: () = assert!(size_of::<Job>() <= JOB);
 /// The number of descriptors in a window: the output, the cgroup and the extra descriptors.
 const WINDOW: usize = 2 + EXTRAS;
-/// The size of a slot in bytes: a guard page, the stack, the job, and the image with its pointer arrays.
-const SLOT_SIZE: usize = PAGE + STACK + PAGE + MAX_IMAGE;
+/// The size of a slot in bytes: the guard, the stack, the job, and the image with its pointer arrays.
+const SLOT_SIZE: usize = GUARD + STACK + JOB + MAX_IMAGE;
 const MAX_SLOTS: usize = 64;
 /// The child writes its own PID into an extra environment variable that has this prefix and room for
 /// [`PID_DIGITS`] digits.
@@ -172,8 +177,8 @@ impl Starter {
             if base == libc::MAP_FAILED {
                 return Err(io::Error::last_os_error());
             }
-            // SAFETY: this is the first page of the new mapping.
-            sys::check(unsafe { libc::mprotect(base, PAGE, libc::PROT_NONE) })?;
+            // SAFETY: this is the start of the new mapping.
+            sys::check(unsafe { libc::mprotect(base, GUARD, libc::PROT_NONE) })?;
             self.slots.push(Slot { base: base.cast(), window, used: 0, since: None });
         }
         Ok(())
@@ -306,12 +311,12 @@ fn lacks_clone3(result: isize) -> bool {
 impl Slot {
     fn job(&self) -> *mut Job {
         // SAFETY: the offset is within the slot and page-aligned.
-        unsafe { self.base.add(PAGE + STACK).cast() }
+        unsafe { self.base.add(GUARD + STACK).cast() }
     }
 
     fn buffer(&mut self) -> &mut [u8] {
         // SAFETY: the range is within the slot, and the slot is free when this is called.
-        unsafe { std::slice::from_raw_parts_mut(self.base.add(PAGE + STACK + PAGE), MAX_IMAGE) }
+        unsafe { std::slice::from_raw_parts_mut(self.base.add(GUARD + STACK + JOB), MAX_IMAGE) }
     }
 
     fn clone3(&self, pidfd: &mut RawFd, cgroup: Option<RawFd>) -> isize {
@@ -325,7 +330,7 @@ impl Slot {
             args.pidfd = std::ptr::from_mut(pidfd) as u64;
             args.child_tid = &raw const (*job).alive as u64;
             args.exit_signal = libc::SIGCHLD as u64;
-            args.stack = self.base.add(PAGE) as u64;
+            args.stack = self.base.add(GUARD) as u64;
             args.stack_size = STACK as u64;
             args.cgroup = cgroup.unwrap_or(0) as u64;
             let size = size_of::<libc::clone_args>();
@@ -349,7 +354,7 @@ impl Slot {
             | libc::SIGCHLD;
         // SAFETY: the same as in `clone3`.
         unsafe {
-            let stack = self.base.add(PAGE + STACK) as usize;
+            let stack = self.base.add(GUARD + STACK) as usize;
             let (pidfd, alive) = (std::ptr::from_mut(pidfd) as usize, &raw const (*job).alive as usize);
             #[cfg(target_arch = "x86_64")]
             let args = [flags as usize, stack, pidfd, alive, 0];

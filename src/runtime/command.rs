@@ -4,8 +4,8 @@
 //! output is returned to the caller and is not logged.
 
 use std::fs::File;
-use std::io::{Read, Write};
-use std::os::fd::{OwnedFd, RawFd};
+use std::io::Write;
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -25,8 +25,6 @@ use woodward_engine::Exit;
 const MAX_OUTPUT: usize = 4 << 10;
 /// Longer input is truncated, so that it fits into a pipe in one write.
 const MAX_INPUT: usize = 60 << 10;
-/// The capacity of a pipe, in bytes.
-const PIPE_CAPACITY: u64 = 64 << 10;
 /// How long to wait for a command's processes to exit after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -196,15 +194,26 @@ pub(crate) async fn run_program(
         let _ = timeout(KILL_TIMEOUT, gone).await;
     }
     os.forget(name);
-    // Read the pipe directly, because tokio may not have noticed the last output yet. Read at most one pipe's
-    // capacity, because an escaped process could write forever.
+    // Read the pipe directly, because tokio may not have noticed the last output yet.
     let rest = output.into_nonblocking_fd().map_err(|error| cannot(&error))?;
-    let mut rest = File::from(rest).take(PIPE_CAPACITY);
-    while let Ok(length @ 1..) = rest.read(&mut piece) {
-        kept.append(&piece, Ok(length));
-    }
+    read_buffered(&rest, |piece| {
+        kept.append(piece, Ok(piece.len()));
+    });
     end?;
     Ok(Completed { status: status.unwrap_or(ExitStatus::Unknown), output: kept.text() })
+}
+
+/// Passes the bytes that a non-blocking pipe contains now to `consume`.
+///
+/// This reads at most the pipe's capacity, because an escaped process could write forever. The capacity is 16
+/// pages by default, so it depends on the host.
+pub(super) fn read_buffered(pipe: impl AsFd, mut consume: impl FnMut(&[u8])) {
+    let mut piece = [0; 4096];
+    let capacity = fcntl(&pipe, FcntlArg::F_GETPIPE_SZ).map_or(0, |bytes| bytes as usize);
+    for _ in 0..capacity.div_ceil(piece.len()) {
+        let Ok(length @ 1..) = nix::unistd::read(&pipe, &mut piece) else { break };
+        consume(&piece[..length]);
+    }
 }
 
 /// Returns a generation number that increases with each call and across the daemons of this host, as the
@@ -232,5 +241,28 @@ impl OutputTail {
 
     fn text(&self) -> String {
         String::from_utf8_lossy(&self.0).into_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A pipe has this capacity by default on a host with pages of 16 KiB.
+    const CAPACITY: usize = 256 << 10;
+
+    #[test]
+    fn a_large_pipe_is_read_to_its_end_but_an_endless_writer_is_not_followed() {
+        let (reader, writer) = nix::unistd::pipe2(OFlag::O_NONBLOCK | OFlag::O_CLOEXEC).expect("a pipe");
+        fcntl(&writer, FcntlArg::F_SETPIPE_SZ(CAPACITY as i32)).expect("a larger pipe");
+        let mut writer = File::from(writer);
+        writer.write_all(&vec![b'a'; CAPACITY]).expect("a full pipe");
+        let mut read = Vec::new();
+        read_buffered(&reader, |piece| {
+            read.extend_from_slice(piece);
+            // With large pages, the write fails until a whole page is free.
+            let _ = writer.write(&[b'b'; 4096]);
+        });
+        assert!(read == vec![b'a'; CAPACITY], "{} bytes were read", read.len());
     }
 }

@@ -112,8 +112,8 @@ const CHECKPOINT: u64 = 40;
 const WRITER_START: u64 = 56;
 /// The number of consumed bytes that are kept.
 const TAIL: u64 = 4 << 10;
-/// The page size. Holes are punched in whole pages.
-const PAGE: u64 = 4096;
+/// The largest page size of aarch64. Holes are aligned to it, because tmpfs frees only whole pages.
+const PAGE: u64 = 64 << 10;
 /// The minimum size of a hole that is worth punching.
 const MIN_HOLE: u64 = 1 << 20;
 

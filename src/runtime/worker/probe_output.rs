@@ -9,6 +9,8 @@ use std::sync::Arc;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 
+use crate::runtime::command::read_buffered;
+
 /// How many bytes from the end of the output are kept. With a final newline, they still fit into one atomic
 /// write to a pipe.
 const MAX_OUTPUT: usize = libc::PIPE_BUF - 1;
@@ -63,12 +65,8 @@ impl ProbeOutput {
 
     /// Reads what is in the pipe now. The amount is limited, because a leftover process may keep writing.
     fn read_rest(&mut self) {
-        let mut piece = [0; 4096];
-        for _ in 0..16 {
-            let Ok(length @ 1..) = nix::unistd::read(&self.reader, &mut piece) else { break };
-            self.bytes.extend_from_slice(&piece[..length]);
-            self.trim();
-        }
+        read_buffered(&self.reader, |piece| self.bytes.extend_from_slice(piece));
+        self.trim();
     }
 
     fn trim(&mut self) {
