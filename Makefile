@@ -11,9 +11,9 @@ help:
 	@echo "  make uninstall       remove them"
 	@echo "  make library         build libwoodward for C and C++; make install-library installs it"
 	@echo "  make portable        build a program that runs on glibc 2.28 (ARCH=aarch64 cross-compiles; needs micromamba)"
-	@echo "  make packages        package it and libwoodward in target/packages (FORMATS=\"tar deb rpm\"), and make wheel"
+	@echo "  make packages        package it and libwoodward in target/packages (FORMATS=\"tar deb rpm\", ARCH=), and make wheel"
 	@echo "  make wheel           package it with the Python client, for pip (ARCH=)"
-	@echo "  make small           build the static init for containers, target/small/woodward"
+	@echo "  make small           build the static init for containers, target/small/woodward (ARCH=aarch64: target/small/aarch64/woodward)"
 	@echo "  make static          build the whole program statically, target/static/woodward"
 	@echo "Try it (these install Debian packages)"
 	@echo "  make demo            run 14 real services, kill three, and explain each restart"
@@ -41,7 +41,7 @@ help:
 	@echo "  make units-packages  import and compare the services of 50 Debian packages (root, network)"
 	@echo "  make units-newer     verify the generated units with a newer systemd (root, network)"
 	@echo "  make packages-check  make packages, then install and run them (root)"
-	@echo "  make aarch64-check   cross-compile for aarch64 and test the program in an emulated machine (root)"
+	@echo "  make aarch64-check   cross-build the packages and the small init, and run them in emulated aarch64 machines (root)"
 	@echo "  make pip-source-check  let pip compile and install woodward from a git URL"
 	@echo "  make soak            an hour of crashes, applies and clients; fails if the use of a resource grows (SEED=1 FOR=1h; root)"
 	@echo "  make bench           the benchmarks (root, 30 minutes, an idle machine)"
@@ -68,6 +68,8 @@ USER_UNITS = woodward.service woodward@.service
 # Pacemaker searches this directory for resource agents.
 OCF = /usr/lib/ocf/resource.d/woodward
 PROGRAM ?= target/release/woodward
+# The program writes its own manual pages and completions. A program for another architecture needs an EMULATOR for that.
+RUN_PROGRAM = $(strip $(EMULATOR) $(PROGRAM))
 # The program is replaced by a rename, so a full disk leaves the installed program intact.
 INSTALLED = $(DESTDIR)$(PREFIX)/bin/woodward
 SHARE = $(DESTDIR)$(PREFIX)/share
@@ -90,8 +92,8 @@ install:
 	sed 's|/usr/bin/woodward|$(PREFIX)/bin/woodward|' units/ocf/tree >$(DESTDIR)$(OCF)/tree
 	chmod 755 $(DESTDIR)$(OCF)/tree
 	set -e; made=$$(mktemp -d); trap 'rm -rf "$$made"' EXIT; \
-	$(PROGRAM) manual "$$made"; \
-	for shell in bash zsh fish; do $(PROGRAM) completions $$shell >"$$made/$$shell"; done; \
+	$(RUN_PROGRAM) manual "$$made"; \
+	for shell in bash zsh fish; do $(RUN_PROGRAM) completions $$shell >"$$made/$$shell"; done; \
 	install -D -m 644 -t $(SHARE)/man/man1 "$$made"/*.1; \
 	install -D -m 644 -t $(SHARE)/man/man5 "$$made"/*.5; \
 	install -D -m 644 "$$made/bash" $(BASH_SCRIPT); \
@@ -120,6 +122,7 @@ uninstall:
 PROFILE = release
 HOST_ARCH = $(firstword $(subst -, ,$(HOST)))
 ARCH = $(HOST_ARCH)
+CROSS = $(filter-out $(HOST_ARCH),$(ARCH))
 BUILT = $(abspath $(or $(CARGO_TARGET_DIR),target))
 PORTABLE = $(BUILT)/$(ARCH)-unknown-linux-gnu/$(patsubst dev,debug,$(PROFILE))
 portable:
@@ -133,13 +136,10 @@ wheel: portable
 	WOODWARD_WHEEL_PROGRAM=$(PORTABLE)/woodward WOODWARD_WHEEL_NOTICES=$(NOTICES) \
 		python3 -m pip wheel --quiet --no-deps --wheel-dir $(PACKAGES) .
 
-# The program writes its own manual pages and completions, so it must run on this host.
 FORMATS = tar deb rpm
-ifneq ($(and $(filter packages,$(MAKECMDGOALS)),$(filter-out $(HOST_ARCH),$(ARCH))),)
-$(error cannot build packages for $(ARCH) on this host; use make portable or make wheel)
-endif
 packages: wheel
 	$(if $(filter rpm,$(FORMATS)),command -v rpmbuild >/dev/null || examples/packages rpm)
+	$(if $(CROSS),command -v qemu-$(ARCH) >/dev/null || examples/packages qemu-user)
 	units/package/portable $(ARCH) --profile $(PROFILE) --package woodward-c
 	set -e; export NOTICES=$(NOTICES); for format in $(FORMATS); do \
 		units/package/build $$format $(PORTABLE)/woodward $(PACKAGES); \
@@ -155,9 +155,11 @@ pip-source-check:
 	tests/clients/install
 	WOODWARD_WHEEL_PROFILE=$(PROFILE) tests/install/pip --compile
 
-aarch64-check: ARCH = aarch64
-aarch64-check: portable
-	tests/install/aarch64 $(PORTABLE)/woodward
+# With the same profile, both builds write the same file, so they must not run in parallel.
+aarch64-check:
+	$(MAKE) packages ARCH=aarch64
+	$(MAKE) small ARCH=aarch64
+	tests/install/aarch64 $(PACKAGES) $(BUILT)/small/aarch64/woodward
 
 # The small build is a static, position-independent init for containers; see src/cli/small.rs. The linker packs its relocations.
 # On x86_64 the linker is lld, which also merges identical functions.
@@ -167,10 +169,18 @@ SMALL := -C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs \
 	$(if $(findstring x86_64,$(HOST)),-C link-arg=-Wl$(comma)--icf=all)
 
 SMALL_PROFILE = small
+SMALL_ARGUMENTS = --no-default-features --profile $(SMALL_PROFILE) --bin woodward
+SMALL_TARGET = $(if $(CROSS),$(ARCH)-unknown-linux-gnu,$(HOST))
+SMALL_DIRECTORY = $(BUILT)/small$(CROSS:%=/%)
 small:
-	RUSTFLAGS="$(SMALL)" cargo build --no-default-features --profile $(SMALL_PROFILE) --bin woodward --target $(HOST)
-	mkdir -p $(BUILT)/small && cp $(BUILT)/$(HOST)/$(patsubst dev,debug,$(SMALL_PROFILE))/woodward $(BUILT)/small/woodward
-	ls -l $(BUILT)/small/woodward
+ifeq ($(CROSS),)
+	RUSTFLAGS="$(SMALL)" cargo build $(SMALL_ARGUMENTS) --target $(HOST)
+else
+# The cross toolchain has glibc 2.28, which cannot read packed relocations.
+	RUSTFLAGS="-C target-feature=+crt-static" units/package/portable $(ARCH) $(SMALL_ARGUMENTS)
+endif
+	mkdir -p $(SMALL_DIRECTORY) && cp $(BUILT)/$(SMALL_TARGET)/$(patsubst dev,debug,$(SMALL_PROFILE))/woodward $(SMALL_DIRECTORY)/woodward
+	ls -l $(SMALL_DIRECTORY)/woodward
 
 # The whole program, for hosts with a different or older C library. musl reads users and groups only from /etc/passwd and /etc/group.
 MUSL = $(subst -gnu,-musl,$(HOST))
