@@ -177,7 +177,10 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
 /// ignored, so that a tree started from an earlier version of it can still be found.
 pub(crate) fn literal_tree_id(file: &Path) -> Option<String> {
     let text = encoding::decode(&crate::util::input::read(file).ok()?).ok()?;
-    let (table, _) = toml::de::DeTable::parse_recoverable(&text);
+    // The keys of the root come before the first header, so the children of a large tree need not be parsed.
+    let head = text.split_once("\n[").and_then(|(head, _)| toml::de::DeTable::parse(head).ok());
+    let head = head.filter(|head| head.get_ref().contains_key("id"));
+    let table = head.unwrap_or_else(|| toml::de::DeTable::parse_recoverable(&text).0);
     let (_, id) = table.get_ref().iter().find(|(key, _)| key.get_ref() == "id")?;
     id.get_ref().as_str().filter(|id| is_id(id)).map(str::to_owned)
 }
@@ -209,6 +212,19 @@ pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_literal_id_is_that_of_the_root() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        for (text, id) in [
+            ("id = 't'\n[[child]]\nid = 'a'\nbroken", Some("t")),
+            ("before_apply = [\n['true']]\nid = 't'\n[[child]]\nid = 'a'", Some("t")),
+            ("intensity = 1\n[[child]]\nid = 'a'", None),
+        ] {
+            std::fs::write(&file, text).expect("written");
+            assert_eq!(literal_tree_id(file.path()).as_deref(), id, "{text}");
+        }
+    }
 
     #[test]
     fn editor_lock_files_are_not_tree_files() {
