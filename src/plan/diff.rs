@@ -39,6 +39,9 @@ pub enum Effect {
 
 /// Returns the differences between two plans of a service.
 pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
+    if old == new {
+        return Vec::new();
+    }
     // Every field is listed, so that the compiler reports a new one. The methods of `ChangeList` compare
     // the fields that depend on each other.
     let WorkerPlan {
@@ -104,11 +107,13 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     keys.service(*before_kill != new.before_kill, "before_kill");
     // A service gets `NOTIFY_SOCKET` when it starts.
     let notifies = |plan: &WorkerPlan| plan.busy.as_ref().is_some_and(|busy| busy.is_notified());
-    keys.push(
-        *busy != new.busy,
-        "busy",
-        effect_of(if notifies(old) == notifies(new) { "busy" } else { "busy.notify" }),
-    );
+    if *busy != new.busy {
+        keys.push(
+            true,
+            "busy",
+            effect_of(if notifies(old) == notifies(new) { "busy" } else { "busy.notify" }),
+        );
+    }
     keys.service(
         *output != new.output || *log_file != new.log_file || *raw_output != new.raw_output,
         "output",

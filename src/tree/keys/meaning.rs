@@ -4,7 +4,7 @@
 use std::fmt;
 
 use super::service::{CHILD, INHERITED, WORKER};
-use super::{Key, find};
+use super::{AT_WORKER, Key, find};
 
 /// The columns of a key of a service.
 #[derive(Clone, Copy, Debug)]
@@ -85,22 +85,22 @@ impl fmt::Display for ServiceKey {
 /// Returns every key of a service once. Each table is followed by the keys inside it.
 pub fn of_service() -> impl Iterator<Item = ServiceKey> {
     let inherited = INHERITED.iter().filter(|key| find(&[CHILD], key.name).is_none());
-    let outer = WORKER.iter().chain(CHILD).chain(inherited).filter_map(|key| Some((key, key.meaning?)));
-    outer.flat_map(|(outer, meaning)| {
-        let inner = outer.kind.inner_keys().iter().copied().flatten();
-        let inner = inner.map(move |key| ServiceKey {
-            table: Some(outer),
-            key,
-            meaning: key.meaning.unwrap_or(meaning),
-        });
-        std::iter::once(ServiceKey { table: None, key: outer, meaning }).chain(inner)
-    })
+    WORKER.iter().chain(CHILD).chain(inherited).filter_map(with_inner_keys).flatten()
+}
+
+/// Returns a key of a service, followed by the keys inside it.
+fn with_inner_keys(outer: &'static Key) -> Option<impl Iterator<Item = ServiceKey>> {
+    let meaning = outer.meaning?;
+    let inner = outer.kind.inner_keys().iter().copied().flatten();
+    let inner =
+        inner.map(move |key| ServiceKey { table: Some(outer), key, meaning: key.meaning.unwrap_or(meaning) });
+    Some(std::iter::once(ServiceKey { table: None, key: outer, meaning }).chain(inner))
 }
 
 /// Returns the key of a service that has this name, such as `nice` or `stop.signal`.
 pub fn find_of_service(name: &str) -> Option<ServiceKey> {
-    let (table, name) = name.split_once('.').map_or((None, name), |(table, name)| (Some(table), name));
-    of_service().find(|found| found.key.name == name && found.table.map(|table| table.name) == table)
+    let (outer, inner) = name.split_once('.').map_or((name, None), |(outer, inner)| (outer, Some(inner)));
+    with_inner_keys(find(AT_WORKER, outer)?)?.find(|found| found.table.map(|_| found.key.name) == inner)
 }
 
 /// Returns the keys of a service with their entries in one column. A key that has the same entry as its table is
