@@ -17,7 +17,6 @@ use crate::plan::Plan;
 use crate::plan::diff::{self, Effect};
 use crate::record::fact::FactLine;
 use crate::record::format::{self, parent};
-use crate::tree::WrittenKey;
 use crate::util::secrets::hide;
 
 /// The key in tree files, and the field that marks the events of such a run.
@@ -29,8 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the paths of the one-shots that have the key.
-fn marked(written: &[WrittenKey]) -> HashSet<&str> {
-    written.iter().filter(|key| key.key == KEY && key.value == "true").map(|key| key.path.as_str()).collect()
+fn marked(plan: &Plan) -> HashSet<&str> {
+    plan.workers.iter().filter(|worker| worker.apply_first).map(|worker| worker.path.as_str()).collect()
 }
 
 /// Returns the specification of every child of a tree, by path.
@@ -127,7 +126,7 @@ impl Handle {
         proposal: &mut Proposal,
         who: &Who,
     ) -> Result<(), Refused> {
-        let marked = marked(&proposal.written);
+        let marked = marked(&proposal.plan);
         let differs = self.changed_since_their_run(proposal).await?;
         let mut due_now = Vec::new();
         if !marked.is_empty() && proposal.purpose != Purpose::Set {

@@ -57,7 +57,7 @@ impl Handle {
             return Vec::new();
         };
         let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
-        let variables = tree::read(&source.file, &options).variables.into_iter();
+        let variables = tree::read_without_keys(&source.file, &options).variables.into_iter();
         variables.map(|known| format!("{} = {}", known.name, hide_value(&known.name, &known.value))).collect()
     }
 }

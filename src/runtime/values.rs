@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Forecast, PathForecast, What};
-use crate::tree::WrittenKey;
+use crate::tree::{ChildKeys, TreeKeys, WrittenKey};
 use crate::util::secrets::{HIDDEN, hide_key};
 
 /// A key whose value has changed.
@@ -25,17 +25,30 @@ pub struct ChangedValue {
 /// The keys of one path, by name.
 type Keys<'w> = BTreeMap<&'w str, &'w WrittenKey>;
 
-/// Adds the old and new values, and the locations in the new files, to a preview.
-pub(super) fn explain(forecast: &mut Forecast, old: &[WrittenKey], new: &[WrittenKey]) {
-    let (old, new) = (by_path(old), by_path(new));
-    let none = Keys::new();
+/// Adds the old and new values to a preview, and with `has_locations` also the locations in the new files.
+pub(super) fn explain(forecast: &mut Forecast, old: &TreeKeys, new: &TreeKeys, has_locations: bool) {
+    let (old_children, new_children, masks_alike) = (old.by_path(), new.by_path(), old.masks_like(new));
     for path in forecast.paths.iter_mut().filter(|path| !matches!(path.what, What::Start | What::Stop)) {
         let planned = path.path.split('#').next().unwrap_or_default();
-        let (old, new) = (old.get(planned).unwrap_or(&none), new.get(planned).unwrap_or(&none));
-        let values = differing(old, new);
-        path.values = values;
-        add_locations(path, new);
+        let (before, after) = (old_children.get(planned).copied(), new_children.get(planned).copied());
+        let is_same = masks_alike && before.zip(after).is_some_and(|(old, new)| old.has_same_values(new));
+        if is_same && path.changed.is_empty() {
+            continue;
+        }
+        let written = |tree: &TreeKeys, child: Option<&ChildKeys>| {
+            child.map(|child| tree.written(child)).unwrap_or_default()
+        };
+        let (before, after) = (written(old, before), written(new, after));
+        let after = by_name(&after);
+        path.values = differing(&by_name(&before), &after);
+        if has_locations {
+            add_locations(path, &after);
+        }
     }
+}
+
+fn by_name(written: &[WrittenKey]) -> Keys<'_> {
+    written.iter().map(|written| (written.key.as_str(), written)).collect()
 }
 
 /// Returns each key that differs between two trees, with its path. A child that only one tree has is listed by its `id`.

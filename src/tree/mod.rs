@@ -32,6 +32,7 @@ use crate::util::values::fnv1a;
 use crate::util::values::nearest;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
 use woodward_engine::spec;
 
@@ -51,12 +52,13 @@ pub use syntax::written_keys::WrittenKey;
 /// The name of [`WrittenKey`] in version 0.1.
 #[doc(hidden)]
 pub use syntax::written_keys::WrittenKey as Said;
+pub(crate) use syntax::written_keys::{ChildKeys, TreeKeys};
 pub(crate) use syntax::{foreign, write};
 
 #[cfg(feature = "full")]
 pub(crate) use service::environment::is_secret_name;
 
-use crate::util::secrets::{hide, hide_known, names_a_secret};
+use crate::util::secrets::{hide, names_a_secret};
 use expansion::expand::{Level, Reader};
 use expansion::variables::{Context, Datum, Mode, Origin, Variable, Variables, default_value};
 use service::environment::EnvironmentKeys;
@@ -137,7 +139,7 @@ pub struct Known {
 /// Reads a tree file with its layers and includes. Returns the plan with its warnings, or on failure all
 /// errors and warnings.
 pub fn load(path: &Path, options: &Options) -> Result<(Plan, Vec<Diagnostic>), Vec<Diagnostic>> {
-    let reading = read_without_tasks(path, options, false);
+    let reading = read_without_keys(path, options);
     match reading.plan {
         Some(plan) => Ok((plan, reading.diagnostics)),
         None => Err(reading.diagnostics),
@@ -146,14 +148,24 @@ pub fn load(path: &Path, options: &Options) -> Result<(Plan, Vec<Diagnostic>), V
 
 /// Like [`load`], but also returns the keys and variables that `woodward plan` shows.
 pub fn read(path: &Path, options: &Options) -> Reading {
-    read_without_tasks(path, options, true)
+    read_with(Variables::default(), path, options, Record::Written).0
+}
+
+/// Like [`read`], but leaves [`Reading::said`] empty, which is much faster.
+pub(crate) fn read_without_keys(path: &Path, options: &Options) -> Reading {
+    read_with(Variables::default(), path, options, Record::Nothing).0
+}
+
+/// Like [`read`], but returns the keys unformatted instead of in [`Reading::said`].
+pub(crate) fn read_for_apply(path: &Path, options: &Options) -> (Reading, TreeKeys) {
+    read_with(Variables::default(), path, options, Record::Unformatted)
 }
 
 /// Reads a tree for a program that embeds woodward, so that the tree may contain tasks.
 pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
     let mut vars = Variables::default();
     (vars.has_tasks, vars.is_embedded) = (true, true);
-    read_with(vars, path, options, false)
+    read_with(vars, path, options, Record::Nothing).0
 }
 
 /// Reads a tree that may contain tasks, for a command that runs nothing. `record_keys` fills [`Reading::said`].
@@ -161,14 +173,20 @@ pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
 pub(crate) fn read_with_tasks(path: &Path, options: &Options, record_keys: bool) -> Reading {
     let mut vars = Variables::default();
     vars.has_tasks = true;
-    read_with(vars, path, options, record_keys)
+    read_with(vars, path, options, if record_keys { Record::Written } else { Record::Nothing }).0
 }
 
-fn read_without_tasks(path: &Path, options: &Options, record_keys: bool) -> Reading {
-    read_with(Variables::default(), path, options, record_keys)
+/// The form in which a reading records the keys of each child.
+#[derive(Clone, Copy, PartialEq)]
+enum Record {
+    Nothing,
+    /// As [`Reading::said`].
+    Written,
+    /// As [`TreeKeys`].
+    Unformatted,
 }
 
-fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: bool) -> Reading {
+fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record) -> (Reading, TreeKeys) {
     vars.host.clone_from(&options.host);
     vars.files = options.files.clone();
     vars.flags.clone_from(&options.vars);
@@ -178,7 +196,8 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
     let scope = vars.new_scope();
     let tree = syntax::layers::read_tree(&mut vars, path, scope, None);
     let mut reader = Reader::new(vars, options.environment.clone());
-    reader.written = record_keys.then(Vec::new);
+    reader.written = (record == Record::Written).then(Vec::new);
+    reader.child_keys = (record == Record::Unformatted).then(Vec::new);
     let mut known = Vec::new();
     let tree = tree.and_then(|tree| {
         checks::rules::check_as_written(
@@ -195,7 +214,8 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
     checks::rules::report_unknown_siblings(&mut reader);
     sockets::twice(&mut reader);
     let failed = reader.report().errors() > 0;
-    let Reader { mut vars, mut workers, supervisors, left_out, written, environments, .. } = reader;
+    let Reader { mut vars, mut workers, supervisors, left_out, written, child_keys, environments, .. } =
+        reader;
     // A plan stays in memory as long as its tree runs.
     workers.shrink_to_fit();
     let version = vars.report.sources.version();
@@ -214,7 +234,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
     let mut plan = plan.and_then(|plan| select_subtree(plan, options.at.as_deref(), &mut vars));
     plan.iter_mut().for_each(Plan::bind_to_keeper);
     let mut written = written.unwrap_or_default();
-    let (_, mut diagnostics) = std::mem::take(&mut vars.report).finish();
+    let (sources, mut diagnostics) = std::mem::take(&mut vars.report).finish();
     let mut secrets = vars.used_secrets();
     for variable in known.iter().filter(|known| names_a_secret(&known.name)) {
         let text =
@@ -225,13 +245,13 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record_keys: b
     diagnostics.iter_mut().for_each(|diagnostic| diagnostic.message = hide(&secrets, &diagnostic.message));
     diagnostics.iter_mut().for_each(offer_to_discard_overrides);
     known.iter_mut().for_each(|known| known.value = hide(&secrets, &known.value));
-    // `apply` compares these values, and must notice a new password in a URL.
-    written.iter_mut().for_each(|key| key.value = hide_known(&secrets, &key.value));
+    syntax::written_keys::hide_secrets(&mut written, &secrets);
+    let keys = TreeKeys { children: child_keys.unwrap_or_default(), sources, secrets: secrets.clone() };
     if let Some(plan) = &mut plan {
         secrets.extend(environments.secrets());
         plan.secrets = secrets;
     }
-    Reading { plan, diagnostics, said: written, variables: known }
+    (Reading { plan, diagnostics, said: written, variables: known }, keys)
 }
 
 /// The name of the layer in which `woodward set --save` stores limits.
@@ -390,12 +410,12 @@ fn plan_root(
         &context,
     );
     let otp = settings.keyword("semantics") == Some("otp");
-    syntax::written_keys::record_keys(reader, &id, &settings, keys::AT_ROOT, otp);
+    reader.record_keys(|| ChildKeys::new(&id, settings.clone(), keys::AT_ROOT, otp));
     let level = Level {
         path: id.clone(),
         items: Vec::new(),
-        defaults: Table::empty(tree.span),
-        environments: Vec::new(),
+        defaults: Rc::new(Table::empty(tree.span)),
+        environments: Rc::default(),
         otp: false,
     };
     reader.check_size(tree, &level);

@@ -1,4 +1,4 @@
-//! Tests of plans that are read from tree files: subtrees, predictions of crashes, and unusual paths.
+//! Tests of plans that are read from tree files: subtrees, predictions of crashes, unusual paths, and what services share.
 
 mod cut {
     use woodward_engine::spec::{self, AutoShutdown, Children, Kind, Restart, Supervisor};
@@ -180,5 +180,80 @@ mod paths {
         assert!(worker.environment.contains(&("WHO".to_owned(), "me".to_owned())));
         let again = crate::plan::instantiate(worker, &[]).expect("it takes no arguments");
         assert_eq!(again.working_directory.as_deref(), Some(Path::new(&dir)));
+    }
+}
+
+mod sharing {
+    use std::path::Path;
+
+    use crate::tree::{Files, Options, Reading, Severity, TreeKeys, read_for_apply};
+
+    /// Reads a tree from its text, with this environment for woodward.
+    fn read_text(text: &str, environment: &[(&str, &str)]) -> (Reading, TreeKeys) {
+        let file = Path::new("/t.toml");
+        let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let options = Options {
+            files: Files::of(file, text),
+            environment: environment.collect(),
+            ..Options::default()
+        };
+        read_for_apply(file, &options)
+    }
+
+    #[test]
+    fn a_service_does_not_get_the_environment_of_its_neighbour() {
+        let children = [
+            ("", "HOME=/root LANG=C"),
+            ("environment = { LANG = 'de' }", "HOME=/root LANG=de"),
+            ("environment = { LANG = 'fr' }", "HOME=/root LANG=fr"),
+            ("environment = { LANG = 'fr' }\nuser = 'root'", "LANG=fr"),
+            ("pass_environment = ['HOME']", "HOME=/root"),
+            ("pass_environment = false", ""),
+            ("", "HOME=/root LANG=C"),
+            ("environment = { LANG = 'C' }", "HOME=/root LANG=C"),
+        ];
+        let child = |(n, (keys, _)): (usize, &(&str, &str))| {
+            format!("[[child]]\nid = 's{n}'\ncommand = 'true'\n{keys}\n")
+        };
+        let text = "id = 't'\n".to_owned() + &children.iter().enumerate().map(child).collect::<String>();
+        let (reading, _) = read_text(&text, &[("HOME", "/root"), ("LANG", "C"), ("NOTIFY_SOCKET", "/n")]);
+        let workers = reading.plan.expect("a plan").workers;
+        for (worker, (_, expected)) in workers.iter().zip(children) {
+            let pairs: Vec<_> =
+                worker.environment.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            assert_eq!(pairs.join(" "), expected, "{}", worker.path);
+        }
+        assert!(std::sync::Arc::ptr_eq(&workers[6].environment, &workers[7].environment));
+    }
+
+    #[test]
+    fn a_program_is_searched_in_the_path_and_directory_of_each_service() {
+        let text = "id = 't'\nchild = [
+            { id = 'a', command = 'sh', environment.PATH = '/bin' },
+            { id = 'b', command = 'sh', environment.PATH = '/none' },
+            { id = 'c', command = './sh', working_directory = '/bin' },
+            { id = 'd', command = './sh', working_directory = '/' },
+            { id = 'e', command = 'sh', environment.PATH = '/none' },
+        ]";
+        let (reading, _) = read_text(text, &[]);
+        let missing = reading.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Host);
+        let lines: Vec<_> = missing.filter_map(|diagnostic| Some(diagnostic.place.as_ref()?.line)).collect();
+        assert_eq!(lines, [4, 6, 7], "{:?}", reading.diagnostics);
+    }
+
+    #[test]
+    fn the_keys_of_a_child_are_compared_without_their_positions() {
+        let keys = |root: &str, child: &str| {
+            read_text(&format!("id = 't'\n{root}\n[[child]]\nid = 'a'\ncommand = 'true'\n{child}"), &[]).1
+        };
+        let child = "ready.settle = '1s'\nlisten = [{ unix = '/a' }]";
+        let old = keys("environment.A = '1'", child);
+        let is_same = |new: TreeKeys| old.by_path()["t/a"].has_same_values(new.by_path()["t/a"]);
+        assert!(is_same(keys("\n\nenvironment.A = '1'", child)));
+        assert!(!is_same(keys("environment.A = '2'", child)));
+        assert!(!is_same(keys("environment.A = '1'\nsemantics = 'otp'", child)));
+        assert!(!is_same(keys("environment.A = '1'", &child.replace("1s", "2s"))));
+        assert!(!is_same(keys("environment.A = '1'", &child.replace("/a", "/b"))));
+        assert!(!is_same(keys("environment.A = '1'", &format!("{child}\nnice = 1"))));
     }
 }

@@ -233,13 +233,14 @@ impl Handle {
 
     /// Applies or previews a proposal, and adds the old and new values to its forecast.
     async fn propose(&self, proposal: Proposal, dry: bool, who: &Who) -> Result<Reload, Refused> {
-        let (old_keys, new_keys) = (proposal.written_before.clone(), proposal.written.clone());
+        let (old_keys, new_keys) = (proposal.keys_before.clone(), proposal.keys.clone());
+        let is_from_disk = proposal.is_from_disk;
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
         let (mut forecast, done) = answered.await.map_err(|_| Refused::Closed)??;
         // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
         let explained = spawn_blocking(move || {
-            old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys));
+            old_keys.inspect(|old_keys| values::explain(&mut forecast, old_keys, &new_keys, is_from_disk));
             forecast
         });
         Ok(Reload { forecast: explained.await.map_err(|_| Refused::Closed)?, done })

@@ -11,7 +11,7 @@ use crate::runtime::changes::store::Snapshot;
 use crate::runtime::programs::{GroupChange, not_supervisord};
 use crate::runtime::saved::{Saved, overlay};
 use crate::runtime::set::{self, Set};
-use crate::tree::{self, Files, Options, WrittenKey};
+use crate::tree::{self, Files, Options, TreeKeys};
 use crate::util::diagnostic::Severity;
 
 /// A tree that has been read and validated, and is ready to be applied.
@@ -21,9 +21,11 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) source: Source,
     pub(in crate::runtime) options: Options,
     /// The keys that its files set for each path.
-    pub(in crate::runtime) written: Arc<Vec<WrittenKey>>,
+    pub(super) keys: Arc<TreeKeys>,
     /// The keys that the files of the running tree set. It is `None` for a new tree.
-    pub(super) written_before: Option<Arc<Vec<WrittenKey>>>,
+    pub(super) keys_before: Option<Arc<TreeKeys>>,
+    /// Whether the files were read from disk. The locations in a saved copy are not shown, since the files may differ.
+    pub(super) is_from_disk: bool,
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
     pub(in crate::runtime) overrides: Option<Option<String>>,
     pub(in crate::runtime) purpose: Purpose,
@@ -57,20 +59,15 @@ pub(in crate::runtime) enum TreeChange {
 }
 
 impl Proposal {
-    fn new(
-        plan: Plan,
-        source: Source,
-        options: Options,
-        written: Vec<WrittenKey>,
-        purpose: Purpose,
-    ) -> Proposal {
-        let (plan, written) = (Arc::new(plan), Arc::new(written));
+    fn new(plan: Plan, source: Source, options: Options, keys: TreeKeys, purpose: Purpose) -> Proposal {
+        let (plan, keys) = (Arc::new(plan), Arc::new(keys));
         Proposal {
             plan,
             source,
             options,
-            written,
-            written_before: None,
+            keys,
+            keys_before: None,
+            is_from_disk: false,
             overrides: None,
             purpose,
             tree_change: TreeChange::Unchanged,
@@ -96,14 +93,14 @@ impl Proposal {
     /// Unchanged files are not parsed a second time, which is slow for a large tree.
     fn with_old_keys(self, applied: &Applied, running: &[Arc<Plan>]) -> Proposal {
         let old = running.iter().find(|old| old.tree.id == self.plan.tree.id);
-        let written_before = match old.is_some_and(|old| self.has_same_input(applied, old)) {
-            true => Some(self.written.clone()),
+        let keys_before = match old.is_some_and(|old| self.has_same_input(applied, old)) {
+            true => Some(self.keys.clone()),
             false => source_of(applied, &self.plan.tree.id).map(|source| {
                 let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
-                Arc::new(tree::read(&source.file, &options).said)
+                Arc::new(tree::read_for_apply(&source.file, &options).1)
             }),
         };
-        Proposal { written_before, ..self }
+        Proposal { keys_before, ..self }
     }
 
     /// Returns whether the files and variables are identical to those of the running plan.
@@ -161,11 +158,11 @@ pub(super) fn rebind(
 ) -> Result<Vec<Proposal>, Refused> {
     let read = |source: Source| {
         let mut options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
-        let mut reading = tree::read(&source.file, &options);
+        let (mut reading, mut keys) = tree::read_for_apply(&source.file, &options);
         if reading.plan.is_none() {
             // The new values may select a file that has not been read before.
             options = Options { vars: source.vars.clone(), ..applied.options() };
-            reading = tree::read(&source.file, &options);
+            (reading, keys) = tree::read_for_apply(&source.file, &options);
         }
         let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
         let plan = reading.plan.filter(|plan| *plan.tree.id == *source.id).ok_or_else(|| {
@@ -174,7 +171,7 @@ pub(super) fn rebind(
                 source.id
             ))
         })?;
-        let proposal = Proposal::new(plan, source, options, without_locations(reading.said), purpose);
+        let proposal = Proposal::new(plan, source, options, keys, purpose);
         Ok(proposal.with_old_keys(applied, running))
     };
     sources.into_iter().map(read).collect()
@@ -193,14 +190,11 @@ fn undo_proposals(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
         // Each tree has options of its own, which record the files that it reads.
         let (_, options) = applied.undo_state().ok_or(Refused::NothingBefore)?;
         let options = Options { vars: source.vars.clone(), ..options };
-        let reading = tree::read(&source.file, &options);
+        let (reading, keys) = tree::read_for_apply(&source.file, &options);
         let errors = || reading.diagnostics.iter().map(|said| format!("{said}\n")).collect::<String>();
         let plan = reading.plan.ok_or_else(|| Refused::Broken(errors() + "cannot undo"))?;
         let overrides = Some(applied.overrides_before_apply(&source.file).map(str::to_owned));
-        Ok(Proposal {
-            overrides,
-            ..Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Undo)
-        })
+        Ok(Proposal { overrides, ..Proposal::new(plan, source.clone(), options, keys, Purpose::Undo) })
     };
     sources.iter().map(read).collect()
 }
@@ -214,10 +208,10 @@ pub(super) fn restore(
     let Snapshot { source, .. } = snapshot;
     let limits = source_of(applied, &source.id).map(|now| applied.override_layer(&now.file));
     let (mut options, mut overrides) = (applied.options_for(snapshot, limits), None);
-    let mut reading = tree::read(&source.file, &options);
+    let (mut reading, mut keys) = tree::read_for_apply(&source.file, &options);
     if reading.plan.is_none() {
         (options, overrides) = (applied.options_for(snapshot, None), Some(None));
-        reading = tree::read(&source.file, &options);
+        (reading, keys) = tree::read_for_apply(&source.file, &options);
     }
     let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
     let plan = reading.plan.ok_or_else(|| {
@@ -226,8 +220,7 @@ pub(super) fn restore(
             source.id
         ))
     })?;
-    let proposal =
-        Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Undo);
+    let proposal = Proposal::new(plan, source.clone(), options, keys, Purpose::Undo);
     Ok(Proposal { overrides, ..proposal }.with_old_keys(applied, running))
 }
 
@@ -242,19 +235,13 @@ pub(super) fn change_groups(
     let source = snapshot.source.clone();
     snapshot.seen.go_on(Files::of(&source.file, &change.new_text(applied, &source)?).seen());
     let options = applied.options_for(&snapshot, Some(applied.override_layer(&source.file)));
-    let reading = tree::read(&source.file, &options);
+    let (reading, keys) = tree::read_for_apply(&source.file, &options);
     let errors: String = reading.diagnostics.iter().map(|said| format!("{said}\n")).collect();
     let plan = reading
         .plan
         .ok_or_else(|| Refused::Broken(format!("{errors}cannot apply {tree}; nothing was changed")))?;
-    let proposal = Proposal::new(plan, source, options, without_locations(reading.said), Purpose::Files);
+    let proposal = Proposal::new(plan, source, options, keys, Purpose::Files);
     Ok(proposal.with_old_keys(applied, running))
-}
-
-/// Removes the locations from keys that were read from a saved copy, since the files on disk may differ.
-fn without_locations(mut written: Vec<WrittenKey>) -> Vec<WrittenKey> {
-    written.iter_mut().for_each(|written| written.place = None);
-    written
 }
 
 /// Returns a proposal that changes the limits of one service and nothing else.
@@ -269,7 +256,7 @@ pub(super) fn override_proposal(
     let layer = set::put(&applied.override_layer(&source.file), set).map_err(wrong)?;
     let options =
         Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, &layer) };
-    let reading = tree::read(&source.file, &options);
+    let (reading, keys) = tree::read_for_apply(&source.file, &options);
     let error = || {
         let error = reading.diagnostics.iter().find(|said| said.severity == Severity::Error);
         error.map_or_else(String::new, |said| match &said.allowed {
@@ -289,8 +276,7 @@ pub(super) fn override_proposal(
             "the cgroup controller for this limit is not available to woodward here, so the limit cannot change while the service runs: set it in the tree file".to_owned(),
         ));
     }
-    let proposal =
-        Proposal::new(plan, source.clone(), options, without_locations(reading.said), Purpose::Set);
+    let proposal = Proposal::new(plan, source.clone(), options, keys, Purpose::Set);
     Ok(Proposal { overrides: Some(Some(layer)), ..proposal })
 }
 
@@ -352,12 +338,12 @@ fn read_proposal(
     // Diagnostics show the relative path.
     let shown = tree::relative(file);
     let mut options = with(known);
-    let mut reading = tree::read(&shown, &options);
+    let (mut reading, mut keys) = tree::read_for_apply(&shown, &options);
     let id = reading.plan.as_ref().map(|plan| plan.tree.id.to_string());
     let of_tree = applied.sources().iter().find(|source| Some(&source.id) == id.as_ref());
     if known.is_none() && of_tree.is_some_and(|source| !source.vars.is_empty()) {
         options = with(of_tree);
-        reading = tree::read(&shown, &options);
+        (reading, keys) = tree::read_for_apply(&shown, &options);
     }
     let errors =
         reading.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
@@ -380,5 +366,5 @@ fn read_proposal(
         return Err(Refused::NotRunning { file: shown.display().to_string(), id, running });
     }
     let source = Source { id, file: file.to_path_buf(), vars: options.vars.clone() };
-    Ok(Proposal::new(plan, source, options, reading.said, Purpose::Files))
+    Ok(Proposal { is_from_disk: true, ..Proposal::new(plan, source, options, keys, Purpose::Files) })
 }

@@ -35,7 +35,7 @@ fn differing_variables(
     // A flag may give a variable the value that it has in the file.
     let [values_now, values_then] = [&running.source.vars[..], next].map(|vars| {
         let options = Options { vars: vars.to_vec(), ..applied.options_as_seen() };
-        let variables = tree::read(&running.source.file, &options).variables;
+        let variables = tree::read_without_keys(&running.source.file, &options).variables;
         variables.into_iter().map(|known| (known.name, known.value)).collect::<BTreeMap<_, _>>()
     });
     names.retain(|name| {

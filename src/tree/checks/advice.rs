@@ -1,8 +1,8 @@
 //! Produces the warnings of `check`: about trees that can run but probably do not do what their author
 //! intends.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, HashMap};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nix::sys::stat::FileStat;
@@ -12,12 +12,11 @@ use crate::plan::accounts;
 use crate::plan::background;
 use crate::plan::command_line;
 use crate::plan::patience;
-use crate::plan::programs::Executor;
+use crate::plan::programs::{self, DEFAULT_PATH, Executor};
 use crate::plan::{KillMode, WorkerPlan};
 use crate::tree::expansion::expand::{Level, PlannedChild};
 use crate::tree::expansion::variables::Mode;
 use crate::tree::service::environment;
-use crate::tree::service::worker::find_program;
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Table, Value};
 use crate::tree::{resources, sandbox};
@@ -114,7 +113,14 @@ fn restart_limit_warning(spec: &spec::Supervisor, made: &PlannedChild, otp: bool
 }
 
 /// Warns about a service.
-pub fn worker(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &WorkerPlan, mode: Mode) {
+pub fn worker(
+    report: &mut Report,
+    programs: &mut Programs,
+    own: &Table,
+    settings: &DecodedTable,
+    plan: &WorkerPlan,
+    mode: Mode,
+) {
     warn_about_inline_secrets(report, own);
     let span = settings.span("command").unwrap_or(own.span);
     let program = plan.command.first().map_or("", String::as_str);
@@ -153,7 +159,7 @@ pub fn worker(report: &mut Report, own: &Table, settings: &DecodedTable, plan: &
     resources::advise(report, settings, plan);
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
-        check_host(report, settings, plan);
+        check_host(report, programs, settings, plan);
     }
 }
 
@@ -173,13 +179,13 @@ fn warn_about_inline_secrets(report: &mut Report, table: &Table) {
 }
 
 /// Reports the programs, users, groups and directories that the service needs and this host lacks.
-fn check_host(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
+fn check_host(report: &mut Report, programs: &mut Programs, settings: &DecodedTable, plan: &WorkerPlan) {
     let commands =
         [("command", Some(&plan.command)), ("command_on_restart", plan.command_on_restart.as_ref())];
     for (key, command) in commands {
         let Some(span) = settings.span(key) else { continue };
         let Some(program) = command.and_then(|command| command.first()) else { continue };
-        if lacks_program(report, span, plan, program) {
+        if programs.is_missing(report, span, plan, program) {
             report.host_problem(span, format!("program {program} was not found on this host"));
         }
     }
@@ -242,9 +248,39 @@ pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -
     }
 }
 
-/// Like [`lacks`], for a program of a service.
-pub fn lacks_program(report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
-    find_program(plan, program).map_err(|path| report_unresponsive(report, span, &path)) == Ok(None)
+/// The results of searching for programs during one reading. Most services of a large tree share their program.
+#[derive(Default)]
+pub struct Programs(HashMap<Search, Result<bool, PathBuf>>);
+
+/// Everything that decides whether a program is found.
+#[derive(PartialEq, Eq, Hash)]
+struct Search {
+    program: String,
+    path: String,
+    working_directory: Option<PathBuf>,
+    user: Option<String>,
+}
+
+impl Programs {
+    /// Like [`lacks`], for a program of a service. A program that only other users may execute is not missing.
+    pub fn is_missing(&mut self, report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
+        let path = match program.contains('/') {
+            true => "",
+            false => plan
+                .environment
+                .iter()
+                .find(|(name, _)| name == "PATH")
+                .map_or(DEFAULT_PATH, |(_, path)| path),
+        };
+        let (working_directory, user) = (plan.working_directory.clone(), plan.identity.user.clone());
+        let search = Search { program: program.to_owned(), path: path.to_owned(), working_directory, user };
+        let is_missing = self.0.entry(search).or_insert_with(|| {
+            let base = plan.working_directory.as_deref().unwrap_or(Path::new(""));
+            programs::search_with(program, path, base, Executor::of(&plan.identity).as_ref(), hang::stat)
+                .map(|found| found.is_err())
+        });
+        is_missing.as_ref().map_err(|path| report_unresponsive(report, span, path)) == Ok(&true)
+    }
 }
 
 fn report_unresponsive(report: &mut Report, span: Span, path: &Path) {

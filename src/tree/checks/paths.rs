@@ -6,6 +6,8 @@
 //! * All other paths are relative to the service's `working_directory`.
 //! * `~` and `$NAME` are not expanded.
 
+use std::sync::LazyLock;
+
 use crate::plan::WorkerPlan;
 use crate::plan::accounts;
 use crate::tree::expansion::variables::Variables;
@@ -14,15 +16,19 @@ use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::{Data, Table, Value};
 use crate::util::diagnostic::source::Span;
 
+/// The keys that have a path or a program. `contained::advise` checks the paths of the container itself.
+static PATH_KEYS: LazyLock<Vec<ServiceKey>> = LazyLock::new(|| {
+    let has_path = |kind: Kind| kind.is_command() || matches!(kind, Kind::Path | Kind::PathList);
+    keys::of_service()
+        .filter(|key| has_path(key.key.kind) && key.meaning.container != Container::Configures)
+        .collect()
+});
+
 /// Warns about the paths and the environment values of a service.
 pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: &WorkerPlan) {
     let floating = plan.working_directory.as_ref().is_none_or(|dir| dir.is_relative());
-    // `contained::advise` checks the paths of the container itself.
-    for key in keys::of_service().filter(|key| key.meaning.container != Container::Configures) {
+    for &key in PATH_KEYS.iter() {
         let is_command = key.key.kind.is_command();
-        if !is_command && !matches!(key.key.kind, Kind::Path | Kind::PathList) {
-            continue;
-        }
         let inside = plan.container.is_some() && key.meaning.container == Container::Inside;
         for (span, path) in paths_in_key(settings, key, is_command) {
             warn_unexpanded(vars, plan, span, &path, is_command);

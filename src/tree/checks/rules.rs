@@ -1,7 +1,8 @@
 //! Checks the rules that relate several keys of a child, or several siblings.
 
 use crate::util::values::nearest;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::borrow::Cow;
+use std::collections::{BTreeSet, HashMap};
 use std::rc::Rc;
 
 use woodward_engine::spec::{self, AutoShutdown, Kind, Order};
@@ -34,9 +35,7 @@ pub struct UnknownSibling {
 /// Otherwise it is a supervisor if it has any supervisor-only key, and a service with a missing command if it
 /// does not.
 pub fn is_worker(table: &Table) -> bool {
-    let only_supervisor =
-        |key: &str| keys::find(keys::AT_INNER, key).is_some() && keys::find(keys::AT_WORKER, key).is_none();
-    has_program_key(table) || !table.entries.iter().any(|entry| only_supervisor(&entry.key))
+    has_program_key(table) || !has_supervisor_key(table)
 }
 
 /// The keys that define what a service runs. A service needs at least one of them.
@@ -128,14 +127,18 @@ fn report_supervisor_keys(vars: &mut Variables, child: &Table, path: &str) {
 }
 
 fn is_supervisor_only(key: &str) -> bool {
-    keys::find(keys::AT_INNER, key).is_some() && keys::find(keys::AT_WORKER, key).is_none()
+    keys::find(keys::AT_WORKER, key).is_none() && keys::find(keys::AT_INNER, key).is_some()
+}
+
+fn has_supervisor_key(table: &Table) -> bool {
+    table.entries.iter().any(|entry| is_supervisor_only(&entry.key))
 }
 
 /// Returns a service's table without the keys that [`report_supervisor_keys`] has reported.
-pub fn without_supervisor_keys(table: &Table) -> Table {
-    let mut table = table.clone();
-    if has_program_key(&table) {
-        table.entries.retain(|entry| !is_supervisor_only(&entry.key));
+pub fn without_supervisor_keys(table: &Table) -> Cow<'_, Table> {
+    let mut table = Cow::Borrowed(table);
+    if has_program_key(&table) && has_supervisor_key(&table) {
+        table.to_mut().entries.retain(|entry| !is_supervisor_only(&entry.key));
     }
     table
 }
@@ -247,6 +250,9 @@ pub fn check_siblings(
     made: &mut [PlannedChild],
     before: usize,
 ) {
+    if made.iter().all(|made| made.after.is_empty() && !made.child.significant) {
+        return;
+    }
     let ids: Rc<BTreeSet<String>> = Rc::new(made.iter().map(|made| made.child.id.to_string()).collect());
     let left_out: BTreeSet<String> = reader.left_out[before..]
         .iter()
@@ -303,7 +309,7 @@ pub fn check_siblings(
 
 /// Reports each cycle of `after` among siblings, and removes one edge to break it.
 fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
-    let place: BTreeMap<&str, usize> =
+    let place: HashMap<&str, usize> =
         made.iter().enumerate().map(|(at, made)| (&*made.child.id, at)).collect();
     let next = |at: usize| {
         made[at].child.after.iter().filter_map(|id| place.get(&**id).copied()).collect::<Vec<usize>>()

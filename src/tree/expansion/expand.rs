@@ -2,8 +2,10 @@
 //! and the order of siblings.
 
 use crate::util::values::{encoding, nearest};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
+use std::rc::Rc;
 
 use woodward_engine::event::Key;
 use woodward_engine::spec::{self, Children, Kind};
@@ -11,6 +13,7 @@ use woodward_engine::spec::{self, Children, Kind};
 use super::each;
 use super::variables::{Context, Datum, Item, Mode, Origin, Variable, Variables};
 use crate::plan::{LeftOut, SupervisorPlan, WorkerPlan};
+use crate::tree::checks::advice::Programs;
 use crate::tree::checks::{advice, rules};
 use crate::tree::keys;
 use crate::tree::service::environment::{EnvironmentKeys, Environments};
@@ -19,7 +22,7 @@ use crate::tree::syntax::decode::{self, Section};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::layers;
 use crate::tree::syntax::value::{Data, Table, Value};
-use crate::tree::syntax::written_keys::{self, WrittenKey};
+use crate::tree::syntax::written_keys::{ChildKeys, WrittenKey};
 use crate::tree::{sockets, supervisor};
 use crate::util::diagnostic::Report;
 use crate::util::diagnostic::source::Span;
@@ -45,6 +48,10 @@ pub struct Reader {
     pub unknown_siblings: Vec<rules::UnknownSibling>,
     /// The environment of woodward.
     pub own_environment: BTreeMap<String, String>,
+    /// The keys of every child, for an apply. It is `None` if the caller does not need them.
+    pub(in crate::tree) child_keys: Option<Vec<ChildKeys>>,
+    /// The programs that have been looked up on this host.
+    pub(in crate::tree) programs: Programs,
     including: Vec<PathBuf>,
     children: usize,
     pools: u32,
@@ -58,9 +65,9 @@ pub struct Level {
     /// The current items of the enclosing `each` keys.
     pub items: Vec<Item>,
     /// The merged `[defaults]` for services.
-    pub defaults: Table,
+    pub defaults: Rc<Table>,
     /// The environment keys of each supervisor, from the root down.
-    pub environments: Vec<EnvironmentKeys>,
+    pub environments: Rc<Vec<EnvironmentKeys>>,
     /// Whether `semantics = "otp"` is in effect.
     pub otp: bool,
 }
@@ -78,8 +85,9 @@ pub struct PlannedChild {
 }
 
 /// One child that a table produces, with the `each` items that it is created for.
-struct Occurrence {
-    table: Table,
+struct Occurrence<'t> {
+    /// The child's table, which is copied only if a layer changes it.
+    table: Cow<'t, Table>,
     items: Vec<Item>,
     id: String,
     id_span: Span,
@@ -100,6 +108,8 @@ impl Reader {
             written: None,
             sockets: Vec::new(),
             unknown_siblings: Vec::new(),
+            child_keys: None,
+            programs: Programs::default(),
             including: Vec::new(),
             children: 0,
             pools: 0,
@@ -126,8 +136,11 @@ impl Reader {
             if self.vars.report.is_stopped() {
                 return;
             }
+            if rules::is_worker(&occurrence.table) {
+                continue;
+            }
             let path = format!("{}/{}", level.path, occurrence.id);
-            if rules::is_worker(&occurrence.table) || self.exclusion_reason(&occurrence, &path).is_some() {
+            if self.exclusion_reason(&occurrence, &path).is_some() {
                 continue;
             }
             let level = Level { path, items: occurrence.items, ..level.clone() };
@@ -148,9 +161,9 @@ impl Reader {
     ) -> spec::Supervisor {
         let mut inner = level.clone();
         if let Some(defaults) = written.get("defaults").and_then(Value::table) {
-            layers::merge(&mut inner.defaults, defaults.clone());
+            layers::merge(Rc::make_mut(&mut inner.defaults), defaults.clone());
         }
-        inner.environments.push(EnvironmentKeys::from_table(written));
+        Rc::make_mut(&mut inner.environments).push(EnvironmentKeys::from_table(written));
         inner.otp = settings.keyword("semantics").map_or(level.otp, |word| word == "otp");
         let path = level.path.clone();
         self.supervisors
@@ -181,7 +194,7 @@ impl Reader {
     }
 
     /// Returns the children of a supervisor, with `each` expanded and the layers merged.
-    fn all_occurrences(&mut self, written: &Table, level: &Level) -> Vec<Occurrence> {
+    fn all_occurrences<'t>(&mut self, written: &'t Table, level: &Level) -> Vec<Occurrence<'t>> {
         if let Err(exceeded) = NESTING.check(level.path.split('/').count()) {
             self.report().exceeded(Some(written.span), exceeded);
         }
@@ -194,7 +207,7 @@ impl Reader {
             for mut occurrence in self.occurrences(child, level) {
                 if let Some(at) = places.get(&Some(occurrence.id.as_str())) {
                     let (overlay, used) = &mut overlays[*at];
-                    layers::merge(&mut occurrence.table, overlay.clone());
+                    layers::merge(occurrence.table.to_mut(), overlay.clone());
                     *used = true;
                 }
                 occurrences.push(occurrence);
@@ -208,7 +221,7 @@ impl Reader {
 
     /// Plans the children of a supervisor.
     fn plan_children(&mut self, written: &Table, level: &Level) -> Vec<PlannedChild> {
-        let mut ids = BTreeMap::new();
+        let mut ids = HashMap::new();
         let mut made = Vec::new();
         for occurrence in self.all_occurrences(written, level) {
             if self.vars.report.is_stopped() {
@@ -237,7 +250,12 @@ impl Reader {
         made
     }
 
-    fn plan_child(&mut self, occurrence: Occurrence, path: String, level: &Level) -> Option<PlannedChild> {
+    fn plan_child(
+        &mut self,
+        occurrence: Occurrence<'_>,
+        path: String,
+        level: &Level,
+    ) -> Option<PlannedChild> {
         let mut level = Level { items: occurrence.items, ..level.clone() };
         let id = occurrence.id;
         let made = |child, after| PlannedChild { child, path: path.clone(), span: occurrence.id_span, after };
@@ -253,7 +271,7 @@ impl Reader {
         let context = Context { items: &level.items, id_and_path: Some((&id, &path)), mode: Mode::Replace };
         let at = Section { keys: keys::AT_INNER, name: &path, parent_keys: None };
         let settings = decode::table(&mut self.vars, &table, at, &context);
-        written_keys::record_keys(self, &path, &settings, keys::AT_INNER, level.otp);
+        self.record_keys(|| ChildKeys::new(&path, settings.clone(), keys::AT_INNER, level.otp));
         let mut child = supervisor::child(&id, &settings);
         let after = worker::read_after(&mut self.vars, &table, &context);
         child.kind = Kind::Supervisor(self.supervisor(&table, &settings, &level));
@@ -265,7 +283,7 @@ impl Reader {
 
     /// Loads the file that `include` names, and merges the keys of `written` over it. A table without
     /// `include` is returned unchanged.
-    fn resolve_include(&mut self, written: Table, level: &Level) -> Option<Table> {
+    fn resolve_include<'t>(&mut self, written: Cow<'t, Table>, level: &Level) -> Option<Cow<'t, Table>> {
         let Some(include) = written.get("include").cloned() else { return Some(written) };
         let context = Context { items: &level.items, id_and_path: None, mode: Mode::Replace };
         let Data::Text(name) = &include.data else { return None };
@@ -302,10 +320,10 @@ impl Reader {
         for gone in ["id", "exhausted", "failover", "vars"] {
             tree.take(gone);
         }
-        let mut beside = written;
+        let mut beside = written.into_owned();
         beside.take("vars");
         layers::merge(&mut tree, beside);
-        Some(tree)
+        Some(Cow::Owned(tree))
     }
 
     /// Declares the `[vars]` of a file in that file's scope.
@@ -326,7 +344,7 @@ impl Reader {
     }
 
     /// Returns one occurrence for each item of the table's `each`, or a single one if it has no `each`.
-    fn occurrences(&mut self, table: &Table, level: &Level) -> Vec<Occurrence> {
+    fn occurrences<'t>(&mut self, table: &'t Table, level: &Level) -> Vec<Occurrence<'t>> {
         if self.vars.report.is_stopped() {
             return Vec::new();
         }
@@ -348,7 +366,7 @@ impl Reader {
         for items in items {
             let context = Context { items: &items, id_and_path: None, mode: Mode::Replace };
             if let Some((id, id_span)) = self.child_id(table, &context, &level.path) {
-                occurrences.push(Occurrence { table: table.clone(), items, id, id_span, pool });
+                occurrences.push(Occurrence { table: Cow::Borrowed(table), items, id, id_span, pool });
             }
         }
         occurrences
@@ -368,7 +386,7 @@ impl Reader {
     }
 
     /// Returns why `enabled` or `only` excludes a child, or `None` if it is included.
-    fn exclusion_reason(&mut self, occurrence: &Occurrence, path: &str) -> Option<String> {
+    fn exclusion_reason(&mut self, occurrence: &Occurrence<'_>, path: &str) -> Option<String> {
         let id_and_path = Some((occurrence.id.as_str(), path));
         let context = Context { items: &occurrence.items, id_and_path, mode: Mode::Replace };
         if let Some(value) = occurrence.table.get("enabled") {
@@ -405,6 +423,15 @@ impl Reader {
         };
         let fits = wanted.iter().any(|wanted| wanted.to_string() == actual.to_string());
         (!fits).then(|| format!("{name} = {actual:#}"))
+    }
+
+    /// Records the keys of a child, if the caller needs them.
+    pub(in crate::tree) fn record_keys(&mut self, keys: impl FnOnce() -> ChildKeys) {
+        if let Some(written) = &mut self.written {
+            written.extend(keys().written(&self.vars.report.sources));
+        } else if let Some(children) = &mut self.child_keys {
+            children.push(keys());
+        }
     }
 
     /// Adds a service to the plan and returns its key.

@@ -216,7 +216,7 @@ pub const AT_TEMPLATE: Keys = &[WORKER, INHERITED];
 
 /// Returns the first key with this name.
 pub fn find(keys: Keys, name: &str) -> Option<&'static Key> {
-    keys.iter().flat_map(|group| group.iter()).find(|key| key.name == name)
+    keys.iter().find_map(|group| group.iter().find(|key| key.name == name))
 }
 
 /// Returns the names of all keys in `keys`.

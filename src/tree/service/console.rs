@@ -21,9 +21,9 @@ pub fn read(settings: &DecodedTable) -> Option<Box<Console>> {
 /// another terminal.
 pub fn set_term(settings: &DecodedTable, environment: &mut Environment) {
     if settings.boolean("console")
-        && environment.get("TERM").is_none_or(|(_, from)| *from == EnvSource::Inherited)
+        && environment.source("TERM").is_none_or(|from| from == EnvSource::Inherited)
     {
-        environment.insert("TERM".to_owned(), (TERM.to_owned(), EnvSource::Inherited));
+        environment.set("TERM".to_owned(), TERM.to_owned(), EnvSource::Inherited);
     }
 }
 

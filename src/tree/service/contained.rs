@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::environment::{self, EnvSource, Environment};
+use super::environment::{EnvSource, Environment, Environments, Selection};
 use crate::plan::WorkerPlan;
 use crate::plan::container::{Container, Engine, Root, is_engines};
 use crate::plan::programs::{self, DEFAULT_PATH};
-use crate::tree::checks::advice::{lacks, lacks_program};
+use crate::tree::checks::advice::{Programs, lacks};
 use crate::tree::expansion::expand::Reader;
 use crate::tree::expansion::variables::Variables;
 use crate::tree::keys::{self, ServiceKey};
@@ -24,15 +24,12 @@ use crate::util::input::hang;
 /// The `container` keys that crun and runc do not support.
 const NOT_FOR_OCI_RUNTIMES: &[&str] = &["ports", "options"];
 
-/// Removes `container` from the `defaults` of a service that does not run in a container. A default without `image` or `rootfs`
-/// only completes the table of a service that has one. `own` is the service's table without inherited keys.
-pub fn drop_unused_default(defaults: &mut Table, own: &Table) {
-    let Some(default) = defaults.get("container").and_then(Value::table) else { return };
+/// Returns whether a service inherits the `container` of the defaults. A default without `image` or `rootfs` only
+/// completes the table of a service that has one. `own` is the service's table without inherited keys.
+pub fn inherits(default: &Value, own: &Table) -> bool {
+    let Some(default) = default.table() else { return true };
     let is_command = !own.has("unit") && !matches!(own.text("kind"), Some("task" | "external"));
-    let applies = own.has("container") || (is_command && (default.has("image") || default.has("rootfs")));
-    if !applies {
-        defaults.entries.retain(|entry| entry.key != "container");
-    }
+    own.has("container") || (is_command && (default.has("image") || default.has("rootfs")))
 }
 
 /// Returns the service's container and the environment of its runtime, or `None` if there is no complete
@@ -40,6 +37,7 @@ pub fn drop_unused_default(defaults: &mut Table, own: &Table) {
 pub fn read(
     settings: &DecodedTable,
     own: &BTreeMap<String, String>,
+    environments: &mut Environments,
     environment: &Environment,
 ) -> Option<(Container, Environment)> {
     let table = settings.table("container")?;
@@ -47,22 +45,18 @@ pub fn read(
     let root = text("image").map(Root::Image).or(text("rootfs").map(Root::Directory))?;
     let list = |key| table.strings(key).unwrap_or_default();
     let named = matches!(settings.get("pass_environment"), Some(TypedValue::Strings(_)));
-    let mut engines: Environment = own
-        .iter()
-        .filter(|(name, _)| !environment::is_private(name))
-        .map(|(name, value)| (name.clone(), (value.clone(), EnvSource::Inherited)))
-        .collect();
+    let mut engines = environments.inherit(own, Selection::default());
     let mut variables = Vec::new();
     for (name, (value, from)) in
-        environment.iter().filter(|(_, (_, from))| named || *from != EnvSource::Inherited)
+        environment.all().into_iter().filter(|(_, (_, from))| named || *from != EnvSource::Inherited)
     {
         // Where possible, the runtime reads a value from its own environment, because its arguments are
         // visible in `ps`.
         if is_engines(name) {
             variables.push(format!("{name}={value}"));
         } else {
-            variables.push(name.clone());
-            engines.insert(name.clone(), (value.clone(), *from));
+            variables.push(name.to_owned());
+            engines.set(name.to_owned(), value.to_owned(), from);
         }
     }
     let engine = choose_runtime(settings, table, own);
@@ -237,14 +231,14 @@ pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
 
 /// Warns about what the container needs and this host lacks, and about a memory limit that is too low for the
 /// runtime.
-pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
+pub fn advise(report: &mut Report, programs: &mut Programs, settings: &DecodedTable, plan: &WorkerPlan) {
     /// The lowest `memory_max` without a warning. Podman needs about 40 MB while it starts a container.
     const RUNTIME_MEMORY: u64 = 64 << 20;
     let (Some(container), Some(table)) = (&plan.container, settings.table("container")) else { return };
     let Some(span) = settings.span("container") else { return };
     let at = |key: &str| table.span(key).unwrap_or(span);
     let engine = container.engine.name();
-    if lacks_program(report, at("engine"), plan, engine) {
+    if programs.is_missing(report, at("engine"), plan, engine) {
         let message = format!("program {engine} was not found on this host");
         report.host_problem(at("engine"), message).hint("install it, or choose another `engine`");
     }

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use super::environment_file;
-use crate::plan::EnvironmentFile;
+use crate::plan::{EnvironmentFile, Passes};
 use crate::tree::expansion::variables::{Context, Variables};
 use crate::tree::keys;
 use crate::tree::syntax::decode::{self, Section};
@@ -35,8 +35,82 @@ pub enum EnvSource {
     File(Span),
 }
 
-/// The value and source of each variable in an environment, by name.
-pub type Environment = BTreeMap<String, (String, EnvSource)>;
+/// The environment of one service.
+#[derive(Clone, Debug, Default)]
+pub struct Environment {
+    /// The variables of woodward that the service receives. Consecutive services share them.
+    inherited: Rc<BTreeMap<String, String>>,
+    /// The value and source of each variable that is set on top of the inherited ones.
+    added: BTreeMap<String, (String, EnvSource)>,
+}
+
+impl Environment {
+    /// Sets a variable, replacing its earlier value.
+    pub fn set(&mut self, name: String, value: String, from: EnvSource) {
+        self.added.insert(name, (value, from));
+    }
+
+    /// Returns the source of a variable, if it is set.
+    pub fn source(&self, name: &str) -> Option<EnvSource> {
+        let added = self.added.get(name).map(|(_, from)| *from);
+        added.or_else(|| self.inherited.contains_key(name).then_some(EnvSource::Inherited))
+    }
+
+    /// Removes a variable, and returns its source.
+    pub fn remove(&mut self, name: &str) -> Option<EnvSource> {
+        let from = self.source(name)?;
+        self.added.remove(name);
+        if self.inherited.contains_key(name) {
+            Rc::make_mut(&mut self.inherited).remove(name);
+        }
+        Some(from)
+    }
+
+    /// Returns the name, value and source of each variable that is set on top of the inherited ones, sorted by name.
+    pub fn added(&self) -> impl Iterator<Item = (&str, (&str, EnvSource))> {
+        self.added.iter().map(|(name, (value, from))| (name.as_str(), (value.as_str(), *from)))
+    }
+
+    /// Returns the value and source of every variable, by name.
+    pub fn all(&self) -> BTreeMap<&str, (&str, EnvSource)> {
+        let inherited = self.inherited.iter();
+        let inherited =
+            inherited.map(|(name, value)| (name.as_str(), (value.as_str(), EnvSource::Inherited)));
+        let mut all: BTreeMap<_, _> = inherited.collect();
+        all.extend(self.added());
+        all
+    }
+
+    /// Returns whether both add the same values to the same inherited variables.
+    fn is_built_like(&self, other: &Environment) -> bool {
+        let [own, others] = [self, other].map(|it| it.added().map(|(name, (value, _))| (name, value)));
+        Rc::ptr_eq(&self.inherited, &other.inherited) && own.eq(others)
+    }
+}
+
+/// Which of woodward's variables a service inherits.
+#[derive(Debug, Default, PartialEq)]
+pub struct Selection {
+    /// The value of `pass_environment`.
+    pub passes: Passes,
+    /// Whether the variables that describe the user of woodward are left out.
+    pub drops_login: bool,
+    /// Whether the variables that belong to the session of woodward are left out.
+    pub drops_session: bool,
+}
+
+impl Selection {
+    fn contains(&self, name: &str) -> bool {
+        let is_passed = match &self.passes {
+            Passes::All => true,
+            Passes::None => false,
+            Passes::Names(names) => names.iter().any(|passed| passed == name),
+        };
+        let is_dropped =
+            self.drops_login && is_login_variable(name) || self.drops_session && is_session_variable(name);
+        is_passed && !is_dropped && !is_private(name)
+    }
+}
 
 /// The `environment_file` and `environment` keys of one supervisor or service.
 #[derive(Clone, Debug, Default)]
@@ -60,7 +134,9 @@ impl EnvironmentKeys {
 #[derive(Debug, Default)]
 pub struct Environments {
     files: BTreeMap<PathBuf, Rc<Contents>>,
-    last: Arc<Vec<(String, String)>>,
+    inherited: Option<(Selection, Environment)>,
+    last: Environment,
+    last_list: Arc<Vec<(String, String)>>,
 }
 
 /// The parsed contents of an environment file.
@@ -101,8 +177,19 @@ pub fn is_session_variable(name: &str) -> bool {
 }
 
 impl Environments {
+    /// Returns an environment with a selection of the variables in `own`, which is the environment of woodward.
+    pub(super) fn inherit(&mut self, own: &BTreeMap<String, String>, selection: Selection) -> Environment {
+        self.inherited.take_if(|(last, _)| *last != selection);
+        let (_, environment) = self.inherited.get_or_insert_with(|| {
+            let selected = own.iter().filter(|(name, _)| selection.contains(name));
+            let inherited = Rc::new(selected.map(|(name, value)| (name.clone(), value.clone())).collect());
+            (selection, Environment { inherited, added: BTreeMap::new() })
+        });
+        environment.clone()
+    }
+
     /// Adds the variables that the keys of one supervisor or service define.
-    pub fn add(
+    pub(super) fn add(
         &mut self,
         to: &mut Environment,
         vars: &mut Variables,
@@ -110,7 +197,7 @@ impl Environments {
         context: &Context<'_>,
     ) {
         for (name, value, span) in self.variables_from_files(vars, env_keys, context) {
-            to.insert(name, (value, EnvSource::File(span)));
+            to.set(name, value, EnvSource::File(span));
         }
         let Some(value) = &env_keys.table else { return };
         let at = Section { keys: &[], name: "", parent_keys: None };
@@ -119,7 +206,7 @@ impl Environments {
         if let (Some(TypedValue::Pairs(pairs)), Some(table)) = (pairs, value.table()) {
             for (name, value) in pairs {
                 let span = table.get(&name).map_or(table.span, |value| value.span);
-                to.insert(name, (value, EnvSource::Table(span)));
+                to.set(name, value, EnvSource::Table(span));
             }
         }
     }
@@ -157,7 +244,7 @@ impl Environments {
 
     /// Returns the environment files of these levels, each with the variables that another source overrides
     /// in `environment`.
-    pub fn describe_files<'s>(
+    pub(super) fn describe_files<'s>(
         &mut self,
         vars: &mut Variables,
         levels: impl Iterator<Item = &'s EnvironmentKeys>,
@@ -174,7 +261,7 @@ impl Environments {
                     let dir =
                         vars.relocation.as_ref().map_or_else(|| dir.clone(), |moved| moved.destination(dir));
                     let elsewhere = |(name, _): &&(String, String)| {
-                        environment.get(name).is_some_and(|(_, from)| !matches!(from, EnvSource::File(_)))
+                        environment.source(name).is_some_and(|from| !matches!(from, EnvSource::File(_)))
                     };
                     let overridden = contents.pairs.iter().filter(elsewhere).map(|(name, _)| name.clone());
                     all.push(EnvironmentFile {
@@ -191,20 +278,22 @@ impl Environments {
     }
 
     /// Returns the environment as a sorted list. It shares the previous service's list if they are equal.
-    pub fn shared(
+    pub(super) fn shared(
         &mut self,
         vars: &mut Variables,
         span: Span,
         environment: &Environment,
     ) -> Arc<Vec<(String, String)>> {
-        let same = self.last.len() == environment.len()
-            && self.last.iter().zip(environment).all(|((n, v), (name, (value, _)))| n == name && v == value);
-        if !same {
-            let pairs = environment.iter().map(|(name, (value, _))| (name.clone(), value.clone()));
-            self.last = Arc::new(pairs.collect());
-            vars.count_expanded(span, size(&self.last));
+        if !environment.is_built_like(&self.last) {
+            let all = environment.all().into_iter();
+            let list: Vec<_> = all.map(|(name, (value, _))| (name.to_owned(), value.to_owned())).collect();
+            if list != *self.last_list {
+                vars.count_expanded(span, size(&list));
+                self.last_list = Arc::new(list);
+            }
+            self.last = environment.clone();
         }
-        Arc::clone(&self.last)
+        Arc::clone(&self.last_list)
     }
 
     fn load_file(&mut self, vars: &mut Variables, written: &str, span: Span) -> Rc<Contents> {

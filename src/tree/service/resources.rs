@@ -29,6 +29,9 @@ impl Resources {
 
 /// Reports each limit that this host cannot enforce, and what applies instead.
 pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
+    if Resources::of(settings).is_none() {
+        return;
+    }
     let mut say = |key: &str, message: &str| {
         if let Some(span) = settings.span(key).filter(|_| settings.get(key) != Some(&TypedValue::Infinity)) {
             report.host_problem(span, format!("`{key}`: {message}"));

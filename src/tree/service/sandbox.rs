@@ -123,15 +123,14 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
 
 /// Returns whether the identity needs a user or groups other than those of this process.
 fn changes_identity(identity: &Identity) -> bool {
-    let own = (geteuid().as_raw(), getegid().as_raw());
     let number = |text: &str, found: io::Result<Option<u32>>| text.parse().ok().or(found.ok().flatten());
     let user = identity
         .user
         .as_deref()
         .and_then(|user| number(user, accounts::user(user).map(|found| found.map(|found| found.uid))));
     let group = identity.group.as_deref().and_then(|group| number(group, accounts::group(group)));
-    user.is_some_and(|uid| uid != own.0)
-        || group.is_some_and(|gid| gid != own.1)
+    user.is_some_and(|uid| uid != geteuid().as_raw())
+        || group.is_some_and(|gid| gid != getegid().as_raw())
         || !identity.supplementary_groups.is_empty()
 }
 

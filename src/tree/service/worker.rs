@@ -1,6 +1,6 @@
 //! Builds the plan of a service, and its specification for the engine, from its merged table.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use woodward_engine::event::Key;
@@ -9,7 +9,7 @@ use woodward_engine::spec::{self, Restart, Shutdown, Status};
 use super::console;
 use super::contained;
 use super::credentials;
-use super::environment::{self, EnvSource, Environment, EnvironmentKeys};
+use super::environment::{EnvSource, Environment, EnvironmentKeys, Selection};
 use super::external;
 use super::health;
 use super::resources::{self, Resources};
@@ -17,7 +17,6 @@ use super::sandbox::Sandbox;
 use super::schedule;
 use super::scheduling;
 use super::sockets;
-use crate::plan::programs::{self, DEFAULT_PATH, Executor};
 use crate::plan::{
     Bound, ErrorOutput, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit, Resource, Stamp,
     Stdin, Stop, WorkerPlan,
@@ -33,9 +32,8 @@ use crate::tree::syntax::decode::{self, Section};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::layers;
 use crate::tree::syntax::value::Table;
-use crate::tree::syntax::written_keys;
+use crate::tree::syntax::written_keys::ChildKeys;
 use crate::util::diagnostic::source::Span;
-use crate::util::input::hang;
 use crate::util::values::{encoding, quantities};
 
 /// Plans a service. Returns its specification, and the names in its `after` with their positions.
@@ -48,30 +46,28 @@ pub fn worker(
 ) -> (spec::Child, Vec<(String, Span)>) {
     let path = format!("{}/{id}", level.path);
     let context = Context { items: &level.items, id_and_path: Some((id, &path)), mode };
-    let mut merged = level.defaults.clone();
-    merged.span = own.span;
-    if own.text("kind") == Some("external") {
+    let own = &*rules::without_supervisor_keys(own);
+    let defaults = level.defaults.entries.iter().filter(|default| match &*default.key {
         // The default probes describe services on this host.
-        merged.entries.retain(|entry| !matches!(&*entry.key, "ready" | "health" | "busy"));
-    }
-    contained::drop_unused_default(&mut merged, own);
-    let own = &rules::without_supervisor_keys(own);
-    layers::merge(&mut merged, own.clone());
+        "ready" | "health" | "busy" => own.text("kind") != Some("external"),
+        "container" => contained::inherits(&default.value, own),
+        _ => true,
+    });
+    let merged = layers::inherit(defaults, own);
 
     let at = Section {
         keys: if mode == Mode::Template { keys::AT_TEMPLATE } else { keys::AT_WORKER },
         name: &path,
         parent_keys: None,
     };
-    let settings = decode::table(&mut reader.vars, &merged, at, &context);
+    let settings =
+        decode::entries(&mut reader.vars, own.span, merged.iter().map(|entry| &**entry), at, &context);
     // Workers share equal environments, so an environment counts only where a copy of it is kept.
     let expanded = reader.vars.expanded;
     let mut environment = build_environment(reader, own, &settings, level, &context);
     console::set_term(&settings, &mut environment);
     credentials::check(&mut reader.vars, &settings, &mut environment, &path);
     reader.vars.expanded = expanded;
-    written_keys::record_keys(reader, &path, &settings, at.keys, level.otp);
-    written_keys::record_environment(reader, &path, &environment);
     let oneshot = settings.keyword("kind") == Some("oneshot");
     let task = settings.keyword("kind") == Some("task");
     let is_external = settings.keyword("kind") == Some("external");
@@ -85,7 +81,8 @@ pub fn worker(
         super::busy::check(&mut reader.vars, own, &settings, &path);
     }
 
-    let contained = contained::read(&settings, &reader.own_environment, &environment);
+    let contained =
+        contained::read(&settings, &reader.own_environment, &mut reader.environments, &environment);
     let engines = contained.as_ref().map_or(&environment, |(_, engines)| engines);
     let mut plan = build_plan(reader, &settings, path.clone(), oneshot, engines, own.span);
     if let Some((container, _)) = &contained {
@@ -94,7 +91,7 @@ pub fn worker(
             crate::plan::container::keep_files(&mut plan);
         }
         if mode != Mode::Template {
-            contained::advise(reader.report(), &settings, &plan);
+            contained::advise(&mut reader.vars.report, &mut reader.programs, &settings, &plan);
         }
     }
     if task {
@@ -120,7 +117,7 @@ pub fn worker(
     } else {
         sockets::worker(reader, own, &settings, &plan, mode);
         plan.identity.limits.extend(resources::substitutes(&plan));
-        advice::worker(&mut reader.vars.report, own, &settings, &plan, mode);
+        advice::worker(&mut reader.vars.report, &mut reader.programs, own, &settings, &plan, mode);
         scheduling::check(&mut reader.vars.report, own, &settings, &plan);
         paths::advise(&mut reader.vars, own, &settings, &plan);
     }
@@ -129,6 +126,7 @@ pub fn worker(
     let key = reader.add_worker(plan);
 
     let child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
+    reader.record_keys(|| ChildKeys::new(&path, settings, at.keys, level.otp).with_environment(&environment));
     (if is_external { external::specification(child) } else { child }, after)
 }
 
@@ -218,26 +216,23 @@ fn build_environment(
     level: &Level,
     context: &Context<'_>,
 ) -> Environment {
-    let passes = |name: &str| match settings.get("pass_environment") {
-        Some(TypedValue::Boolean(pass)) => *pass,
-        Some(TypedValue::Strings(names)) => names.iter().any(|passed| passed == name),
-        _ => true,
-    };
-    let named = matches!(settings.get("pass_environment"), Some(TypedValue::Strings(_)));
-    let has_user = settings.get("user").is_some() && !named;
+    let passes = passes(settings);
+    let has_user = settings.get("user").is_some() && !matches!(passes, Passes::Names(_));
     let oneself = settings.text("user").is_some_and(|user| reader.own_environment.get("USER") == Some(&user));
-    let mut environment: Environment = reader
-        .own_environment
-        .iter()
-        .filter(|(name, _)| !environment::is_private(name) && passes(name))
-        .filter(|(name, _)| !(has_user && environment::is_login_variable(name)))
-        .filter(|(name, _)| !(has_user && !oneself && environment::is_session_variable(name)))
-        .map(|(name, value)| (name.clone(), (value.clone(), EnvSource::Inherited)))
-        .collect();
+    let selection = Selection { passes, drops_login: has_user, drops_session: has_user && !oneself };
+    let mut environment = reader.environments.inherit(&reader.own_environment, selection);
     for says in level.environments.iter().chain([&EnvironmentKeys::from_table(own)]) {
         reader.environments.add(&mut environment, &mut reader.vars, says, context);
     }
     environment
+}
+
+fn passes(settings: &DecodedTable) -> Passes {
+    match settings.get("pass_environment") {
+        Some(TypedValue::Boolean(false)) => Passes::None,
+        Some(TypedValue::Strings(names)) => Passes::Names(names.clone()),
+        _ => Passes::All,
+    }
 }
 
 fn build_plan(
@@ -257,8 +252,8 @@ fn build_plan(
         let path = encoding::to_path(path);
         base.map_or_else(|| path.clone(), |dir| dir.join(&path))
     };
-    let secret = |(name, (_, from)): (&String, &(String, EnvSource))| {
-        matches!(from, EnvSource::File(_)).then(|| name.clone())
+    let secret = |(name, (_, from)): (&str, (&str, EnvSource))| {
+        matches!(from, EnvSource::File(_)).then(|| name.to_owned())
     };
     let ready = settings.table("ready").filter(|_| !oneshot && !lazy).and_then(|table| probe(table, at));
     let health_probe = settings.table("health").and_then(|table| probe(table, at));
@@ -322,15 +317,11 @@ fn build_plan(
         health,
         reload: health::reload(settings),
         ready,
-        secret_names: environment.iter().filter_map(secret).collect(),
+        secret_names: environment.added().filter_map(secret).collect(),
         environment_files: Vec::new(),
         failsafe: false,
         bound: Bound::No,
-        passes: match settings.get("pass_environment") {
-            Some(TypedValue::Boolean(false)) => Passes::None,
-            Some(TypedValue::Strings(names)) => Passes::Names(names.clone()),
-            _ => Passes::All,
-        },
+        passes: passes(settings),
         working_directory: working_directory.clone(),
     }
 }
@@ -340,7 +331,8 @@ fn after_stop(settings: &DecodedTable, unit: Option<&str>) -> Vec<Vec<String>> {
 }
 
 fn identity(settings: &DecodedTable) -> Identity {
-    let limit = |(name, resource): &(&str, Resource)| match settings.table("limits")?.get(name)? {
+    let limits = settings.table("limits");
+    let limit = |(name, resource): &(&str, Resource)| match limits?.get(name)? {
         TypedValue::Rlimit(soft, hard) => Some((*resource, *soft, *hard)),
         _ => None,
     };
@@ -498,14 +490,4 @@ fn statuses(settings: &DecodedTable, key: &str) -> Vec<Status> {
         Some(TypedValue::Statuses(statuses)) => statuses.clone(),
         _ => Vec::new(),
     }
-}
-
-/// Returns the file of a program: as written if it has a slash, else the first in `PATH` that its user may execute.
-/// The error is a path whose file system does not respond.
-pub fn find_program(plan: &WorkerPlan, program: &str) -> Result<Option<PathBuf>, PathBuf> {
-    let base = plan.working_directory.as_deref().unwrap_or(Path::new(""));
-    let by = Executor::of(&plan.identity);
-    let path = plan.environment.iter().find(|(name, _)| name == "PATH").map(|(_, value)| value.as_str());
-    let path = if program.contains('/') { "" } else { path.unwrap_or(DEFAULT_PATH) };
-    programs::search_with(program, path, base, by.as_ref(), hang::stat).map(Result::ok)
 }

@@ -148,6 +148,22 @@ impl DecodedTable {
         }
     }
 
+    /// Returns whether both have the same entries in the same order, apart from their positions.
+    pub(crate) fn has_same_values(&self, other: &DecodedTable) -> bool {
+        let is_same = |(one, other): (&DecodedEntry, &DecodedEntry)| {
+            one.key == other.key
+                && match (&one.typed, &other.typed) {
+                    (TypedValue::Table(one), TypedValue::Table(other)) => one.has_same_values(other),
+                    (TypedValue::Tables(one), TypedValue::Tables(other)) => {
+                        one.len() == other.len()
+                            && one.iter().zip(other).all(|(one, other)| one.has_same_values(other))
+                    }
+                    (one, other) => one == other,
+                }
+        };
+        self.entries.len() == other.entries.len() && self.entries.iter().zip(&other.entries).all(is_same)
+    }
+
     /// Returns the tables of this service in which `key` can be set.
     pub(crate) fn tables_for(&self, key: ServiceKey) -> &[DecodedTable] {
         let Some(table) = key.table else { return std::slice::from_ref(self) };

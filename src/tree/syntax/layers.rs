@@ -7,11 +7,12 @@
 //! * A probe replaces any probe in the base table.
 //! * Every other value replaces the base value.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 use std::path::Path;
 
 use super::foreign::{self, Foreign};
-use super::value::{self, Data, Table, Value};
+use super::value::{self, Data, Table, TableEntry, Value};
 use crate::tree::expansion::variables::{Variables, align_declarations};
 use crate::tree::keys::{self, Role};
 use crate::util::diagnostic::Severity;
@@ -118,29 +119,49 @@ pub fn merge(base: &mut Table, over: Table) {
             }));
             continue;
         }
-        let Some(below) = base.entries.iter_mut().find(|below| below.key == entry.key) else {
-            base.entries.push(entry);
-            continue;
-        };
-        match (&mut below.value, entry.value) {
-            (Value { data: Data::Table(below), .. }, Value { data: Data::Table(mut over), .. }) => {
-                match entry.key.as_str() {
-                    "ready" | "health" | "busy" => replace_probe(below, &over),
-                    "reload" => replace_alternative(below, &over, ["signal", "command"]),
-                    "container" => replace_alternative(below, &over, ["image", "rootfs"]),
-                    "vars" => align_declarations(below, &mut over),
-                    _ => {}
-                }
-                merge(below, over);
-            }
-            (value, over) => {
-                *value = over;
-                below.key_span = entry.key_span;
-            }
+        match base.entries.iter_mut().find(|below| below.key == entry.key) {
+            Some(below) => merge_entry(below, entry),
+            None => base.entries.push(entry),
         }
     }
     if !children.is_empty() {
         merge_children(base, children);
+    }
+}
+
+/// Returns the entries of a service after its own table has been merged into the `defaults`. Only the keys that both
+/// have are copied.
+pub fn inherit<'t>(
+    defaults: impl Iterator<Item = &'t TableEntry>,
+    own: &'t Table,
+) -> Vec<Cow<'t, TableEntry>> {
+    let mut entries: Vec<_> = defaults.map(Cow::Borrowed).collect();
+    for entry in own.entries.iter().filter(|entry| entry.key != "child") {
+        match entries.iter_mut().find(|below| below.key == entry.key) {
+            Some(below) => merge_entry(below.to_mut(), entry.clone()),
+            None => entries.push(Cow::Borrowed(entry)),
+        }
+    }
+    entries
+}
+
+/// Merges two entries that have the same key.
+fn merge_entry(below: &mut TableEntry, entry: TableEntry) {
+    match (&mut below.value, entry.value) {
+        (Value { data: Data::Table(below), .. }, Value { data: Data::Table(mut over), .. }) => {
+            match entry.key.as_str() {
+                "ready" | "health" | "busy" => replace_probe(below, &over),
+                "reload" => replace_alternative(below, &over, ["signal", "command"]),
+                "container" => replace_alternative(below, &over, ["image", "rootfs"]),
+                "vars" => align_declarations(below, &mut over),
+                _ => {}
+            }
+            merge(below, over);
+        }
+        (value, over) => {
+            *value = over;
+            below.key_span = entry.key_span;
+        }
     }
 }
 

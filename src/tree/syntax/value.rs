@@ -223,7 +223,7 @@ fn syntax_hint(text: &str, range: &std::ops::Range<usize>) -> Option<String> {
 /// Returns whether `c` is one of the quotes that word processors and chat programs substitute for `"` and
 /// `'`.
 fn is_typographic_quote(c: char) -> bool {
-    "\u{201c}\u{201d}\u{201e}\u{201f}\u{2018}\u{2019}\u{201a}\u{ab}\u{bb}".contains(c)
+    matches!(c, '\u{201c}'..='\u{201f}' | '\u{2018}'..='\u{201a}' | '\u{ab}' | '\u{bb}')
 }
 
 /// Returns the run of digits around the offset `at`.
@@ -301,7 +301,9 @@ impl Converter<'_> {
     /// Reports bytes that are not UTF-8. They are allowed in comments, but in a key or value they would
     /// change its meaning.
     fn check_utf8(&mut self, at: Span, text: &str) {
-        if let Some(byte) = text.chars().find_map(encoding::raw_byte) {
+        if !text.is_ascii()
+            && let Some(byte) = text.chars().find_map(encoding::raw_byte)
+        {
             let message = format!("the byte 0x{byte:02X} here is not UTF-8: the file may be in Latin-1");
             self.report.error(at, message).hint("save the file as UTF-8");
         }

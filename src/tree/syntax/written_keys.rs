@@ -1,11 +1,14 @@
-//! Records the value and position of each key of each child, for the output of `plan FILE PATH`.
+//! Records the value and position of each key of each child, for the output of `plan FILE PATH` and the preview of an
+//! apply.
+
+use std::collections::HashMap;
 
 use super::decoded::{DecodedTable, TypedValue};
-use crate::tree::expansion::expand::Reader;
 use crate::tree::expansion::variables::quoted;
 use crate::tree::keys::{self, Key, Keys, Kind};
 use crate::tree::service::environment::{EnvSource, Environment};
-use crate::util::diagnostic::source::{Place, Sources};
+use crate::util::diagnostic::source::{Place, Sources, Span};
+use crate::util::secrets::hide_known;
 
 /// One key of a child, with its value after inheritance and variable substitution.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,10 +26,97 @@ pub struct WrittenKey {
 /// The tables whose defaults apply even if the table is not written.
 const IMPLICIT_TABLES: &[&str] = &["backoff", "ready", "stop"];
 
-/// Records the keys that are set for a child, and the defaults of those that are not.
-pub fn record_keys(reader: &mut Reader, path: &str, settings: &DecodedTable, at: Keys, otp: bool) {
-    let Some(list) = &mut reader.written else { return };
-    push_written(list, &reader.vars.report.sources, path, settings, "");
+/// The keys of all children of a tree. They are formatted on demand, because an apply shows only the few that change.
+#[derive(Default)]
+pub(crate) struct TreeKeys {
+    pub(in crate::tree) children: Vec<ChildKeys>,
+    pub(in crate::tree) sources: Sources,
+    /// The secrets that are masked in values.
+    pub(in crate::tree) secrets: Vec<String>,
+}
+
+impl TreeKeys {
+    /// Returns the keys of each service and supervisor, by path.
+    pub(crate) fn by_path(&self) -> HashMap<&str, &ChildKeys> {
+        self.children.iter().map(|child| (child.path.as_str(), child)).collect()
+    }
+
+    /// Returns whether equal values look the same in both trees.
+    pub(crate) fn masks_like(&self, other: &TreeKeys) -> bool {
+        self.secrets == other.secrets
+    }
+
+    /// Formats the keys of one child of this tree.
+    pub(crate) fn written(&self, child: &ChildKeys) -> Vec<WrittenKey> {
+        let mut written = child.written(&self.sources);
+        hide_secrets(&mut written, &self.secrets);
+        written
+    }
+}
+
+/// Masks only the known secrets: `apply` compares the values, and must notice a new password in a URL.
+pub(in crate::tree) fn hide_secrets(written: &mut [WrittenKey], secrets: &[String]) {
+    written.iter_mut().for_each(|key| key.value = hide_known(secrets, &key.value));
+}
+
+/// The keys of one service or supervisor, after inheritance and variable substitution.
+pub(crate) struct ChildKeys {
+    path: String,
+    settings: DecodedTable,
+    /// The keys that the child can have, which tell a service from a template and from a supervisor.
+    allowed: Keys,
+    otp: bool,
+    /// The name, value and position of each variable that the tree sets. A value from a file is left out.
+    environment: Vec<(String, Option<String>, Span)>,
+}
+
+impl ChildKeys {
+    pub(in crate::tree) fn new(path: &str, settings: DecodedTable, allowed: Keys, otp: bool) -> ChildKeys {
+        ChildKeys { path: path.to_owned(), settings, allowed, otp, environment: Vec::new() }
+    }
+
+    /// Adds the environment variables, except those that are inherited from woodward.
+    pub(in crate::tree) fn with_environment(self, environment: &Environment) -> ChildKeys {
+        let environment = environment.added().filter_map(|(name, (value, from))| match from {
+            EnvSource::Inherited => None,
+            EnvSource::Table(span) => Some((name.to_owned(), Some(value.to_owned()), span)),
+            EnvSource::File(span) => Some((name.to_owned(), None, span)),
+        });
+        ChildKeys { environment: environment.collect(), ..self }
+    }
+
+    /// Returns whether both have the same keys and values, wherever those are written.
+    pub(crate) fn has_same_values(&self, other: &ChildKeys) -> bool {
+        let [variables, other_variables] =
+            [self, other].map(|keys| keys.environment.iter().map(|(name, value, _)| (name, value)));
+        self.otp == other.otp
+            && (std::ptr::eq(self.allowed, other.allowed)
+                || keys::names(self.allowed).eq(keys::names(other.allowed)))
+            && variables.eq(other_variables)
+            && self.settings.has_same_values(&other.settings)
+    }
+
+    /// Formats the keys that are set, the defaults of those that are not, and the environment variables.
+    pub(in crate::tree) fn written(&self, sources: &Sources) -> Vec<WrittenKey> {
+        let (path, mut list) = (&self.path, Vec::new());
+        push_written(&mut list, sources, path, &self.settings, "");
+        for (key, value) in defaults(&self.settings, self.allowed, self.otp) {
+            if !list.iter().any(|before| before.key == key) {
+                list.push(WrittenKey { path: path.clone(), key, value, place: None });
+            }
+        }
+        list.extend(self.environment.iter().map(|(name, value, span)| WrittenKey {
+            path: path.clone(),
+            key: format!("environment.{name}"),
+            value: value.as_deref().map_or_else(|| "(not shown)".to_owned(), quoted),
+            place: Some(sources.place(*span)),
+        }));
+        list
+    }
+}
+
+/// Returns the name and default of each key that is not set.
+fn defaults(settings: &DecodedTable, at: Keys, otp: bool) -> Vec<(String, String)> {
     let worker = keys::find(at, "command").is_some();
     let oneshot = settings.keyword("kind") == Some("oneshot");
     let has_provider = settings.table("ready").is_some_and(|ready| ready.get("service").is_some());
@@ -53,25 +143,7 @@ pub fn record_keys(reader: &mut Reader, path: &str, settings: &DecodedTable, at:
             _ => {}
         }
     }
-    for (key, value) in unwritten {
-        if !list.iter().rev().take_while(|before| before.path == path).any(|before| before.key == key) {
-            list.push(WrittenKey { path: path.to_owned(), key, value, place: None });
-        }
-    }
-}
-
-/// Records the source of each environment variable, except those that are inherited from woodward.
-pub fn record_environment(reader: &mut Reader, path: &str, environment: &Environment) {
-    let Some(list) = &mut reader.written else { return };
-    for (name, (value, from)) in environment {
-        let (value, span) = match from {
-            EnvSource::Inherited => continue,
-            EnvSource::Table(span) => (quoted(value), *span),
-            EnvSource::File(span) => ("(not shown)".to_owned(), *span),
-        };
-        let place = Some(reader.vars.report.sources.place(span));
-        list.push(WrittenKey { path: path.to_owned(), key: format!("environment.{name}"), value, place });
-    }
+    unwritten
 }
 
 fn push_written(
@@ -84,7 +156,7 @@ fn push_written(
     for setting in &settings.entries {
         let key = format!("{prefix}{}", setting.key);
         match &setting.typed {
-            // `record_environment` lists the variables.
+            // [`ChildKeys::environment`] has the variables.
             TypedValue::Pairs(_) if setting.key == "environment" => {}
             // Each header is a key of its own, so that only the secret ones are masked.
             TypedValue::Pairs(headers) if setting.key == "headers" => {

@@ -44,7 +44,15 @@ impl Datum {
     pub fn elements(self) -> Vec<String> {
         match self {
             Datum::List(list) => list,
-            datum => vec![datum.to_string()],
+            datum => vec![datum.into_string()],
+        }
+    }
+
+    /// Returns the text that is substituted into strings.
+    pub(super) fn into_string(self) -> String {
+        match self {
+            Datum::Text(text) => text,
+            datum => datum.to_string(),
         }
     }
 

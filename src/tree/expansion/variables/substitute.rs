@@ -43,7 +43,7 @@ impl Variables {
                 self.report.error(span, "expected one string, found a list of strings");
                 None
             }
-            datum => Some(datum.to_string()),
+            datum => Some(datum.into_string()),
         }
     }
 

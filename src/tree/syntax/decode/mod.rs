@@ -13,7 +13,7 @@ mod tables;
 pub use tables::report_misplaced_keys;
 
 use super::decoded::{DecodedEntry, DecodedTable, TypedValue};
-use super::value::{Data, Table, Value};
+use super::value::{Data, Table, TableEntry, Value};
 use crate::plan::command_line;
 use crate::tree::checks::hints;
 use crate::tree::expansion::variables::{Context, Variables};
@@ -36,8 +36,19 @@ pub struct Section<'a> {
 
 /// Decodes a table. Unknown keys and invalid values are reported and omitted.
 pub fn table(vars: &mut Variables, table: &Table, at: Section<'_>, context: &Context<'_>) -> DecodedTable {
-    let mut settings = DecodedTable::default();
-    for entry in &table.entries {
+    entries(vars, table.span, table.entries.iter(), at, context)
+}
+
+/// Like [`table`], for entries that come from several tables. `table` is the position of the innermost one.
+pub fn entries<'t>(
+    vars: &mut Variables,
+    table: Span,
+    entries: impl ExactSizeIterator<Item = &'t TableEntry>,
+    at: Section<'_>,
+    context: &Context<'_>,
+) -> DecodedTable {
+    let mut settings = DecodedTable { entries: Vec::with_capacity(entries.len()) };
+    for entry in entries {
         let Some(key) = keys::find(at.keys, &entry.key) else {
             report_unknown_key(vars, table, &entry.key, entry.key_span, at);
             continue;
@@ -49,8 +60,8 @@ pub fn table(vars: &mut Variables, table: &Table, at: Section<'_>, context: &Con
     settings
 }
 
-fn report_unknown_key(vars: &mut Variables, table: &Table, written: &str, span: Span, at: Section<'_>) {
-    let header = vars.report.sources.text(table.span).starts_with('[');
+fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Span, at: Section<'_>) {
+    let header = vars.report.sources.text(table).starts_with('[');
     let outside = header && at.parent_keys.is_some_and(|keys| keys::find(keys, written).is_some());
     let never = at.name.starts_with("[defaults]")
         && [keys::SUPERVISOR, keys::WORKER, keys::CHILD]
@@ -59,7 +70,7 @@ fn report_unknown_key(vars: &mut Variables, table: &Table, written: &str, span: 
     let hint = if outside {
         Some(format!(
             "TOML assigns this key to the table {}: move it above that header",
-            vars.report.sources.text(table.span)
+            vars.report.sources.text(table)
         ))
     } else if never {
         Some("this key is never inherited; set it on the child or supervisor itself".to_owned())
