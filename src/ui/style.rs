@@ -169,6 +169,10 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
 
 /// Returns the number of terminal columns that `text` occupies.
 pub fn width(text: &str) -> usize {
+    // Looking up each character is slow, and nearly all text consists of printable ASCII characters.
+    if text.as_bytes().iter().all(|byte| (b' '..=b'~').contains(byte)) {
+        return text.len();
+    }
     unicode_width::UnicodeWidthStr::width(text)
 }
 

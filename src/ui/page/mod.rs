@@ -127,7 +127,6 @@ pub fn clause(sentence: &str) -> String {
 /// Describes a row's last change and what it is waiting for, in one clause.
 pub fn reason(row: &Row, now: u64, zone: i32) -> String {
     let left = || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
-    let since = format::from_rfc3339(&row.since);
     let told = row.reason.as_deref().unwrap_or_default();
     let mut parts: Vec<String> = Vec::new();
     match row.state {
@@ -151,7 +150,7 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
         State::Starting | State::Stopping => {
             let doing = if row.state == State::Starting { "starting" } else { "stopping" };
             let next = row.next.as_deref().and_then(format::from_rfc3339);
-            let doing = match (since, next) {
+            let doing = match (format::from_rfc3339(&row.since), next) {
                 (Some(since), Some(next)) if next > since => {
                     let within = remaining(next - since);
                     format!("{doing}, {} of {within}", now.saturating_sub(since) / 1000)
@@ -394,7 +393,8 @@ impl Page<'_> {
         let supervisor = row.kind == Kind::Supervisor;
         let since = format::from_rfc3339(&row.since);
         let name = leaf(&row.path).to_owned();
-        let mut reason = explain(self.status(row), self.now, self.zone);
+        let status = self.status(row);
+        let mut reason = explain(status, self.now, self.zone);
         let mut strategy = row.strategy.clone().filter(|_| supervisor);
         let begin = STRATEGY_START.max(2 * depth + 3 + width(&name));
         if let Some(long) = strategy.take_if(|strategy| begin + width(strategy) > self.max_pid_end()) {
@@ -402,7 +402,7 @@ impl Page<'_> {
         }
         TableRow {
             depth,
-            mark: mark(self.status(row)),
+            mark: mark(status),
             name,
             strategy,
             pid: match row.pid {
@@ -416,66 +416,56 @@ impl Page<'_> {
         }
     }
 
+    /// Appends one row. It writes straight to `out`, because a page can have thousands of rows.
     fn lay_out(&self, entry: &TableRow, pid_end: usize, reason: &[String], out: &mut String) {
         let style = self.style;
-        let lines = format!("{} ", style.vertical_line()).repeat(entry.depth);
+        let indent =
+            |out: &mut String| (0..entry.depth).for_each(|_| out.extend([style.vertical_line(), " "]));
         let (unicode, ascii, colour) = entry.mark;
-        let mark = if style.unicode { unicode } else { ascii };
-        let mut label = format!("{lines}{mark} {}", entry.name);
-        let mut reason = reason.to_vec();
+        indent(out);
+        out.push_str(&style.paint(colour, if style.unicode { unicode } else { ascii }));
+        out.push(' ');
+        out.push_str(&entry.name);
+        // The marks and the vertical lines are each one column wide.
+        let mut column = 2 * entry.depth + 2 + width(&entry.name);
         if let Some(strategy) = &entry.strategy {
-            let padded =
-                format!("{label}{} {strategy}", blanks((STRATEGY_START - 1).saturating_sub(width(&label))));
-            if width(&padded) <= pid_end {
-                label = padded;
+            let start = STRATEGY_START.max(column + 1);
+            if start + width(strategy) <= pid_end {
+                pad(out, start - column);
+                out.push_str(strategy);
+                column = start + width(strategy);
             }
         }
-        // Add the color after the layout, and by position, because an ID may contain the same character as
-        // the mark.
-        let painted = |line: &str| {
-            let mut line = line.trim_end().to_owned();
-            line.replace_range(lines.len()..lines.len() + mark.len(), &style.paint(colour, mark));
-            line + "\n"
-        };
-        let columns = format!("{:>FOR$}{:>RESTARTS$}", entry.lasted, entry.restarts);
-        let room = pid_end
-            .checked_sub(width(&label) + width(&entry.pid))
-            .filter(|room| *room > 0 || entry.pid.is_empty());
-        let mut line = match room {
-            Some(room) => format!("{label}{}{}{columns}", blanks(room), entry.pid),
-            None => {
-                out.push_str(&painted(&label));
-                let pid = pid_end.saturating_sub(width(&lines) + 1);
-                format!("{lines}{}{:>pid$}{columns}", style.vertical_line(), entry.pid)
-            }
-        };
-        let more = reason.split_off(reason.len().min(1));
+        // A name that leaves no space for the pid gets a line of its own.
+        if column + entry.pid.len() + usize::from(!entry.pid.is_empty()) > pid_end {
+            end_line(out);
+            indent(out);
+            out.push_str(style.vertical_line());
+            column = 2 * entry.depth + 1;
+        }
+        for (text, room) in
+            [(&entry.pid, pid_end.saturating_sub(column)), (&entry.lasted, FOR), (&entry.restarts, RESTARTS)]
+        {
+            pad(out, room.saturating_sub(text.len()));
+            out.push_str(text);
+            column += room.max(text.len());
+        }
         if let Some(text) = reason.first() {
-            line.push_str(&blanks((pid_end + REASON_OFFSET).saturating_sub(width(&line)).max(1)));
-            line.push_str(text);
+            pad(out, (pid_end + REASON_OFFSET).saturating_sub(column).max(1));
+            out.push_str(text);
         }
-        match room {
-            Some(_) => out.push_str(&painted(&line)),
-            None => {
-                out.push_str(line.trim_end());
-                out.push('\n');
-            }
-        }
-        for text in more {
-            let front = format!("{lines}{}", style.vertical_line());
-            out.push_str(&format!(
-                "{front}{}{text}\n",
-                blanks((pid_end + REASON_OFFSET).saturating_sub(width(&front)))
-            ));
+        end_line(out);
+        for text in reason.iter().skip(1) {
+            indent(out);
+            out.push_str(style.vertical_line());
+            pad(out, (pid_end + REASON_OFFSET).saturating_sub(2 * entry.depth + 1));
+            out.push_str(text);
+            out.push('\n');
         }
     }
 
     /// Suggests the `why` and `logs` commands to run, if any child needs attention.
     fn footer(&self) -> Option<String> {
-        let short = PathShortener::new(self.rows);
-        let name = |row: &'_ Row| {
-            if self.has_other_trees { row.path.clone() } else { short.shorten(&row.path).to_owned() }
-        };
         // A running supervisor is not the cause, and neither is a child that is only waiting or was stopped
         // with its tree.
         let rank = |row: &&Row| {
@@ -494,6 +484,10 @@ impl Page<'_> {
             }
         };
         let worst = self.rows.iter().rev().filter(needs_attention).max_by_key(rank)?;
+        let short = PathShortener::new(self.rows);
+        let name = |row: &'_ Row| {
+            if self.has_other_trees { row.path.clone() } else { short.shorten(&row.path).to_owned() }
+        };
         let why = format!("why: woodward why {}", name(worst));
         if self.leftover_processes.is_some() {
             return Some(format!("{why}\n"));
@@ -508,6 +502,17 @@ impl Page<'_> {
         let gap = if width(&why) + width(&lines) + 4 < self.columns { "    " } else { "\n" };
         Some(format!("{why}{gap}{lines}\n"))
     }
+}
+
+/// Appends `count` spaces.
+fn pad(out: &mut String, count: usize) {
+    out.push_str(&blanks(count));
+}
+
+/// Ends the current line, without trailing spaces.
+fn end_line(out: &mut String) {
+    out.truncate(out.trim_end_matches(' ').len());
+    out.push('\n');
 }
 
 /// Shortens paths to their last component where that is unique.

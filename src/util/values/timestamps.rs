@@ -15,7 +15,36 @@ pub(crate) fn utc(since_epoch: Duration) -> DateTime {
 
 /// Formats a time with this many decimals, such as `2026-11-21T03:12:40.118Z`.
 pub(crate) fn format(since_epoch: Duration, decimals: usize) -> String {
-    format!("{:.decimals$}Z", utc(since_epoch))
+    // A status has a timestamp in each of thousands of rows, and jiff's general formatter is several times slower.
+    let time = utc(since_epoch);
+    let mut text = String::with_capacity(21 + decimals);
+    push_digits(&mut text, time.year().into(), 4);
+    let fields = [
+        ('-', time.month()),
+        ('-', time.day()),
+        ('T', time.hour()),
+        (':', time.minute()),
+        (':', time.second()),
+    ];
+    for (separator, value) in fields {
+        text.push(separator);
+        push_digits(&mut text, value.into(), 2);
+    }
+    if decimals > 0 {
+        text.push('.');
+        let decimals = decimals.min(9) as u32;
+        push_digits(&mut text, time.subsec_nanosecond() / 10i32.pow(9 - decimals), decimals);
+    }
+    text.push('Z');
+    text
+}
+
+/// Appends the last `count` digits of a number that is not negative.
+fn push_digits(text: &mut String, number: i32, count: u32) {
+    if count > 1 {
+        push_digits(text, number / 10, count - 1);
+    }
+    text.push(char::from(b'0' + (number % 10) as u8));
 }
 
 /// Parses a timestamp in UTC into milliseconds since the Unix epoch. Returns `None` if it is invalid or earlier.
@@ -23,12 +52,17 @@ pub(crate) fn parse(text: &str) -> Option<u64> {
     const SHAPE: &[u8] = b"0000-00-00T00:00:00";
     let text = text.strip_suffix('Z').or_else(|| text.strip_suffix("+00:00"))?;
     let (whole, decimals) = text.split_once('.').unwrap_or((text, ""));
-    // jiff also accepts other forms of ISO 8601, which must not be mistaken for a timestamp in a line of output.
+    // Other forms of ISO 8601 must not be mistaken for a timestamp in a line of output.
     let shape = whole.bytes().map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
     if !shape.eq(SHAPE.iter().copied()) || !decimals.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    let seconds = u64::try_from(whole.parse::<DateTime>().ok()?.duration_since(EPOCH).as_secs()).ok()?;
+    let two = |at: usize| (whole.as_bytes()[at] - b'0') as i8 * 10 + (whole.as_bytes()[at + 1] - b'0') as i8;
+    let year = i16::from(two(0)) * 100 + i16::from(two(2));
+    // A leap second counts as the second before it.
+    let second = if two(17) == 60 { 59 } else { two(17) };
+    let time = DateTime::new(year, two(5), two(8), two(11), two(14), second, 0).ok()?;
+    let seconds = u64::try_from(time.duration_since(EPOCH).as_secs()).ok()?;
     let millis =
         decimals.bytes().chain(*b"000").take(3).fold(0, |sum, digit| sum * 10 + u64::from(digit - b'0'));
     Some(seconds * 1000 + millis)
