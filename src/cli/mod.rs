@@ -131,7 +131,7 @@ pub fn main() -> ExitCode {
         return code;
     }
     let words = move_socket(with_generator_command(std::env::args_os()).collect());
-    let parsed = parser().try_get_matches_from(&words).and_then(|mut matches| {
+    let parsed = parser_for(words.get(1)).try_get_matches_from(&words).and_then(|mut matches| {
         // The bridge reads the errors of the commands that it runs.
         report::use_json(wants_json(&matches) || std::env::var_os(REQUESTER_VARIABLE).is_some());
         let next = hosts::intercept(&matches);
@@ -244,6 +244,17 @@ fn wants_json(matches: &ArgMatches) -> bool {
 /// Returns the command line. The options of its commands are built when they are used.
 fn parser() -> clap::Command {
     Cli::command().mut_subcommands(hosts::add_options)
+}
+
+/// Like [`parser`]. If `name` is a command, only that command is complete, because adding `-H` to all others takes longer
+/// than parsing.
+fn parser_for(name: Option<&OsString>) -> clap::Command {
+    let is_named = |command: &clap::Command| name.is_some_and(|name| name == command.get_name());
+    let all = Cli::command();
+    if !all.get_subcommands().any(is_named) {
+        return parser();
+    }
+    all.mut_subcommands(|command| if is_named(&command) { hosts::add_options(command) } else { command })
 }
 
 /// Returns the command line with all subcommands and options built, but without the additions of [`help`].

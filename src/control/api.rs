@@ -17,7 +17,7 @@ use crate::os::Members;
 use crate::os::pressure;
 use crate::plan::Plan;
 use crate::record::Line;
-use crate::record::condition::json_array;
+use crate::record::condition::{Encoding, json_array};
 use crate::record::fact::FactLine;
 use crate::record::stores::Store;
 use crate::record::why::Why;
@@ -44,7 +44,13 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     /// Returns the rows at and below `top` with their conditions, as a JSON array.
     fn status_json(&self, top: &str) -> Vec<u8> {
         let view = self.view();
-        json_array(|| view.rows().map(Cow::Borrowed), top, &Default::default(), |path| self.dropped(path))
+        json_array(
+            || view.rows().map(Cow::Borrowed),
+            top,
+            &Default::default(),
+            |path| self.dropped(path),
+            Encoding::Full,
+        )
     }
     /// Completes when the view reflects all input that the daemon has received so far.
     fn caught_up(&self) -> impl Future<Output = ()> + Send {
@@ -174,7 +180,7 @@ impl DaemonApi for Handle {
     }
 
     fn status_json(&self, top: &str) -> Vec<u8> {
-        self.status_json(top)
+        self.status_json(top, Encoding::Full)
     }
 
     async fn caught_up(&self) {
@@ -259,7 +265,7 @@ impl DaemonApi for Handle {
     }
 
     fn why(&self, path: &str, zone: i32) -> Why {
-        self.record().why(path, &self.view(), zone)
+        self.why(path, zone)
     }
 
     fn inject(&self, fault: &Fault) -> Result<Done, FaultError> {
@@ -323,6 +329,16 @@ impl DaemonApi for Handle {
     ) -> Result<Reply, InstanceError> {
         self.start_instance(path, args, who).await
     }
+}
+
+/// Returns a view that has at least the rows at and below `top`, and the rows that their conditions depend on.
+pub(super) fn view_around(daemon: &impl DaemonApi, top: &str) -> Arc<View> {
+    daemon.runtime().map_or_else(|| daemon.view(), |runtime| runtime.view_around(top))
+}
+
+/// Returns a plan that has at least the child at `path` and the supervisors above it.
+pub(super) fn plan_excerpt(daemon: &impl DaemonApi, path: &str) -> Option<Arc<Plan>> {
+    daemon.runtime().map_or_else(|| daemon.plan_of(path), |runtime| runtime.plan_excerpt(path))
 }
 
 /// Returns the last `count` lines of one generation only, because the next one may already be writing.

@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use http::{Method, Response};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use tokio::runtime::{Builder, Runtime};
@@ -18,10 +19,11 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinSet, spawn};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::message::{Daemon, Found, Problem};
+use super::message::{Daemon, Found, Problem, Shown};
 use super::places::Host;
 use super::resolve;
 use super::transport::{self, Incoming, TransportError};
+use crate::record::condition::Report;
 use crate::util::report::Code;
 use crate::util::values::durations;
 
@@ -64,22 +66,49 @@ pub struct Endpoint {
     pub daemon: Daemon,
 }
 
+/// The fields of `GET /v1` that [`Daemon`] cannot gain, because it is public. Older daemons omit them.
+#[derive(Default, Deserialize)]
+struct Details {
+    #[serde(default)]
+    warnings: Vec<String>,
+    #[cfg(feature = "full")]
+    in_cluster: Option<bool>,
+}
+
+/// The details of the daemons that were found, by socket.
+type DetailsBySocket = BTreeMap<PathBuf, Details>;
+
 /// A blocking client for one or more daemons.
 pub struct Client {
     runtime: Runtime,
     endpoints: Vec<Endpoint>,
     silent: Option<Problem>,
+    details: DetailsBySocket,
 }
 
 impl Client {
     /// Finds the running daemons, or only the one at `socket` if that is given. Fails if none responds.
     pub fn find(socket: Option<&Path>, host: &Host) -> Result<Client, Problem> {
+        match socket {
+            Some(socket) => Client::at(socket),
+            None => Client::with(discover_all(host)),
+        }
+    }
+
+    /// Returns a client for the daemon at `socket`. Fails if it does not respond.
+    pub(crate) fn at(socket: &Path) -> Result<Client, Problem> {
+        Client::with(discover_one(socket))
+    }
+
+    fn with(
+        discovery: impl Future<Output = Result<(Answers, DetailsBySocket), Problem>>,
+    ) -> Result<Client, Problem> {
         let runtime = Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(|error| Problem::with_code(Code::Failed, format!("cannot query a daemon: {error}")))?;
-        let Answers { endpoints, silent } = runtime.block_on(look(socket, host))?;
-        Ok(Client { runtime, endpoints, silent })
+        let (Answers { endpoints, silent }, details) = runtime.block_on(discovery)?;
+        Ok(Client { runtime, endpoints, silent, details })
     }
 
     /// Runs a future, such as [`ask`] or [`open`], to completion on the client's runtime.
@@ -154,10 +183,37 @@ impl Client {
         self.request(Method::GET, &endpoint.socket, uri)
     }
 
-    /// Returns what a daemon cannot read or keep at present. An older daemon reports nothing.
+    /// Returns the status of `top` and everything below it. `top` is a full path, or empty for all trees.
+    pub(crate) fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, Problem> {
+        let separator = if top.is_empty() { "" } else { "/" };
+        match self.get(endpoint, &format!("/v1/status{separator}{}?compact", encode(top))) {
+            // An older daemon refuses the parameter. It may also report no conditions, which depend on the rest of the tree.
+            Err(problem) if problem.code == MISSING => {
+                Ok(self.get::<Report>(endpoint, "/v1/status")?.subtree(top))
+            }
+            response => response,
+        }
+    }
+
+    /// Returns the details of the child at the full path `path`. Its rows and siblings may be missing.
+    pub(crate) fn show_briefly(&self, endpoint: &Endpoint, path: &str) -> Result<Shown, Problem> {
+        let uri = format!("/v1/show/{}", encode(path));
+        match self.get(endpoint, &format!("{uri}?brief")) {
+            // An older daemon refuses the parameter.
+            Err(problem) if problem.code == MISSING => self.get(endpoint, &uri),
+            response => response,
+        }
+    }
+
+    /// Returns what a daemon could not read or keep when it was found. An older daemon reports nothing.
     pub(crate) fn storage_warnings(&self, endpoint: &Endpoint) -> Vec<String> {
-        let about = self.get::<serde_json::Value>(endpoint, "/v1").unwrap_or_default();
-        serde_json::from_value(about["warnings"].clone()).unwrap_or_default()
+        self.details.get(&endpoint.socket).map(|details| details.warnings.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether a daemon is known not to be a node of a cluster.
+    #[cfg(feature = "full")]
+    pub(crate) fn is_standalone(&self, endpoint: &Endpoint) -> bool {
+        self.details.get(&endpoint.socket).is_some_and(|details| details.in_cluster == Some(false))
     }
 
     /// Sends a POST request that completes immediately, and parses the JSON response.
@@ -252,13 +308,11 @@ impl Answers {
 
 /// Like [`find`], but also returns the error for daemons that did not respond.
 pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem> {
-    match socket {
-        Some(socket) => {
-            let endpoint = identify(socket).await.map_err(|miss| miss.into_problem(socket))?;
-            Ok(Answers { endpoints: vec![endpoint], silent: None })
-        }
+    let found = match socket {
+        Some(socket) => discover_one(socket).await,
         None => discover_all(host).await,
-    }
+    };
+    found.map(|(answers, _)| answers)
 }
 
 /// Queries these daemons again, because one may have hung since it was found. Returns those that respond, and
@@ -267,7 +321,7 @@ pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
     let (mut there, mut away) = (Vec::new(), Vec::new());
     for (socket, answer) in identify_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await {
         match answer {
-            Ok(endpoint) => there.push(endpoint),
+            Ok((endpoint, _)) => there.push(endpoint),
             Err(miss) => away.push(miss.into_problem(&socket)),
         }
     }
@@ -394,14 +448,24 @@ impl RequestError {
     }
 }
 
+/// Queries one socket for its trees.
+async fn discover_one(socket: &Path) -> Result<(Answers, DetailsBySocket), Problem> {
+    let (endpoint, details) = identify(socket).await.map_err(|miss| miss.into_problem(socket))?;
+    Ok((Answers { endpoints: vec![endpoint], silent: None }, [(socket.to_owned(), details)].into()))
+}
+
 /// Queries every socket of the host for its trees.
-async fn discover_all(host: &Host) -> Result<Answers, Problem> {
+async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocket), Problem> {
+    let mut all_details = DetailsBySocket::new();
     let mut endpoints: Vec<Endpoint> = Vec::new();
     let mut others = Vec::new();
     let mut silent = Vec::new();
     for (socket, answer) in identify_all(host.sockets()).await {
         match answer {
-            Ok(endpoint) => endpoints.push(endpoint),
+            Ok((endpoint, details)) => {
+                endpoints.push(endpoint);
+                all_details.insert(socket, details);
+            }
             Err(RequestError::Connect(error)) if error.kind() == ErrorKind::PermissionDenied => {
                 others.push(socket)
             }
@@ -422,7 +486,7 @@ async fn discover_all(host: &Host) -> Result<Answers, Problem> {
     if !endpoints.is_empty() {
         // A daemon that denies access belongs to another user, and is ignored.
         silent.retain(|problem| problem.code == Code::TryAgain.number());
-        return Ok(Answers { endpoints, silent: together(silent) });
+        return Ok((Answers { endpoints, silent: together(silent) }, all_details));
     }
     if let Some(problem) = together(silent) {
         return Err(problem);
@@ -448,7 +512,7 @@ pub fn together(problems: Vec<Problem>) -> Option<Problem> {
     problems.into_iter().reduce(|first, next| Problem { error: first.error + "\n" + &next.error, ..first })
 }
 
-async fn identify_all(sockets: Vec<PathBuf>) -> Vec<(PathBuf, Result<Endpoint, RequestError>)> {
+async fn identify_all(sockets: Vec<PathBuf>) -> Vec<(PathBuf, Result<(Endpoint, Details), RequestError>)> {
     query_concurrently(sockets, |socket| async move { identify(&socket).await }).await
 }
 
@@ -500,8 +564,9 @@ async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
     (words.next()? == b"daemon" && words.next()? == b"--socket").then_some(pid)
 }
 
-async fn identify(socket: &Path) -> Result<Endpoint, RequestError> {
-    Ok(Endpoint { socket: socket.to_owned(), daemon: get(Method::GET, socket, "/v1").await? })
+async fn identify(socket: &Path) -> Result<(Endpoint, Details), RequestError> {
+    let body = fetch(Method::GET, socket, "/v1").await?;
+    Ok((Endpoint { socket: socket.to_owned(), daemon: parse(&body)? }, parse(&body).unwrap_or_default()))
 }
 
 async fn get<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, RequestError> {
@@ -603,7 +668,8 @@ mod tests {
     fn an_unknown_path_reports_the_unresponsive_daemon() {
         let runtime = Builder::new_current_thread().build().unwrap();
         let silent = RequestError::TimedOut(TIMEOUT, None).into_problem(Path::new("/run/woodward/acs.sock"));
-        let client = Client { runtime, endpoints: Vec::new(), silent: Some(silent.clone()) };
+        let client =
+            Client { runtime, endpoints: Vec::new(), silent: Some(silent.clone()), details: BTreeMap::new() };
         assert_eq!(client.locate("acs").unwrap_err(), silent);
     }
 
@@ -625,7 +691,12 @@ mod tests {
         let silent =
             Some(RequestError::TimedOut(TIMEOUT, None).into_problem(Path::new("/run/woodward/site.sock")));
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-        let mut client = Client { runtime, endpoints: vec![Endpoint { socket, daemon }], silent };
+        let mut client = Client {
+            runtime,
+            endpoints: vec![Endpoint { socket, daemon }],
+            silent,
+            details: BTreeMap::new(),
+        };
         let path = |found: Result<(&Endpoint, String), Problem>| found.map(|(_, path)| path);
         assert_eq!(path(client.locate("web")).unwrap(), "shop/web");
         assert_eq!(path(client.locate_to_change("shop/web")).unwrap(), "shop/web");

@@ -13,8 +13,8 @@
 //! | Request | Response |
 //! |---|---|
 //! | `GET /v1` | The daemon's version, PID, host and trees |
-//! | `GET /v1/status`, `/v1/status/PATH` | An array of status rows |
-//! | `GET /v1/show/PATH` | One child with its command, limits, last runs and last lines |
+//! | `GET /v1/status`, `/v1/status/PATH` `?compact=` | An array of status rows |
+//! | `GET /v1/show/PATH?brief=` | One child with its command, limits, last runs and last lines |
 //! | `GET /v1/find?path=` | The full paths that match a PATH argument |
 //! | `GET /v1/why?path=` | The explanation of a child's state |
 //! | `GET /v1/events?path=&since=&n=&follow=` | An array of events, or JSON lines with `follow` |

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use woodward_engine::spec::{self, Child, Children, Kind, Shutdown};
 
-use super::api::DaemonApi;
+use super::api::{DaemonApi, plan_excerpt, view_around};
 use super::message::{Problem, Run, Shown};
 use super::params::Params;
 use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
@@ -30,28 +30,29 @@ const MAX_RUNS: usize = 5;
 /// The number of output lines shown.
 const MAX_LINES: usize = 10;
 
-/// `GET /v1/show/PATH`.
+/// `GET /v1/show/PATH?brief=`. A brief response has no rows and no siblings, which take long to collect in a large tree.
 pub(super) async fn show<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     Path(asked): Path<String>,
-    params: Params,
+    mut params: Params,
 ) -> Result<Response, Problem> {
+    let is_brief = params.flag("brief")?;
     params.finish()?;
     let path = resolve_one(&server.daemon, &asked)?;
     server.daemon.read_out(std::slice::from_ref(&path)).await;
-    let view = server.daemon.view();
+    let view = view_around(&server.daemon, &path);
     let running = view.row(&path).and_then(|row| Some((row.generation, row.pid?)));
     let (daemon, of) = (server.daemon.clone(), path.clone());
     // Reading the memory usage can block, because the kernel may walk the whole address space or wait for a
     // change to it.
     let memory =
         run_blocking(move || running.and_then(|(generation, pid)| daemon.memory(&of, generation, pid))).await;
-    let plan = server.daemon.plan_of(&path);
+    let plan = plan_excerpt(&server.daemon, &path);
     let planned = plan.as_deref().and_then(|plan| ChildPlan::find(plan, &path));
     let record = &server.daemon;
     let mut shown = Shown {
         path: path.clone(),
-        rows: view.rows().filter(|row| is_within(&row.path, &path)).cloned().collect(),
+        rows: Vec::new(),
         description: planned
             .as_ref()
             .and_then(|planned| planned.description.map(|text| hide(planned.secrets, text))),
@@ -67,8 +68,8 @@ pub(super) async fn show<H: DaemonApi>(
             .iter()
             .map(|line| (**line).clone())
             .collect(),
-        goes_along: siblings::restarted_together(plan.as_deref(), &path),
-        stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
+        goes_along: Vec::new(),
+        stays_up: Vec::new(),
     };
     let worker = planned.as_ref().and_then(|planned| planned.worker);
     if let Some(busy) = worker.and_then(|worker| worker.busy.as_ref()) {
@@ -98,9 +99,18 @@ pub(super) async fn show<H: DaemonApi>(
     if let Some(runtime) = server.daemon.runtime().filter(|_| has_console) {
         shown.settings.push(("console".to_owned(), runtime.describe_console(&path).await));
     }
+    if is_brief {
+        return Ok(json(StatusCode::OK, &shown));
+    }
+    let plan = server.daemon.plan_of(&path);
+    shown.goes_along = siblings::restarted_together(plan.as_deref(), &path);
+    shown.stays_up = siblings::unaffected_dependents(plan.as_deref(), &path);
     let conditions = Conditions::compute(view.rows().map(Cow::Borrowed), clock::wall());
-    let rows: Vec<Status<'_>> =
-        shown.rows.iter().map(|row| Status { row, verdict: conditions.get(row) }).collect();
+    let rows: Vec<Status<'_>> = view
+        .rows()
+        .filter(|row| is_within(&row.path, &path))
+        .map(|row| Status { row, verdict: conditions.get(row) })
+        .collect();
     let mut response = serde_json::json!(shown);
     response["rows"] = serde_json::json!(rows);
     Ok(json(StatusCode::OK, &response))

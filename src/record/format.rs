@@ -1,6 +1,8 @@
 //! Formats times, signals and exit statuses for all messages, and splits paths.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, btree_map};
+use std::ops::Bound;
 use std::time::Duration;
 
 use woodward_engine::Exit;
@@ -104,6 +106,18 @@ pub fn parent(path: &str) -> Option<&str> {
 /// Returns whether `path` equals `above` or is below it. Every path is below the empty path.
 pub fn is_within(path: &str, above: &str) -> bool {
     above.is_empty() || path.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
+/// Returns a range of sorted keys that includes `path`, everything below it, and few others. Callers filter the keys with
+/// [`is_within`], because `a/b#1` sorts between `a/b` and `a/b/c`.
+pub(crate) fn range_within<'m, K: std::borrow::Borrow<str> + Ord, V>(
+    map: &'m BTreeMap<K, V>,
+    path: &str,
+) -> btree_map::Range<'m, K, V> {
+    // `0` is the character that follows `/`.
+    let after = format!("{path}0");
+    let end = if path.is_empty() { Bound::Unbounded } else { Bound::Excluded(after.as_str()) };
+    map.range::<str, _>((Bound::Included(path), end))
 }
 
 #[cfg(test)]

@@ -209,7 +209,8 @@ struct Streams {
 impl Streams {
     /// Returns the sources at or below any of `paths`, or all sources if `paths` is empty.
     fn within(&self, paths: &[String]) -> impl Iterator<Item = &Arc<Source>> {
-        self.by_path.values().filter(move |source| {
+        let common = if let [only] = paths { only.as_str() } else { "" };
+        format::range_within(&self.by_path, common).map(|(_, source)| source).filter(move |source| {
             paths.is_empty() || paths.iter().any(|path| format::is_within(&source.path, path))
         })
     }
@@ -363,7 +364,7 @@ impl Record {
             let mut incidents: Vec<u64> = ledger.within(path).iter().map(|fact| fact.incident).collect();
             // Incident 0 holds the events that belong to no incident, such as injected faults.
             incidents.push(0);
-            steady::steady(ledger.in_incidents(&incidents))
+            steady::steady(ledger.in_incidents_around(path, &incidents))
         };
         let rows: Vec<_> = view.rows().collect();
         let known = Known { path, facts: &facts, rows: &rows, lines: &[], now: clock::wall(), zone };
@@ -452,6 +453,18 @@ impl Record {
         let errors = StreamName::Stderr.pipe_name(path);
         let both = [path, &errors].into_iter().filter_map(|pipe| streams.by_path.get(pipe));
         both.map(|source| source.dropped.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Like [`Record::dropped`], for all children at and below `top` that have dropped lines.
+    pub(crate) fn dropped_within(&self, top: &str) -> BTreeMap<Arc<str>, u64> {
+        let mut counts = BTreeMap::new();
+        for source in self.0.streams.locked().within(&[top.to_owned()]) {
+            let count = source.dropped.load(Ordering::Relaxed);
+            if count > 0 {
+                *counts.entry(source.path.clone()).or_default() += count;
+            }
+        }
+        counts
     }
 
     /// Subscribes to the future output of all children.

@@ -4,15 +4,20 @@
 //! The full [`View`] is built on demand and freed when its last user drops it.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, Weak};
 
 use woodward_engine::Exit;
 
+use super::path_index::{PathIndex, Paths};
 use super::view::{Kind, Limit, Row, State, View};
-use crate::record::condition::Count;
-use crate::record::format::{exit, rfc3339};
+use crate::record::condition::{self, Count, Input};
+use crate::record::format::{exit, is_within, parent, rfc3339};
 use crate::util::sync::Locked;
+
+/// The number of rows in each chunk except the last.
+pub(super) const ROWS_PER_CHUNK: usize = 64;
 
 /// One published version of the view.
 #[derive(Default)]
@@ -22,6 +27,7 @@ pub(super) struct CompactView {
     pub(super) started: Arc<str>,
     /// The rows, in chunks, so that a change copies only one chunk.
     pub(super) chunks: Vec<Arc<Vec<CompactRow>>>,
+    index: Arc<PathIndex>,
     /// The full view, cached for as long as it is in use.
     cached: Mutex<Weak<View>>,
 }
@@ -48,8 +54,13 @@ pub(super) struct PlainRow {
 }
 
 impl CompactView {
-    pub(super) fn new(version: u64, started: Arc<str>, chunks: Vec<Arc<Vec<CompactRow>>>) -> CompactView {
-        CompactView { version, started, chunks, cached: Mutex::default() }
+    pub(super) fn new(
+        version: u64,
+        started: Arc<str>,
+        chunks: Vec<Arc<Vec<CompactRow>>>,
+        index: Arc<PathIndex>,
+    ) -> CompactView {
+        CompactView { version, started, chunks, index, cached: Mutex::default() }
     }
 
     /// Returns the full view. Concurrent callers share one copy.
@@ -67,10 +78,77 @@ impl CompactView {
 
     /// Yields the full rows one at a time, which avoids allocating megabytes for ten thousand services.
     pub(super) fn rows(&self) -> impl Iterator<Item = Cow<'_, Row>> {
-        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(|row| match row {
-            CompactRow::Plain(row) => Cow::Owned(row.to_row()),
-            CompactRow::Full(row) => Cow::Borrowed(&**row),
-        })
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::expand)
+    }
+
+    /// Returns the row with this path.
+    pub(super) fn row(&self, path: &str) -> Option<Cow<'_, Row>> {
+        self.paths().position(path).map(|at| self.at(at).expand())
+    }
+
+    /// Returns the path that equals `end`, or else all paths whose last components are `end`.
+    pub(super) fn paths_matching(&self, end: &str) -> Vec<String> {
+        self.paths().matching(end).into_iter().map(|at| self.at(at).path().to_owned()).collect()
+    }
+
+    /// Returns the positions of the children of the supervisor `above`, in order.
+    pub(super) fn children(&self, above: &str) -> Vec<usize> {
+        let below = self.paths().within(above);
+        let (mut children, mut rest) = (Vec::new(), below.get(1..).unwrap_or_default());
+        while let Some(&child) = rest.first() {
+            children.push(child);
+            let path = self.at(child).path();
+            rest = &rest[rest.partition_point(|&at| is_within(self.at(at).path(), path)).max(1)..];
+        }
+        children
+    }
+
+    /// Returns the positions of the rows at and below `top`, and of all rows that their conditions depend on, in order.
+    pub(super) fn around(&self, top: &str) -> Vec<usize> {
+        let paths = self.paths();
+        let mut found = paths.within(top);
+        let (mut outside, mut with_children) = (HashSet::new(), HashSet::new());
+        let mut next = 0;
+        while let Some(row) = found.get(next).map(|&at| self.at(at)) {
+            next += 1;
+            let above = parent(row.path()).filter(|above| !is_within(above, top));
+            let mut needed = Vec::from_iter(above.and_then(|above| paths.position(above)));
+            // Most rows are plainly up, and are not worth expanding.
+            if !matches!(row, CompactRow::Plain(row) if row.state == State::Up) {
+                for input in condition::inputs(&row.expand()) {
+                    match input {
+                        Input::Row(path) => needed.extend(paths.position(&path)),
+                        Input::Children(path) if with_children.insert(path.clone()) => {
+                            needed.extend(self.children(&path))
+                        }
+                        Input::Children(_) => {}
+                    }
+                }
+            }
+            found.extend(
+                needed.into_iter().filter(|&at| !is_within(self.at(at).path(), top) && outside.insert(at)),
+            );
+        }
+        found.sort_unstable();
+        found
+    }
+
+    /// Returns a view that has only the rows at these positions.
+    pub(super) fn select(&self, positions: impl IntoIterator<Item = usize>) -> CompactView {
+        let rows: Vec<&CompactRow> = positions.into_iter().map(|at| self.at(at)).collect();
+        let chunks =
+            rows.chunks(ROWS_PER_CHUNK).map(|chunk| Arc::new(chunk.iter().copied().cloned().collect()));
+        CompactView::new(self.version, self.started.clone(), chunks.collect(), Arc::default())
+    }
+
+    fn at(&self, position: usize) -> &CompactRow {
+        &self.chunks[position / ROWS_PER_CHUNK][position % ROWS_PER_CHUNK]
+    }
+
+    fn paths<'a>(&'a self) -> Paths<'a, impl Fn(usize) -> &'a str> {
+        let count =
+            self.chunks.split_last().map_or(0, |(last, full)| full.len() * ROWS_PER_CHUNK + last.len());
+        Paths { index: &self.index, count, path_at: |at| self.at(at).path() }
     }
 
     /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or stopping.
@@ -100,6 +178,13 @@ impl CompactRow {
         match self {
             CompactRow::Plain(_) => None,
             CompactRow::Full(row) => row.limit,
+        }
+    }
+
+    fn expand(&self) -> Cow<'_, Row> {
+        match self {
+            CompactRow::Plain(row) => Cow::Owned(row.to_row()),
+            CompactRow::Full(row) => Cow::Borrowed(row),
         }
     }
 
@@ -156,7 +241,55 @@ mod tests {
             CompactRow::Plain(PlainRow { exit: Some(Exit::Signal(15)), ..plain("t/b", State::Stopped) }),
             CompactRow::Full(Arc::new(by_hand)),
         ];
-        CompactView::new(5, "then".into(), vec![Arc::new(rows.into())])
+        view_of(rows.into())
+    }
+
+    fn view_of(rows: Vec<CompactRow>) -> CompactView {
+        let chunks = rows.chunks(ROWS_PER_CHUNK).map(|chunk| Arc::new(chunk.to_vec())).collect();
+        CompactView::new(5, "then".into(), chunks, Arc::default())
+    }
+
+    #[test]
+    fn a_service_needs_the_same_rows_in_a_small_and_a_large_tree() {
+        for size in [10, 10_000] {
+            let paths = ["t".to_owned()].into_iter().chain((0..size).map(|n| format!("t/s{n}")));
+            let view = view_of(paths.map(|path| CompactRow::Plain(plain(&path, State::Up))).collect());
+            assert_eq!(view.around("t/s1"), [0, 2]);
+            assert_eq!((view.around("t").len(), view.children("t").len()), (size + 1, size));
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn the_rows_around_a_path_give_the_same_conditions_as_the_whole_tree(
+            choices in proptest::array::uniform9((0..8usize, 0..5usize, 0..18usize, 0..27usize))
+        ) {
+            use State::*;
+            use crate::record::condition::Conditions;
+            use crate::record::view::Health;
+            const PATHS: [&str; 9] = ["t", "t/a", "t/g", "t/g/a", "t/g/b", "t/g/h", "t/g/h/a", "t/b", "t/c"];
+            let row = |(path, (state, reason, waits_for, checks_wait_for)): (&str, (usize, usize, usize, usize))| {
+                let state = [Up, Waiting, Starting, Backoff, Stopping, Stopped, Done, Parked][state];
+                let other = |at: usize| PATHS.get(at).map(|path| (*path).to_owned());
+                let is_supervisor = ["t", "t/g", "t/g/h"].contains(&path);
+                let reasons = ["shutdown", "stopped by ana", "gave up: t/a: exit 1", "exit 1, 4 times in 10m"];
+                CompactRow::Full(Arc::new(Row {
+                    kind: if is_supervisor { Kind::Supervisor } else { Kind::Service },
+                    reason: reasons.get(reason).map(|text| (*text).to_owned()),
+                    waits_for: other(waits_for).filter(|other| parent(other) == parent(path)),
+                    health: Some(Health { waits_for: other(checks_wait_for), ..Health::default() }.into()),
+                    ..plain(path, state).to_row()
+                }))
+            };
+            let view = view_of(PATHS.into_iter().zip(choices).map(row).collect());
+            let expected = Conditions::compute(view.rows(), 0);
+            for top in PATHS {
+                let found = Conditions::compute(view.select(view.around(top)).rows(), 0);
+                for row in view.rows().filter(|row| is_within(&row.path, top)) {
+                    proptest::prop_assert_eq!(found.get(&row), expected.get(&row), "{} around {}", row.path, top);
+                }
+            }
+        }
     }
 
     #[test]
@@ -183,6 +316,6 @@ mod tests {
     fn services_are_counted_and_supervisors_are_not() {
         assert_eq!(kept().count(), (1, 2, true));
         let stopping = CompactRow::Plain(plain("t/a", State::Stopping));
-        assert_eq!(CompactView::new(1, "".into(), vec![Arc::new(vec![stopping])]).count(), (0, 1, false));
+        assert_eq!(view_of(vec![stopping]).count(), (0, 1, false));
     }
 }

@@ -9,6 +9,7 @@
 //! | `health` | Schedules health checks, and tells an unhealthy service from a starved one. |
 //! | `busy` | Defers planned operations while a service is busy. |
 //! | `publish`, `rows`, `compact_view` | Build the view that `status` reads without contacting the dispatcher. |
+//! | `lookup`, `path_index` | Answer queries about one path without visiting the rest of its tree. |
 //! | `table`, `running_plan` | Map the engine's keys to plans, and store those plans compactly. |
 //! | [`task`], `branch` | Run async tasks as children, and add children at run time. |
 //! | `jobs` | Keeps the progress of scheduled jobs, and decides when they are due. |
@@ -45,9 +46,11 @@ pub mod groups;
 pub(crate) mod health;
 mod inbox;
 pub(crate) mod jobs;
+mod lookup;
 mod operator;
 #[cfg(feature = "full")]
 pub(crate) mod own_unit;
+mod path_index;
 pub(crate) mod programs;
 mod publish;
 pub(crate) mod readiness;
@@ -235,7 +238,11 @@ pub(crate) async fn start_with_saved(
 impl Handle {
     /// Returns the latest published view, without waiting.
     pub fn view(&self) -> Arc<View> {
-        let view = self.view.load().view();
+        self.corrected(self.view.load().view())
+    }
+
+    /// Corrects the timestamps of a view if the wall clock has been changed since it was published.
+    fn corrected(&self, view: Arc<View>) -> Arc<View> {
         match self.clock_jump() {
             Some(by) if view.version > 0 => {
                 self.inbox.request_turn();
@@ -270,31 +277,6 @@ impl Handle {
             (path, condition)
         };
         Some((faults, paths.into_iter().map(with_condition).collect()))
-    }
-
-    /// Returns the rows at and below `top` with their conditions, as a JSON array.
-    pub(crate) fn status_json(&self, top: &str) -> Vec<u8> {
-        use crate::record::condition::{ExternalStatus, Externals, json_array};
-        let external = |worker: &running_plan::WorkerRef| {
-            let provider = worker.external()?.provider.clone();
-            Some((
-                worker.path.to_string(),
-                ExternalStatus { external: true, provider, ..ExternalStatus::default() },
-            ))
-        };
-        let mut externals: Externals =
-            self.plans.load().iter().flat_map(|plan| &plan.workers).filter_map(external).collect();
-        for (path, link) in self.runbooks() {
-            externals.entry(path).or_default().runbook = Some(link);
-        }
-        self.add_revisions(&mut externals);
-        let dropped = |path: &str| self.record().dropped(path);
-        if self.clock_jump().is_some() {
-            let view = self.view();
-            return json_array(|| view.rows().map(std::borrow::Cow::Borrowed), top, &externals, dropped);
-        }
-        let kept = self.view.load_full();
-        json_array(|| kept.rows(), top, &externals, dropped)
     }
 
     /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it

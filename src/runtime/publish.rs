@@ -13,11 +13,10 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use woodward_engine::{Engine, PathId, Time, view};
 
-use super::compact_view::{CompactRow, CompactView};
+use super::compact_view::{CompactRow, CompactView, ROWS_PER_CHUNK};
+use super::path_index::PathIndex;
 use crate::os::clock;
 
-/// The number of rows in one chunk.
-const ROWS_PER_CHUNK: usize = 64;
 /// The smallest change of the wall clock, in milliseconds, that counts as a jump.
 pub(super) const MIN_CLOCK_JUMP: u64 = 1000;
 /// How often per restart period a row's count of recent restarts is refreshed.
@@ -51,6 +50,8 @@ pub(super) struct Publisher {
     chunks: Vec<Arc<Vec<CompactRow>>>,
     /// The index of each path's row.
     positions: HashMap<PathId, usize>,
+    /// The index of the paths, which all views share until a child is added or removed.
+    index: Arc<PathIndex>,
     version: u64,
     started: Arc<str>,
     /// The wall clock minus the monotonic clock when the rows' timestamps were computed, in milliseconds.
@@ -81,6 +82,7 @@ impl Publisher {
             publication,
             chunks: Vec::new(),
             positions: HashMap::new(),
+            index: Arc::default(),
             version: 0,
             started,
             clock_offset,
@@ -200,7 +202,7 @@ impl Publisher {
         }
         self.version += 1;
         let (version, started, chunks) = (self.version, self.started.clone(), self.chunks.clone());
-        self.view.store(Arc::new(CompactView::new(version, started, chunks)));
+        self.view.store(Arc::new(CompactView::new(version, started, chunks, self.index.clone())));
         self.publication.behind.store(false, Ordering::Relaxed);
         self.publication.next.notify_waiters();
         self.pending_offset.take().inspect(|ahead| self.clock_offset.store(*ahead, Ordering::Relaxed));
@@ -219,5 +221,6 @@ impl Publisher {
             .collect();
         self.positions = rows.iter().enumerate().map(|(at, row)| (row.path, at)).collect();
         self.chunks = chunks;
+        self.index = Arc::default();
     }
 }

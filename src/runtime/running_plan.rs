@@ -9,6 +9,7 @@ use std::sync::Arc;
 use woodward_engine::spec::{self, Children, Kind};
 use woodward_engine::{Key, share};
 
+use super::path_index::{PathIndex, Paths};
 use crate::plan::external::External;
 use crate::plan::{Output, Plan, WorkerPlan};
 
@@ -17,7 +18,8 @@ use crate::plan::{Output, Plan, WorkerPlan};
 pub(super) struct RunningPlan {
     plan: Arc<Plan>,
     pub(super) workers: Vec<WorkerRef>,
-    children: Vec<CompactChild>,
+    worker_index: PathIndex,
+    children: Option<Box<CompactList>>,
 }
 
 impl RunningPlan {
@@ -28,7 +30,7 @@ impl RunningPlan {
         // `collect` would reuse the allocation of `whole`, which is ten times larger than needed.
         workers.extend(whole.into_iter().map(|worker| WorkerRef::sharing_with(worker, &mut neighbours)));
         let children = take_children(&mut plan.tree.root);
-        RunningPlan { plan: Arc::new(plan), workers, children }
+        RunningPlan { plan: Arc::new(plan), workers, worker_index: PathIndex::default(), children }
     }
 
     /// Returns the plan without its workers and without the children of its root.
@@ -45,8 +47,66 @@ impl RunningPlan {
     /// Rebuilds the engine's specification of the tree.
     pub(super) fn tree(&self) -> spec::Tree {
         let mut tree = self.plan.tree.clone();
-        restore_children(&mut tree.root, &self.children);
+        restore_children(&mut tree.root, self.children.as_deref());
         tree
+    }
+
+    /// Rebuilds only the child at `path`, without its children, and the supervisors above it. For an instance, that
+    /// child is its template.
+    pub(super) fn excerpt(&self, path: &str) -> Plan {
+        let (mut tree, mut workers) = (self.plan.tree.clone(), Vec::new());
+        let (mut supervisor, mut list) = (&mut tree.root, self.children.as_deref());
+        for id in path.split('/').skip(1) {
+            let listed = list.and_then(|list| list.find(id));
+            let child = match (&mut supervisor.children, listed) {
+                (Children::Template(template), _) => &mut **template,
+                (Children::List(children), Some(listed)) => {
+                    children.push(listed.to_spec());
+                    &mut children[0]
+                }
+                (Children::List(_), None) => break,
+            };
+            match &mut child.kind {
+                Kind::Supervisor(below) => {
+                    (supervisor, list) = (below, listed.and_then(|it| it.children.as_deref()))
+                }
+                Kind::Worker(worker) => {
+                    let key = std::mem::replace(&mut worker.key, Key(0));
+                    workers.extend(self.workers.get(key.0 as usize).map(WorkerRef::to_plan));
+                    break;
+                }
+            }
+        }
+        Plan {
+            tree,
+            workers,
+            supervisors: self.supervisors.iter().filter(|it| it.path == path).cloned().collect(),
+            left_out: Vec::new(),
+            failover: self.failover.clone(),
+            pacemaker: self.pacemaker.clone(),
+            before_apply: self.before_apply.clone(),
+            secrets: self.secrets.clone(),
+            at: self.at.clone(),
+            version: self.version,
+        }
+    }
+
+    /// Returns the workers at and below `top`.
+    pub(super) fn workers_within(&self, top: &str) -> impl Iterator<Item = &WorkerRef> + use<'_> {
+        self.worker_paths().within(top).into_iter().map(|at| &self.workers[at])
+    }
+
+    /// Returns the worker whose path equals `end`, or else all workers whose last components are `end`.
+    pub(super) fn workers_matching(&self, end: &str) -> impl Iterator<Item = &WorkerRef> + use<'_> {
+        self.worker_paths().matching(end).into_iter().map(|at| &self.workers[at])
+    }
+
+    fn worker_paths<'a>(&'a self) -> Paths<'a, impl Fn(usize) -> &'a str> {
+        Paths {
+            index: &self.worker_index,
+            count: self.workers.len(),
+            path_at: |at: usize| &*self.workers[at].path,
+        }
     }
 }
 
@@ -66,35 +126,62 @@ struct CompactChild {
     key: Key,
     common: Arc<spec::Child>,
     /// The children, if this is a supervisor.
+    children: Option<Box<CompactList>>,
+}
+
+impl CompactChild {
+    /// Rebuilds the specification, without the children of a supervisor.
+    fn to_spec(&self) -> spec::Child {
+        let mut whole =
+            spec::Child { id: self.id.clone(), after: self.after.clone(), ..(*self.common).clone() };
+        if let Kind::Worker(worker) = &mut whole.kind {
+            worker.key = self.key;
+        }
+        whole
+    }
+}
+
+/// The children of one supervisor, with an index of their IDs.
+struct CompactList {
     children: Vec<CompactChild>,
+    index: PathIndex,
+}
+
+impl CompactList {
+    fn find(&self, id: &str) -> Option<&CompactChild> {
+        let ids = Paths {
+            index: &self.index,
+            count: self.children.len(),
+            path_at: |at: usize| &*self.children[at].id,
+        };
+        ids.position(id).map(|at| &self.children[at])
+    }
 }
 
 /// Moves a supervisor's children into compact form. A template stays in place.
-fn take_children(supervisor: &mut spec::Supervisor) -> Vec<CompactChild> {
-    let Children::List(whole) = &mut supervisor.children else { return Vec::new() };
+fn take_children(supervisor: &mut spec::Supervisor) -> Option<Box<CompactList>> {
+    let Children::List(whole) = &mut supervisor.children else { return None };
     let whole = std::mem::take(whole);
     let mut children = Vec::with_capacity(whole.len());
     let mut neighbours = Vec::new();
     children.extend(whole.into_iter().map(|mut child| {
         let (id, after) = (std::mem::take(&mut child.id), std::mem::take(&mut child.after));
         let (key, children) = match &mut child.kind {
-            Kind::Worker(worker) => (std::mem::take(&mut worker.key), Vec::new()),
+            Kind::Worker(worker) => (std::mem::take(&mut worker.key), None),
             Kind::Supervisor(supervisor) => (Key::default(), take_children(supervisor)),
         };
         CompactChild { id, after, key, common: share(child, &mut neighbours), children }
     }));
-    children
+    Some(Box::new(CompactList { children, index: PathIndex::default() }))
 }
 
 /// Reverses [`take_children`].
-fn restore_children(supervisor: &mut spec::Supervisor, children: &[CompactChild]) {
-    let Children::List(list) = &mut supervisor.children else { return };
-    list.extend(children.iter().map(|child| {
-        let mut whole = (*child.common).clone();
-        (whole.id, whole.after) = (child.id.clone(), child.after.clone());
-        match &mut whole.kind {
-            Kind::Worker(worker) => worker.key = child.key,
-            Kind::Supervisor(supervisor) => restore_children(supervisor, &child.children),
+fn restore_children(supervisor: &mut spec::Supervisor, compact: Option<&CompactList>) {
+    let (Children::List(list), Some(compact)) = (&mut supervisor.children, compact) else { return };
+    list.extend(compact.children.iter().map(|child| {
+        let mut whole = child.to_spec();
+        if let Kind::Supervisor(supervisor) = &mut whole.kind {
+            restore_children(supervisor, child.children.as_deref());
         }
         whole
     }));
@@ -265,6 +352,11 @@ mod tests {
         let [a, b, c, d, _] = running.workers.as_slice() else { panic!("five workers") };
         let common = |one: &WorkerRef, other: &WorkerRef| Arc::ptr_eq(&one.common, &other.common);
         assert!(common(a, b) && common(a, c) && !common(a, d));
-        assert!(Arc::ptr_eq(&running.children[0].common, &running.children[1].common));
+        let children = &running.children.as_ref().expect("the root has a list").children;
+        assert!(Arc::ptr_eq(&children[0].common, &children[1].common));
+        for (path, key) in [("t/b", 1), ("t/group/d", 3), ("t/pool/w#7", 4)] {
+            assert_eq!(running.excerpt(path).workers, plan.workers[key..=key], "{path}");
+        }
+        assert!(running.excerpt("t/group/none").workers.is_empty());
     }
 }

@@ -1,7 +1,6 @@
 //! `woodward status`: shows the condition of services, from the daemons or else from the history.
 
-use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::iter::successors;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,7 +8,7 @@ use std::process::ExitCode;
 use super::logs::paths::{ResolvedScope, Scope};
 use crate::cli::control::selection::is_pattern;
 use crate::cli::deploy::cluster;
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint};
 use crate::control::message::Shown;
 use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
 use crate::control::target::{self, Target};
@@ -78,7 +77,6 @@ fn show(args: &Args) -> Result<StatusOutput, Failure> {
 /// Shows everything that the paths and patterns select, each once and in the order of the arguments.
 fn show_selection(args: &Args) -> Result<StatusOutput, Failure> {
     let client = args.target.client();
-    let mut reports: HashMap<PathBuf, Report> = HashMap::new();
     let (mut parts, mut seen, mut failure) = (Vec::new(), HashSet::new(), None);
     // Each argument is resolved separately, because one may name a running tree and the next a tree that has exited.
     for asked in &args.paths {
@@ -92,10 +90,8 @@ fn show_selection(args: &Args) -> Result<StatusOutput, Failure> {
         match scope.select(client.as_ref().map_err(Failure::clone))? {
             ResolvedScope::Running(client, queries) => {
                 for (endpoint, paths) in queries {
-                    let whole = match reports.entry(endpoint.socket.clone()) {
-                        Entry::Occupied(entry) => entry.into_mut(),
-                        Entry::Vacant(entry) => entry.insert(client.get(endpoint, "/v1/status")?),
-                    };
+                    // A pattern can match thousands of paths, and one request for everything is then cheaper.
+                    let whole = client.status(endpoint, if let [only] = &paths[..] { only } else { "" })?;
                     for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
                         let report = whole.subtree(&path);
                         let text = if args.json {
@@ -171,7 +167,7 @@ fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
     let mut pages = Vec::new();
     let mut everything = Report::default();
     for endpoint in client.endpoints() {
-        let report: Report = client.get(endpoint, "/v1/status")?;
+        let report = client.status(endpoint, "")?;
         if args.json {
             everything.extend(report);
         } else {
@@ -211,12 +207,12 @@ fn running_trees(client: &Client) -> Vec<String> {
 /// Returns the trees that ran lately and that no daemon reports now. While a daemon is `silent`, trees that were stopped in
 /// an orderly way are left out, so that the trees it may be running stand out.
 fn absent_trees(args: &Args, running: &[String], silent: bool) -> Vec<LastKnown> {
-    let mut trees = offline::not_running(
-        &target::host(),
-        args.state.as_deref(),
-        args.target.has_explicit_socket(),
-        running,
-    );
+    // With an explicit socket, only the histories in `--state` count, so the settings need not be read.
+    let is_elsewhere = args.target.has_explicit_socket();
+    if is_elsewhere && args.state.is_none() {
+        return Vec::new();
+    }
+    let mut trees = offline::not_running(&target::host(), args.state.as_deref(), is_elsewhere, running);
     trees.retain(|last| !silent || last.report().condition() != Condition::Stopped);
     trees
 }
@@ -245,8 +241,7 @@ fn absent_tree_note(last: &LastKnown, silent: bool) -> Option<String> {
 fn show_one(args: &Args, client: &Client, asked: &str) -> Result<String, Failure> {
     let (endpoint, path) =
         client.locate(asked).map_err(|problem| cluster::explain_not_found(client, asked, problem))?;
-    // The whole tree is requested because an older daemon reports no conditions, and they depend on the supervisors above.
-    let report = client.get::<Report>(endpoint, "/v1/status")?.subtree(&path);
+    let report = client.status(endpoint, &path)?;
     if args.json {
         return json(&report);
     }
@@ -261,8 +256,7 @@ fn details(
     path: &str,
     report: &Report,
 ) -> Result<String, Failure> {
-    let shown: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(path)))?;
-    let shown = Shown { rows: report.rows.clone(), ..shown };
+    let shown = Shown { rows: report.rows.clone(), ..client.show_briefly(endpoint, path)? };
     let looks = detail::RenderContext {
         now: clock::wall(),
         zone: clock::zone,

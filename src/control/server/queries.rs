@@ -1,18 +1,21 @@
 //! Resolves paths, and handles the simple queries.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use http::StatusCode;
 
 use super::response::raw_json;
 use super::{Path, Response, ServerState, State, json};
-use crate::control::api::DaemonApi;
+use crate::control::api::{DaemonApi, plan_excerpt, view_around};
 use crate::control::message::{Daemon, Found, Problem, Up};
 use crate::control::params::Params;
 use crate::control::{resolve, siblings};
 use crate::os::clock;
+use crate::record::condition::Encoding;
 use crate::record::format::{from_rfc3339, is_within};
+use crate::record::kinds::FactKind;
 use crate::record::view::{self, Row};
 use crate::settings::Setting;
 use crate::util::report::Code;
@@ -20,8 +23,20 @@ use crate::util::report::Code;
 /// Returns all full paths that `asked` matches. This includes children that are planned but do not currently
 /// exist, such as a temporary child that has exited.
 fn candidates<H: DaemonApi>(daemon: &H, asked: &str) -> Found {
-    let (view, planned) = (daemon.view(), daemon.planned_paths());
-    let rows = || view.rows().map(|row| row.path.as_str());
+    let indexed = daemon.runtime().map(|runtime| runtime.paths_matching(asked.trim_matches('/')));
+    match indexed.filter(|(rows, planned)| !rows.is_empty() || !planned.is_empty()) {
+        Some((rows, planned)) => choose(asked, &Vec::from_iter(rows.iter().map(String::as_str)), &planned),
+        // The hint for a path that does not exist needs all paths.
+        None => choose(
+            asked,
+            &Vec::from_iter(daemon.view().rows().map(|row| &*row.path)),
+            &daemon.planned_paths(),
+        ),
+    }
+}
+
+fn choose(asked: &str, rows: &[&str], planned: &[Arc<str>]) -> Found {
+    let rows = || rows.iter().copied();
     let planned = || planned.iter().map(|path| &**path);
     let mut found = resolve::candidates(asked, rows());
     let there: HashSet<&str> = found.iter().copied().collect();
@@ -65,21 +80,29 @@ pub(in crate::control) async fn about<H: DaemonApi>(
     params: Params,
 ) -> Result<Response, Problem> {
     params.finish()?;
+    let runtime = server.daemon.runtime();
     let answer = Daemon {
         woodward: env!("CARGO_PKG_VERSION").to_owned(),
         commit: crate::util::version::commit().map(str::to_owned),
         pid: std::process::id(),
         host: short_host_name(),
-        started: server.daemon.view().started.clone(),
+        started: runtime
+            .as_ref()
+            .map_or_else(|| server.daemon.view().started.clone(), |runtime| runtime.started()),
         trees: server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
         dropped: server.dropped.load(Ordering::Relaxed),
     };
     let mut answer = serde_json::json!(answer);
-    let warnings = server.daemon.runtime().map(|runtime| runtime.storage_warnings()).unwrap_or_default();
+    let warnings = runtime.map(|runtime| runtime.storage_warnings()).unwrap_or_default();
     #[cfg(feature = "full")]
     let warnings =
         [warnings, server.alert_tester.channels().iter().filter_map(|one| one.warning()).collect()].concat();
     answer["warnings"] = warnings.into();
+    #[cfg(feature = "full")]
+    let in_cluster = server.cluster.is_some();
+    #[cfg(not(feature = "full"))]
+    let in_cluster = false;
+    answer["in_cluster"] = in_cluster.into();
     Ok(json(StatusCode::OK, &answer))
 }
 
@@ -92,11 +115,16 @@ fn short_host_name() -> String {
 pub(in crate::control) async fn status<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     path: Option<Path<String>>,
-    params: Params,
+    mut params: Params,
 ) -> Result<Response, Problem> {
+    let is_compact = params.flag("compact")?;
     params.finish()?;
     let top = resolve_one_or_all(&server.daemon, path.map(|Path(path)| path))?;
-    Ok(raw_json(StatusCode::OK, server.daemon.status_json(&top)))
+    let rows = match server.daemon.runtime().filter(|_| is_compact) {
+        Some(runtime) => runtime.status_json(&top, Encoding::Compact),
+        None => server.daemon.status_json(&top),
+    };
+    Ok(raw_json(StatusCode::OK, rows))
 }
 
 pub(in crate::control) async fn find<H: DaemonApi>(
@@ -114,18 +142,17 @@ pub(in crate::control) async fn up<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let asked = params.take("path");
     params.finish()?;
-    let view = server.daemon.view();
     let top = resolve_one_or_all(&server.daemon, asked)?;
+    let view = view_around(&server.daemon, &top);
     let mut rows = view.rows().filter(|row| is_within(&row.path, &top)).peekable();
     // A service whose last start has failed is not up again before its `min_uptime` has passed.
-    let mut min_uptimes = HashMap::new();
-    let mut is_unproven = |row: &Row| {
+    let is_unproven = |row: &Row| {
         let has_failed = row.limit.is_some_and(|limit| limit.used > 0) && row.kind != view::Kind::Supervisor;
         has_failed && row.state == view::State::Up && {
-            let tree = row.path.split('/').next().unwrap_or_default().to_owned();
-            let of_plan = || siblings::min_uptimes(server.daemon.plan_of(&row.path).as_deref());
             let uptime = clock::wall().saturating_sub(from_rfc3339(&row.since).unwrap_or(0));
-            let least = min_uptimes.entry(tree).or_insert_with(of_plan).get(&row.path).copied();
+            let least = siblings::min_uptimes(plan_excerpt(&server.daemon, &row.path).as_deref())
+                .get(&row.path)
+                .copied();
             least.is_some_and(|least| u128::from(uptime) < least.as_millis())
         }
     };
@@ -156,6 +183,17 @@ pub(in crate::control) async fn why<H: DaemonApi>(
     let zone = params.parsed("zone", "a UTC offset in seconds", |text| text.parse::<i32>().ok())?;
     params.finish()?;
     let path = resolve_one(&server.daemon, &asked)?;
-    server.daemon.read_out(&[]).await;
-    Ok(json(StatusCode::OK, &server.daemon.why(&path, zone.unwrap_or(0))))
+    let explain = || server.daemon.why(&path, zone.unwrap_or(0));
+    let mut why = explain();
+    // The answer quotes the output of a child that has exited, and some of it may still be in the pipe.
+    let exits =
+        why.facts.iter().filter(|step| matches!(step.fact.kind(), FactKind::Ended | FactKind::StartFailed));
+    let mut exited: Vec<String> = exits.map(|step| step.fact.path.clone()).collect();
+    exited.extend((why.left_out > 0).then(|| path.clone()));
+    exited.dedup();
+    if !exited.is_empty() {
+        server.daemon.read_out(&exited).await;
+        why = explain();
+    }
+    Ok(json(StatusCode::OK, &why))
 }

@@ -4,12 +4,13 @@
 //! of other children.
 
 use std::collections::{BTreeMap, HashSet};
-use std::ops::Bound;
+use std::iter::successors;
 
 use super::fact::FactLine;
+use super::kinds::FactKind;
 use super::packed::{PackedEvent, PackedEvents};
 use super::steady::steady;
-use crate::record::format::is_within;
+use crate::record::format::{is_within, parent, range_within};
 use crate::settings::Settings;
 
 /// The events of each path, oldest first.
@@ -22,6 +23,12 @@ pub(in crate::record) struct EventStore {
     last_seq: u64,
     bytes: usize,
     paths: BTreeMap<Box<str>, PackedEvents>,
+    /// The paths whose events can explain those of other paths. Each has begun an incident, was the first to be adopted in a
+    /// takeover, or has an event that is not routine.
+    notable: Vec<Box<str>>,
+    /// The highest numbers of all incidents, and of those in which a service was adopted.
+    newest_incident: u64,
+    newest_takeover: u64,
 }
 
 impl EventStore {
@@ -33,6 +40,9 @@ impl EventStore {
             last_seq: 0,
             bytes: 0,
             paths: BTreeMap::new(),
+            notable: Vec::new(),
+            newest_incident: 0,
+            newest_takeover: 0,
         }
     }
 
@@ -62,6 +72,18 @@ impl EventStore {
             Some(facts) => facts,
             None => self.paths.entry(line.path.as_str().into()).or_default(),
         };
+        let begins_incident = line.incident > self.newest_incident && !line.is_report();
+        if begins_incident {
+            self.newest_incident = line.incident;
+        }
+        let begins_takeover = line.incident > self.newest_takeover && line.kind == FactKind::Adopted.name();
+        if begins_takeover {
+            self.newest_takeover = line.incident;
+        }
+        if !facts.is_notable && (begins_incident || begins_takeover || !line.is_routine()) {
+            facts.is_notable = true;
+            self.notable.push(line.path.as_str().into());
+        }
         let before = facts.size();
         facts.push(line, fields);
         if facts.len() > self.max_per_path {
@@ -86,6 +108,7 @@ impl EventStore {
             (0..old).for_each(|_| facts.pop_front());
             facts.len() > 0
         });
+        self.notable.retain(|path| self.paths.contains_key(path));
         self.bytes = self.paths.values().map(PackedEvents::size).sum();
     }
 
@@ -104,16 +127,32 @@ impl EventStore {
 
     /// Returns the events of these incidents, oldest first. The daemon's own events are included, because
     /// they separate its runs.
+    #[cfg(any(test, feature = "full"))]
     pub(in crate::record) fn in_incidents(&self, incidents: &[u64]) -> Vec<FactLine> {
+        self.select(self.all(), incidents)
+    }
+
+    /// Like [`EventStore::in_incidents`], but leaves out the unrelated children that have only ever started. They explain
+    /// nothing about `path`, and the start of a large tree has thousands of them.
+    pub(in crate::record) fn in_incidents_around(&self, path: &str, incidents: &[u64]) -> Vec<FactLine> {
+        let others =
+            successors(parent(path), |path| parent(path)).chain(self.notable.iter().map(|path| &**path));
+        let others = others.filter_map(|path| self.paths.get_key_value(path));
+        self.select(self.entries(path).chain(others.flat_map(|(key, facts)| facts.iter(key))), incidents)
+    }
+
+    fn select<'s>(
+        &'s self,
+        events: impl Iterator<Item = PackedEvent<'s>>,
+        incidents: &[u64],
+    ) -> Vec<FactLine> {
         let incidents: HashSet<u64> = incidents.iter().copied().collect();
         let own = self.daemon_events().filter(|entry| entry.incident == 0);
-        decode_sorted(own.chain(self.all().filter(|entry| incidents.contains(&entry.incident))))
+        decode_sorted(own.chain(events.filter(|entry| incidents.contains(&entry.incident))))
     }
 
     fn entries(&self, path: &str) -> impl Iterator<Item = PackedEvent<'_>> {
-        let from = self.paths.range::<str, _>((Bound::Included(path), Bound::Unbounded));
-        // `a/b` and `a/b/c` are within `a/b`, but `a/b#1`, which sorts between them, is not.
-        let near = from.take_while(move |(key, _)| key.starts_with(path));
+        let near = range_within(&self.paths, path);
         near.filter(move |(key, _)| is_within(key, path)).flat_map(|(key, facts)| facts.iter(key))
     }
 
@@ -161,6 +200,27 @@ mod tests {
         check("", &["1", "2", "3", "4"]);
         check("a/", &[]);
         assert_eq!(texts(ledger.in_incidents(&[2])), ["3", "4"]);
+    }
+
+    #[test]
+    fn the_events_around_a_path_omit_only_the_routine_of_unrelated_children() {
+        let mut store = EventStore::new(&Settings::default());
+        let mut add = |path: &str, incident, kind: &str| {
+            let line = FactLine::note(0, incident, path, 1, kind, format!("{path} {kind}"));
+            let seq = store.next_seq();
+            store.push(&FactLine { seq, ..line }, b"");
+        };
+        add("t", 1, "starting");
+        (0..1000).for_each(|n| add(&format!("t/s{n}"), 1, "started"));
+        add("t/s5", 1, "start_failed");
+        add("t/s6", 2, "starting");
+        (7..1000).for_each(|n| add(&format!("t/s{n}"), 2, "adopted"));
+        let around = |incident| texts(store.in_incidents_around("t/s1", &[incident])).join(", ");
+        assert_eq!(
+            around(1),
+            "t starting, t/s1 started, t/s5 started, t/s6 started, t/s7 started, t/s5 start_failed"
+        );
+        assert_eq!(around(2), "t/s6 starting, t/s7 adopted");
     }
 
     #[test]

@@ -147,6 +147,11 @@ impl FactLine {
         self.kind.starts_with("report_")
     }
 
+    /// Returns whether the event is one of the steps of a successful start or takeover.
+    pub(in crate::record) fn is_routine(&self) -> bool {
+        matches!(self.kind.as_str(), "adopted" | "starting" | "started" | "ready")
+    }
+
     /// Returns whether the event charges the child's last failure to one of its dependencies.
     pub(crate) fn blames_dependency(&self) -> bool {
         self.kind == DEPENDENCY_DOWN

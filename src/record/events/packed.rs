@@ -23,6 +23,8 @@ pub(in crate::record) struct PackedEvents {
     count: u32,
     /// The highest sequence number that was ever added.
     max_seq: u64,
+    /// Whether the store lists the child as one whose events can explain those of others.
+    pub(super) is_notable: bool,
 }
 
 /// An encoded event of which only the header has been decoded.

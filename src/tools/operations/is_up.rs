@@ -68,8 +68,12 @@ pub(crate) fn poll(
     };
     loop {
         let now = clock::now();
-        let answer =
-            query_daemons(paths, target, now >= end || now >= progress.last_check + PROGRESS_INTERVAL);
+        let extent = if now >= end {
+            Some(Extent::Asked)
+        } else {
+            (now >= progress.last_check + PROGRESS_INTERVAL).then_some(Extent::Everything)
+        };
+        let answer = query_daemons(paths, target, extent);
         let over = match &answer {
             Ok(found) => found.up.up || progress.is_stuck(found, now),
             // While woodward starts there may be no daemon yet, and no such path yet.
@@ -187,28 +191,37 @@ pub(crate) fn gave_up_failure(paths: &[&str], target: &Target, state: Option<&Pa
     Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}{option}")))
 }
 
-/// Asks the daemons whether `paths` are up. If `with_status` is set, also fetches the status that explains
-/// what is not up.
-fn query_daemons(paths: &[&str], target: &Target, with_status: bool) -> Result<UpCheck, Failure> {
+/// The part of the status that is fetched if something is not up.
+#[derive(Clone, Copy, PartialEq)]
+enum Extent {
+    /// The requested paths, which is enough to report what is not up.
+    Asked,
+    /// All trees, because a service may be waiting for any other service to be retried or released.
+    Everything,
+}
+
+/// Asks the daemons whether `paths` are up. With an `extent`, also fetches the status that explains what is not up.
+fn query_daemons(paths: &[&str], target: &Target, extent: Option<Extent>) -> Result<UpCheck, Failure> {
     let client = target.client()?;
     let mut asked = Vec::new();
     for path in paths {
-        let (endpoint, path) = client.locate(path)?;
-        asked.push((endpoint, format!("/v1/up?path={}", encode(&path))));
+        asked.push(client.locate(path)?);
     }
     if paths.is_empty() {
-        asked.extend(client.endpoints().iter().map(|endpoint| (endpoint, "/v1/up".to_owned())));
+        asked.extend(client.endpoints().iter().map(|endpoint| (endpoint, String::new())));
     }
     let (mut reported, mut listed) = (HashSet::new(), HashSet::new());
     let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
     let mut found = UpCheck { up: Up { up: true, missing: Vec::new() }, report: Report::default(), trees };
-    for (endpoint, question) in asked {
-        let up: Up = client.get(endpoint, &question)?;
+    for (endpoint, path) in &asked {
+        let query = if path.is_empty() { String::new() } else { format!("?path={}", encode(path)) };
+        let up: Up = client.get(endpoint, &format!("/v1/up{query}"))?;
         if up.up {
             continue;
         }
-        if with_status && reported.insert(&endpoint.socket) {
-            found.report.extend(client.get(endpoint, "/v1/status")?);
+        let top = if extent == Some(Extent::Asked) { path.as_str() } else { "" };
+        if extent.is_some() && reported.insert((&endpoint.socket, top)) {
+            found.report.extend(client.status(endpoint, top)?);
         }
         found.up.missing.extend(up.missing.into_iter().filter(|path| listed.insert(path.clone())));
     }

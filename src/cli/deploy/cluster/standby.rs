@@ -14,6 +14,9 @@ const TARGET_OPTIONS: [&str; 3] = ["--socket", "--host", "-H"];
 
 /// Returns the cluster status, or `None` if the daemon is not in a cluster or is too old to report it.
 fn cluster_status(client: &Client, endpoint: &Endpoint) -> Option<Sheet> {
+    if client.is_standalone(endpoint) {
+        return None;
+    }
     client.get(endpoint, "/v1/cluster").ok()
 }
 

@@ -10,6 +10,7 @@
 #![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
 
 mod fault;
+mod flat_row;
 mod report;
 mod rules;
 #[cfg(test)]
@@ -23,7 +24,8 @@ use serde::{Deserialize, Serialize};
 use crate::record::fact::FactLine;
 use crate::record::view::{Kind, Row, State};
 pub(crate) use fault::{CRASH_LOOP, Fault};
-pub(crate) use report::{ExternalStatus, Externals, Report, Status, json_array};
+pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
+pub(crate) use rules::{Input, inputs};
 
 /// Starts the `reason` of a supervisor that gave up. The cause follows it.
 pub(crate) const GAVE_UP: &str = "gave up: ";
@@ -153,6 +155,11 @@ static RUNNING: Verdict =
 static COMPLETED: Verdict =
     Verdict { condition: Condition::Healthy, reason: Cow::Borrowed("It has completed."), services: None };
 
+/// Returns the verdict for a service about which there is nothing to report.
+fn plain_verdict(state: State) -> &'static Verdict {
+    if state == State::Done { &COMPLETED } else { &RUNNING }
+}
+
 /// The verdicts for a set of rows. Healthy services take no memory here, since there may be ten thousand of them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Conditions(HashMap<String, Verdict>);
@@ -179,7 +186,7 @@ impl Conditions {
 
     /// Returns the verdict for one of the rows that these conditions were computed from.
     pub(crate) fn get(&self, row: &Row) -> &Verdict {
-        self.0.get(&row.path).unwrap_or(if row.state == State::Done { &COMPLETED } else { &RUNNING })
+        self.0.get(&row.path).unwrap_or(plain_verdict(row.state))
     }
 }
 

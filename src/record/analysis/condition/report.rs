@@ -3,9 +3,11 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::de::{SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Condition, Conditions, Count, Verdict};
+use super::flat_row::FlatRow;
+use super::{Condition, Conditions, Verdict, plain_verdict};
 use crate::os::clock;
 use crate::record::format::is_within;
 use crate::record::view::Row;
@@ -50,6 +52,14 @@ pub(crate) struct ExternalStatus {
 /// The additional fields by path.
 pub(crate) type Externals = HashMap<String, ExternalStatus>;
 
+/// How the rows of a response are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Encoding {
+    Full,
+    /// Fields that have their default value are left out.
+    Compact,
+}
+
 /// Returns the response of `/v1/status` for the subtree `top`.
 ///
 /// `rows` is called twice and must yield the same rows both times. That way a large view is never in memory as a whole.
@@ -58,6 +68,7 @@ pub(crate) fn json_array<'a, I>(
     top: &str,
     externals: &Externals,
     dropped: impl Fn(&str) -> u64,
+    encoding: Encoding,
 ) -> Vec<u8>
 where
     I: Iterator<Item = Cow<'a, Row>>,
@@ -72,53 +83,58 @@ where
         if text.len() > 1 {
             text.push(b',');
         }
-        let status = Status { row: &row, verdict: conditions.get(&row) };
+        let (verdict, external) = (conditions.get(&row), externals.get(&row.path));
         // Writing plain data into memory cannot fail.
-        let _ =
-            serde_json::to_writer(&mut text, &WithExternal { status, external: externals.get(&row.path) });
+        let _ = match encoding {
+            Encoding::Full => serde_json::to_writer(
+                &mut text,
+                &WithExternal { status: Status { row: &row, verdict }, external },
+            ),
+            Encoding::Compact => {
+                let row = FlatRow::new(row.into_owned(), verdict, external.cloned().unwrap_or_default());
+                serde_json::to_writer(&mut text, &row)
+            }
+        };
     }
     text.push(b']');
     text
 }
 
 /// Rows with their conditions. This is what a client reads `/v1/status` into.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[serde(from = "Vec<ReceivedRow>")]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Report {
     pub rows: Vec<Row>,
     pub conditions: Conditions,
     pub externals: Externals,
 }
 
-/// A row from a daemon of any release.
-#[derive(Deserialize)]
-struct ReceivedRow {
-    #[serde(flatten)]
-    row: Row,
-    condition: Option<Condition>,
-    condition_reason: Option<String>,
-    services: Option<Count>,
-    #[serde(flatten)]
-    external: ExternalStatus,
+impl<'de> Deserialize<'de> for Report {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Report, D::Error> {
+        deserializer.deserialize_seq(RowReader)
+    }
 }
 
-impl From<Vec<ReceivedRow>> for Report {
-    fn from(received: Vec<ReceivedRow>) -> Report {
-        if received.iter().any(|one| one.condition.is_none()) {
-            return Report::assess(received.into_iter().map(|one| one.row).collect(), clock::wall());
+/// Reads the rows one at a time, so that they are in memory only once.
+struct RowReader;
+
+impl<'de> Visitor<'de> for RowReader {
+    type Value = Report;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a sequence")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut rows: A) -> Result<Report, A::Error> {
+        let (mut report, mut has_conditions) = (Report::default(), true);
+        while let Some(received) = rows.next_element::<FlatRow>()? {
+            let (row, verdict, external) = received.into_parts();
+            if external != ExternalStatus::default() {
+                report.externals.insert(row.path.clone(), external);
+            }
+            has_conditions &= verdict.is_some();
+            report.push(row, verdict.unwrap_or_else(Verdict::unknown));
         }
-        let mut report = Report::default();
-        for ReceivedRow { row, condition, condition_reason, services, external } in received {
-            report
-                .externals
-                .extend((external != ExternalStatus::default()).then(|| (row.path.clone(), external)));
-            let condition = condition.unwrap_or(Condition::Unknown);
-            report.push(
-                row,
-                Verdict { condition, reason: condition_reason.unwrap_or_default().into(), services },
-            );
-        }
-        report
+        Ok(if has_conditions { report } else { Report::assess(report.rows, clock::wall()) })
     }
 }
 
@@ -162,7 +178,7 @@ impl Report {
     }
 
     fn push(&mut self, row: Row, verdict: Verdict) {
-        if *self.conditions.get(&row) != verdict {
+        if *plain_verdict(row.state) != verdict {
             self.conditions.0.insert(row.path.clone(), verdict);
         }
         self.rows.push(row);

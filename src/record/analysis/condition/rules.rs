@@ -63,6 +63,28 @@ pub(super) fn assess<'a>(
     forest.nodes.iter().map(|node| node.row.path.clone()).zip(forest.verdicts).collect()
 }
 
+/// Rows that the verdict for another row depends on.
+pub(crate) enum Input {
+    /// The row with this path.
+    Row(String),
+    /// The children of the supervisor with this path.
+    Children(String),
+}
+
+/// Returns the rows that the rules below read for the verdict of `row`, apart from its supervisor and the descendants that
+/// it reports on. A verdict is the same in every part of a tree that has these rows and their own inputs.
+pub(crate) fn inputs(row: &Row) -> impl Iterator<Item = Input> + use<> {
+    let for_state = match (row.state, &row.waits_for) {
+        (State::Waiting, Some(sibling)) => Some(Input::Row(sibling.clone())),
+        (State::Waiting, None) => parent(&row.path).map(|above| Input::Children(above.to_owned())),
+        (State::Stopped, _) if row.kind == Kind::Supervisor && reason(row) == "shutdown" => {
+            Some(Input::Children(row.path.clone()))
+        }
+        _ => None,
+    };
+    for_state.into_iter().chain(checks_wait_for(row).map(Input::Row))
+}
+
 impl<'a> Forest<'a> {
     fn add(&mut self, row: Cow<'a, Row>) {
         let at = self.nodes.len();

@@ -347,8 +347,7 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
 fn takeover_incidents(facts: &[FactLine]) -> HashSet<u64> {
     let adopted = facts.iter().filter(|fact| fact.is(FactKind::Adopted)).map(|fact| fact.incident);
     let mut found: HashSet<u64> = adopted.collect();
-    let calm = |kind: &str| ["adopted", "starting", "started", "ready"].contains(&kind);
-    for fact in facts.iter().filter(|fact| !calm(&fact.kind)) {
+    for fact in facts.iter().filter(|fact| !fact.is_routine()) {
         found.remove(&fact.incident);
     }
     found
