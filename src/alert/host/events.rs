@@ -70,6 +70,18 @@ impl EventReader {
         }
     }
 
+    /// Returns whether anything is noted about a path.
+    pub(super) fn knows(&self, path: &str) -> bool {
+        self.failed.contains_key(path) || self.parked.contains(path) || self.ended.contains_key(path)
+    }
+
+    /// Drops the notes about removed paths, which no later start would clear.
+    pub(super) fn retain(&mut self, exists: impl Fn(&str) -> bool) {
+        self.failed.retain(|path, _| exists(path));
+        self.parked.retain(|path| exists(path));
+        self.ended.retain(|path, _| exists(path));
+    }
+
     /// Adds what the events have shown to a survey.
     pub(super) fn complete(&self, survey: &mut Survey, is_last: bool) {
         for fault in &mut survey.faults {
@@ -104,4 +116,25 @@ fn subject(fact: &FactLine) -> &str {
         _ => fact.word("subject"),
     }
     .unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_about_a_removed_service_are_dropped() {
+        let (mut reader, mut tracker) = (EventReader::default(), Tracker::default());
+        for path in ["t/gone", "t/kept"] {
+            for kind in [FactKind::StartFailed, FactKind::Parked] {
+                let mut fact = FactLine::note(0, 0, path, 1, kind.name(), String::new());
+                fact.seq = reader.last_seq + 1;
+                reader.read(&fact, 0, &mut tracker);
+            }
+            assert!(reader.knows(path));
+        }
+        reader.retain(|path| path == "t/kept");
+        assert!(!reader.knows("t/gone"));
+        assert!(reader.failed.contains_key("t/kept") && reader.parked.contains("t/kept"));
+    }
 }

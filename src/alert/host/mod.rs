@@ -164,12 +164,11 @@ impl Watcher {
 
     fn survey(&mut self, is_last: bool) {
         let tracker = &self.state.tracker;
-        let Some((faults, conditions)) = self.runtime.faults_and_conditions(|path| tracker.follows(path))
-        else {
-            return;
-        };
+        let is_wanted = |path: &str| tracker.follows(path) || self.events.knows(path);
+        let Some((faults, conditions)) = self.runtime.faults_and_conditions(is_wanted) else { return };
         let mut survey = Survey { faults, conditions };
         self.events.complete(&mut survey, is_last);
+        self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));
         // The cluster reports a failover group that gave up, and moves it to another node.
         let groups = self.runtime.plan_headers();
         for group in groups.iter().filter(|plan| plan.failover.is_some() && self.post.is_in_cluster) {

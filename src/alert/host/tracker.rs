@@ -133,7 +133,7 @@ struct Signs {
 #[derive(Default)]
 pub(super) struct Survey {
     pub faults: Vec<Fault>,
-    /// The conditions of the paths that [`Tracker::follows`]. A removed path has none.
+    /// The conditions of the paths that [`Tracker::follows`] or that have failed before. A removed path has none.
     pub conditions: HashMap<String, Condition>,
 }
 
