@@ -33,7 +33,10 @@ fn a_command_names_the_other_trees_that_it_affects() {
         &["also stops: wiki\n", "2 processes stopped"],
     );
     bed.wait("the daemon to exit", |bed| bed.leftovers().is_empty());
+    let revisions = || std::fs::read_dir(bed.path().join("state/.revisions")).expect("a directory").count();
+    assert_eq!(revisions(), 2);
     check(&bed, &["forget", "shop", "--state", "state"], 0, &["also deletes the history of: wiki\n"]);
+    assert_eq!(revisions(), 0);
 }
 
 #[test]

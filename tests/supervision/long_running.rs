@@ -83,6 +83,37 @@ fn removed_children_release_their_cgroups_as_root() {
 }
 
 #[test]
+fn only_the_last_twenty_removed_trees_keep_their_revisions() {
+    let bed = Bed::up(SLEEPER);
+    let add = |name: &str| {
+        bed.write(&format!("{name}.toml"), &SLEEPER.replace("\"t\"", &format!("\"{name}\"")));
+        bed.client_ok(&["apply", "--no-wait", &format!("{name}.toml")]);
+    };
+    let remove = |name: &str| drop(bed.client_ok(&["apply", "--remove", name]));
+    // The order of the removals counts, not that of the names or of the additions.
+    add("a-last");
+    for name in ["old", "shared"] {
+        add(name);
+        remove(name);
+    }
+    // Another daemon with the same state directory has stored its revisions of this tree.
+    bed.write("state/.revisions/shared/index.json", &bed.read("state/.revisions/t/index.json"));
+    for name in (0..19).map(|n| format!("guest-{n}")) {
+        add(&name);
+        remove(&name);
+    }
+    remove("a-last");
+    let count = |path: &str| fs::read_dir(bed.path().join(path)).expect("a directory").count();
+    assert_eq!((count("state/t/run/revisions"), count("state/.revisions")), (21, 22));
+    assert!(bed.path().join("state/.revisions/shared").exists());
+    assert!(!bed.read("state/t/run/changes.json").contains("\"old\""));
+    for (name, code) in [("old", 64), ("shared", 64), ("guest-0", 0), ("a-last", 0)] {
+        assert_eq!(bed.client(&["revisions", name]).status.code(), Some(code), "{name}");
+    }
+    bed.stop();
+}
+
+#[test]
 fn a_spared_process_of_a_removed_service_can_still_write() {
     let script = "(until [ -e go ]; do sleep 0.05; done; echo still here) & echo $! >spared; exec sleep 1000";
     let spares = format!(

@@ -1,4 +1,4 @@
-//! `woodward forget`: deletes the history and run state, or saved variables, of trees that are not running.
+//! `woodward forget`: deletes the history, revisions and run state, or saved variables, of trees that are not running.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,14 +9,15 @@ use crate::control::offline;
 use crate::control::places::Kept;
 use crate::control::resolve;
 use crate::control::target::{Target, host};
+use crate::runtime::changes::store::revisions_directory;
 use crate::runtime::saved;
 use crate::util::report::{self, Code, Failure};
 
 /// Delete the history of a tree that is not running
 ///
-/// This also deletes its last lines of output, and `status` no longer lists the
-/// tree. Log files named in its tree file are kept. The command refuses a tree
-/// that is running or still has processes.
+/// This also deletes its revisions and its last lines of output, and `status` no
+/// longer lists the tree. Log files named in its tree file are kept. The command
+/// refuses a tree that is running or still has processes.
 ///
 /// With --var, it keeps the history and deletes only variables that were saved
 /// with `apply --save`. Use this if a saved value keeps the tree from starting.
@@ -50,6 +51,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
         return args.trees.iter().try_for_each(|tree| forget_saved(args, tree.trim_matches('/'), &running));
     }
     let kept = host().kept(args.state.as_deref());
+    let state = args.state.clone().or(host().state);
     let mut directories = Vec::new();
     for asked in &args.trees {
         let asked = asked.trim_matches('/');
@@ -94,14 +96,18 @@ fn forget(args: &Args) -> Result<(), Failure> {
         let others: BTreeSet<&str> =
             roots.filter(|root| !args.trees.iter().any(|tree| tree.trim_matches('/') == *root)).collect();
         if !others.is_empty() {
-            let others = Vec::from_iter(others).join(", ");
+            let others = Vec::from_iter(others.iter().copied()).join(", ");
             report::print_stderr(format_args!("warning: this also deletes the history of: {others}"));
         }
-        directories.push((asked, [&of_it.history, &of_it.run]));
+        // A tree that also has a history of its own keeps its revisions until that is deleted.
+        let trees = others.into_iter().filter(|tree| !kept.contains_key(*tree)).chain([asked]);
+        let revisions = trees.filter_map(|tree| Some(revisions_directory(state.as_ref()?, tree)));
+        let own = of_it.history.iter().chain(&of_it.run).cloned();
+        directories.push((asked, revisions.chain(own).collect::<Vec<_>>()));
     }
     for (asked, directories) in directories {
-        for directory in directories.into_iter().flatten() {
-            match std::fs::remove_dir_all(directory) {
+        for directory in directories {
+            match std::fs::remove_dir_all(&directory) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     let message = format!("cannot forget {asked}: {}: {error}", directory.display());
                     return Err(Failure::new(Code::NotPermitted, message));

@@ -370,6 +370,7 @@ impl Handle {
         report::events(&before, &machine).into_iter().for_each(|event| self.record.fact(event));
         self.record.keep();
         self.changes.stored.store(Arc::new(machine.clone()));
+        self.changes.waits_for.locked().retain(|tree, _| machine.ledgers.contains_key(tree));
         effects.into_iter().for_each(|effect| self.perform(effect));
     }
 

@@ -7,7 +7,8 @@
 //! | `STATE/.revisions/TREE/index.json` | The revisions of a tree, for the next boot |
 //! | `STATE/.revisions/TREE/IDENTITY.json` | As in the run state, but without secrets |
 //!
-//! No tree's ID begins with a dot, so the directory cannot collide with a history.
+//! No tree's ID begins with a dot, so the directory cannot collide with a history. When the machine drops the
+//! revisions of a removed tree, both of its directories are deleted.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,6 +27,7 @@ use crate::tree::files::{Files, Seen};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input::{self, READ_TIMEOUT, hang};
+use crate::util::report::print_stderr;
 use crate::util::secrets::hide_value;
 use crate::util::sync::Locked;
 use crate::util::values::encoding::{from_path, to_path};
@@ -33,6 +35,7 @@ use crate::util::values::fnv1a;
 
 const MACHINE: &str = "changes.json";
 const INDEX: &str = "index.json";
+const IN_RUN: &str = "revisions";
 
 /// The files and variables of a revision.
 #[derive(Clone, Serialize, Deserialize)]
@@ -185,6 +188,15 @@ pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles>
     all
 }
 
+/// Returns the directory in which the revisions of a tree or subtree are stored for the next boot.
+pub(crate) fn revisions_directory(state: &Path, tree: &str) -> PathBuf {
+    state.join(".revisions").join(directory_name(tree))
+}
+
+fn directory_name(path: &str) -> String {
+    path.replace('/', "+")
+}
+
 fn read_json<T: DeserializeOwned>(file: &Path) -> io::Result<T> {
     Ok(serde_json::from_slice(&input::read_recording(file)?.into_bytes())?)
 }
@@ -222,16 +234,16 @@ impl Store {
         Store { run, state, at, errors: Arc::default() }
     }
 
-    fn name(&self, tree: &str) -> String {
-        self.at.as_deref().unwrap_or(tree).replace('/', "+")
+    fn name<'n>(&'n self, tree: &'n str) -> &'n str {
+        self.at.as_deref().unwrap_or(tree)
     }
 
     fn in_run(&self, tree: &str) -> Option<PathBuf> {
-        Some(self.run.as_ref()?.join("revisions").join(self.name(tree)))
+        Some(self.run.as_ref()?.join(IN_RUN).join(directory_name(self.name(tree))))
     }
 
     fn in_state(&self, tree: &str) -> Option<PathBuf> {
-        Some(self.state.as_ref()?.join(".revisions").join(self.name(tree)))
+        Some(revisions_directory(self.state.as_ref()?, self.name(tree)))
     }
 
     /// Returns why the revisions of a tree may be lost, if they may.
@@ -254,7 +266,7 @@ impl Store {
         let read = read_json(&file);
         if let Some(error) = read.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
             let file = file.display();
-            crate::util::report::print_stderr(format_args!(
+            print_stderr(format_args!(
                 "warning: cannot read the earlier revisions of {tree}: {file}: {error}"
             ));
         }
@@ -300,7 +312,27 @@ impl Store {
                 }
             }
         }
+        for (tree, ledger) in before.ledgers.iter().filter(|(tree, _)| !machine.ledgers.contains_key(*tree)) {
+            self.errors.locked().remove(tree);
+            if let Err(error) = self.delete_durable(tree, ledger).await {
+                print_stderr(format_args!("warning: cannot delete the revisions of {tree}: {error}"));
+            }
+        }
         news
+    }
+
+    /// Deletes the revisions of a removed tree from the state directory, unless another daemon has run the tree since.
+    async fn delete_durable(&self, tree: &str, ledger: &Ledger) -> io::Result<()> {
+        let Some(directory) = self.in_state(tree) else { return Ok(()) };
+        let work = Arc::new((directory.clone(), ledger.clone()));
+        let delete = move || {
+            let (directory, ledger) = &*work;
+            let is_ours = read_json::<Ledger>(&directory.join(INDEX)).is_ok_and(|stored| stored == *ledger);
+            if is_ours { std::fs::remove_dir_all(directory) } else { Ok(()) }
+        };
+        let deleted =
+            tokio::time::timeout(READ_TIMEOUT, hang::in_background("save", &[&directory], delete)).await;
+        deleted.unwrap_or_else(|_| Err(hang::timed_out()))
     }
 
     fn write_run_state(&self, machine: &Machine, snapshots: &[Snapshot]) -> io::Result<()> {
@@ -314,6 +346,12 @@ impl Store {
                 std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
                 write_snapshots(&directory, ledger, &[(snapshot.identity(), snapshot.clone())], &replace)?;
             }
+        }
+        let needed: Vec<PathBuf> = machine.ledgers.keys().filter_map(|tree| self.in_run(tree)).collect();
+        let present = std::fs::read_dir(run.join(IN_RUN)).into_iter().flatten().flatten();
+        for directory in present.map(|entry| entry.path()).filter(|directory| !needed.contains(directory)) {
+            // A failure puts no revision at risk, and the next step tries again.
+            let _ = std::fs::remove_dir_all(directory);
         }
         Ok(())
     }

@@ -24,6 +24,10 @@ pub(crate) use ledger::{Cause, Configuration, Fault, Ledger, Origin, Revision, S
 
 pub(crate) type Verdict = Result<(), Fault>;
 
+/// How many removed trees keep their revisions. Without a limit, a site that deploys trees under ever new names would
+/// fill the daemon's memory and the disk.
+const KEPT_REMOVED: usize = 20;
+
 /// What a client demands of a change, besides its content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Order {
@@ -198,6 +202,9 @@ pub(crate) struct Machine {
     last_id: u64,
     pub changes: Vec<Change>,
     pub ledgers: BTreeMap<String, Ledger>,
+    /// The trees that have a ledger but no revision in effect, in the order of their removal.
+    #[serde(default)]
+    removed: Vec<String>,
 }
 
 impl Machine {
@@ -530,6 +537,8 @@ impl Machine {
             if self.changes.iter().any(|change| !matches!(change.phase, Phase::Queued | Phase::Waiting)) {
                 return;
             }
+            // No change has its turn, so none is about to add a revision.
+            self.prune_removed_trees();
             let Some(next) = self.changes.iter_mut().find(|change| change.phase == Phase::Queued) else {
                 return;
             };
@@ -540,6 +549,22 @@ impl Machine {
             }
             // A later change has replaced the failed revision, and must not be rolled back in its place.
             (next.phase, next.refusal) = (Phase::Waiting, Some(Fault::Superseded));
+        }
+    }
+
+    /// Drops the ledgers of the trees that were removed longest ago, unless a change still needs them.
+    fn prune_removed_trees(&mut self) {
+        let Machine { changes, ledgers, removed, .. } = self;
+        removed.retain(|tree| ledgers.get(tree).is_some_and(|ledger| ledger.in_effect.is_none()));
+        for (tree, ledger) in &*ledgers {
+            if ledger.in_effect.is_none() && !removed.contains(tree) {
+                removed.push(tree.clone());
+            }
+        }
+        let is_needed = |tree: &str| changes.iter().flat_map(|it| &it.parts).any(|part| part.tree == tree);
+        let excess = removed.len().saturating_sub(KEPT_REMOVED);
+        for tree in removed.extract_if(..excess, |tree| !is_needed(tree)) {
+            ledgers.remove(&tree);
         }
     }
 
