@@ -2,7 +2,7 @@
 //!
 //! Each takes arbitrary bytes and panics if a parser breaks one of its properties. The input stays in memory: it
 //! must never select a file to read or write, a command to run or an address to connect to. The checks that need
-//! private items are in the `fuzz` module of the parser's own module.
+//! private items are in the `fuzz` module of the parser's own module. The keeper's crate has its own entry points.
 
 use woodward_keeper::wire::{MESSAGE, Message, Records};
 
@@ -28,6 +28,21 @@ pub fn environment_file(data: &[u8]) {
 /// Parses a `supervisord.conf` and converts it to a tree.
 pub fn ini(data: &[u8]) {
     import::fuzz::ini(data);
+}
+
+/// Parses a crontab and converts it to a tree.
+pub fn crontab(data: &[u8]) {
+    import::crontab::fuzz::crontab(data);
+}
+
+/// Reads the copy of the applied configuration, and removes its trees.
+pub fn applied_copy(data: &[u8]) {
+    runtime::applied::fuzz::applied_copy(data);
+}
+
+/// Reads the first line as the stored revisions, and the rest as changes, failures and restarts of the daemon.
+pub fn revisions(data: &[u8]) {
+    runtime::changes::fuzz(data);
 }
 
 /// Loads, lints and imports unit files. A line `## NAME` begins a file, and `## NAME -> TARGET` is a link.
@@ -137,8 +152,10 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 11] = [
+    const TARGETS: [(&str, Target); 14] = [
+        ("applied_copy", applied_copy),
         ("calendar", calendar),
+        ("crontab", crontab),
         ("environment_file", environment_file),
         ("failsafe_message", failsafe_message),
         ("giop_reply", giop_reply),
@@ -146,6 +163,7 @@ mod tests {
         ("ini", ini),
         ("keeper_wire", keeper_wire),
         ("notify", notify),
+        ("revisions", revisions),
         ("stored_state", stored_state),
         ("tree_expression", tree_expression),
         ("unit_file", unit_file),
@@ -155,7 +173,9 @@ mod tests {
     #[test]
     fn every_fuzz_target_accepts_its_seeds() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fuzz");
-        assert_eq!(fs::read_dir(root.join("targets")).unwrap().count(), TARGETS.len());
+        let is_ours = |target: &Path| fs::read_to_string(target).unwrap().contains("woodward::fuzz::");
+        let targets = fs::read_dir(root.join("targets")).unwrap().map(|entry| entry.unwrap().path());
+        assert_eq!(targets.filter(|target| is_ours(target)).count(), TARGETS.len());
         let mut failed = Vec::new();
         for (name, target) in TARGETS {
             let seeds = fs::read_dir(root.join("seeds").join(name)).unwrap();

@@ -4,6 +4,9 @@
 //! * A command is run by `SHELL` in the user's home directory.
 //! * An unescaped `%` begins the command's standard input, in which further ones are newlines.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -44,8 +47,11 @@ enum Line<'t> {
 
 /// Converts a crontab into a tree, or returns all errors.
 pub(crate) fn import(asked: &Asked, owner: Owner) -> Result<Imported, Vec<String>> {
+    import_text(asked, owner, &super::text::read(&asked.file).map_err(|why| vec![why])?)
+}
+
+fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<String>> {
     let shown = asked.file.display().to_string();
-    let text = super::text::read(&asked.file).map_err(|why| vec![why])?;
     let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
     let numbered = text.lines().map(str::trim_start).enumerate();
     let numbered = numbered.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

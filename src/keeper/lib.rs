@@ -44,6 +44,10 @@
 
 // The print macros panic if the write fails, for example on a full disk. A keeper or a gate must not panic.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+#![allow(
+    unexpected_cfgs,
+    reason = "cargo-fuzz sets `fuzzing`, and this crate has no build script to declare it"
+)]
 
 mod adoption;
 mod channel;
@@ -53,6 +57,8 @@ mod daemon;
 mod descendants;
 pub mod drain;
 pub mod first;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod held_descriptors;
 mod hosted;
 pub mod image;

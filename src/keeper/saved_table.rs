@@ -17,6 +17,9 @@
 //! PID namespace number, because Linux reuses it at once. Such a stale table is recognized by the start time
 //! of PID 1: no process that was cloned before then can still exist.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::fs::File;
 use std::io;
 use std::ops::Range;

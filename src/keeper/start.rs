@@ -14,6 +14,9 @@
 //! The kernel does not signal a successful exec, so the keeper polls. It checks at every wake-up, and sets a
 //! timer to a quarter of the age of the newest start.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};

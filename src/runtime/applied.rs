@@ -10,6 +10,9 @@
 //! line. Otherwise it reads the files on disk with that run's environment and host name, and restarts the
 //! services whose configuration differs.
 
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};

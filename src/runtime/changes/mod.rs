@@ -268,6 +268,14 @@ pub(super) fn notice(tree: &str, text: String) -> FactLine {
     FactLine::note(clock::wall(), 0, tree, 0, EVENT, text).with(NOTICE, true)
 }
 
+/// Reads the first line of the input as each of the stored files, and the rest as events for the machine.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz(data: &[u8]) {
+    let (json, script) = data.split_at(data.iter().position(|byte| *byte == b'\n').unwrap_or(data.len()));
+    store::fuzz::snapshot(json);
+    machine::fuzz::run(store::fuzz::machine(json), script.get(1..).unwrap_or_default());
+}
+
 impl Handle {
     /// Submits a change. It is carried out whether or not anything follows it.
     pub(crate) fn submit(&self, operation: Operation, terms: Terms) -> Following {

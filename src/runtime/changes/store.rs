@@ -10,6 +10,9 @@
 //! No tree's ID begins with a dot, so the directory cannot collide with a history. When the machine drops the
 //! revisions of a removed tree, both of its directories are deleted.
 
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;

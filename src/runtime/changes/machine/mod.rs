@@ -12,6 +12,8 @@
 //!
 //! The caller stores the machine after each step, before it carries out the effects. Clients have no part in it.
 
+#[cfg(any(test, fuzzing))]
+pub(super) mod fuzz;
 mod ledger;
 #[cfg(test)]
 mod tests;
