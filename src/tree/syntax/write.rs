@@ -25,7 +25,17 @@ pub const HOST: &str = "\u{f8ff}";
 
 /// Formats a TOML string.
 pub fn string(text: &str) -> String {
-    toml::Value::String(text.replace("${", "$${").replace(HOST, "${host}")).to_string()
+    toml::Value::String(escape_variables(text)).to_string()
+}
+
+fn escape_variables(text: &str) -> String {
+    text.replace("${", "$${").replace(HOST, "${host}")
+}
+
+/// Formats a TOML key. Unlike a value, a key must not be a multi-line string.
+fn key(name: &str) -> String {
+    let line = toml::Table::from_iter([(escape_variables(name), 0.into())]).to_string();
+    line.trim_end().trim_end_matches(" = 0").to_owned()
 }
 
 /// Formats a TOML array of strings.
@@ -36,12 +46,8 @@ pub fn list<T: AsRef<str>>(items: impl IntoIterator<Item = T>) -> String {
 
 /// Formats a TOML inline table, quoting keys where necessary.
 pub fn table<K: AsRef<str>>(pairs: impl IntoIterator<Item = (K, String)>) -> String {
-    let name = |name: &str| {
-        let bare = !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-        if bare { name.to_owned() } else { string(name) }
-    };
     let pairs: Vec<String> =
-        pairs.into_iter().map(|(key, value)| format!("{} = {value}", name(key.as_ref()))).collect();
+        pairs.into_iter().map(|(name, value)| format!("{} = {value}", key(name.as_ref()))).collect();
     if pairs.is_empty() { "{}".to_owned() } else { format!("{{ {} }}", pairs.join(", ")) }
 }
 
@@ -97,6 +103,15 @@ fn write_comments(out: &mut String, indent: &str, comments: &[String]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn any_name_is_a_valid_key() {
+        assert_eq!(table([("A_b-1", string("x")), ("a.b", string("y"))]), r#"{ A_b-1 = "x", "a.b" = "y" }"#);
+        for name in ["", "a = 0", "A\\B'C", "A'\"\"", "a\nb\u{7f}"] {
+            let read: toml::Table = format!("t = {}", table([(name, string("x"))])).parse().expect(name);
+            assert_eq!(read["t"][name].as_str(), Some("x"));
+        }
+    }
 
     #[test]
     fn control_characters_in_a_comment_become_spaces() {
