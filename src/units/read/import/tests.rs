@@ -37,6 +37,14 @@ fn check_command(lines: &str, expected: &[&str]) {
 }
 
 #[test]
+fn numbers_are_rewritten_for_toml_or_left_out() {
+    let lines = "Nice=-05\nOOMScoreAdjust=+100\nTasksMax=008";
+    check_service(lines, &["nice = -5", "oom_score_adjust = 100", "tasks_max = 8"]);
+    let text = import_units("# a.service\n[Service]\nExecStart=/bin/a\nNice=low").text;
+    assert!(text.contains("Nice=low") && !text.contains("nice ="), "{text}");
+}
+
+#[test]
 fn an_environment_file_overrides_the_variables_of_the_unit() {
     check_command(
         "Environment=LEVEL=1\nEnvironmentFile=-/etc/default/a\nExecStart=/bin/a",

@@ -30,8 +30,8 @@ impl ServiceImporter<'_> {
             self.set("umask", string(&mask));
         }
         for (key, ours) in [("Nice", "nice"), ("OOMScoreAdjust", "oom_score_adjust")] {
-            if let Some(number) = self.take_text(key) {
-                self.set(ours, number);
+            if let Some(number) = self.take_parsed(key, |text| text.parse::<i32>().ok()) {
+                self.set(ours, number.to_string());
             }
         }
         self.import_cpu_affinity();
@@ -258,8 +258,10 @@ impl ServiceImporter<'_> {
             match &*a.value {
                 "infinity" if self.generated => {}
                 "infinity" => self.set("tasks_max", "\"infinity\""),
-                number if number.parse::<u64>().is_ok() => self.set("tasks_max", number.to_owned()),
-                _ => self.skip_line(a, "a percentage of the host's task limit is not supported"),
+                text => match text.parse::<u32>() {
+                    Ok(number) => self.set("tasks_max", number.to_string()),
+                    Err(_) => self.skip_line(a, "a percentage of the host's task limit is not supported"),
+                },
             }
         }
         for (key, ours) in [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")] {
