@@ -2,14 +2,14 @@
 
 use std::collections::HashMap;
 
-use super::Handle;
 use super::compact_view::CompactView;
 use super::running_plan::{RunningPlan, WorkerRef};
 use super::view::Row;
 use crate::record::format::parent;
 use crate::util::secrets::hide;
 
-impl Handle {
+#[cfg(feature = "full")]
+impl super::Handle {
     /// Returns the links by path. An instance has the link of its template.
     pub(crate) fn runbooks(&self) -> HashMap<String, String> {
         let plans = self.plans.load();
