@@ -265,7 +265,8 @@ def exec_fail(i):
 def memory(i):
     b = Box(i, sh("echo ready; exec sleep 100"))
     b.until("ready")
-    time.sleep(0.3)
+    # woodward releases the pages of its start-up code only after it has been idle for a moment.
+    time.sleep(2.5)
     try:
         with open(f"/proc/{b.pid}/smaps_rollup") as f:
             k = next(int(l.split()[1]) for l in f if l.startswith("Pss:"))
