@@ -71,7 +71,7 @@ fn state_of(process: &Process, row: Option<&Row>) -> &'static str {
         // A service that is never restarted is also parked after a crash, but then no limit was exceeded.
         State::Parked if row.limit.is_some_and(|limit| limit.used > limit.intensity) => "FATAL",
         State::Parked if reason.contains(" times in ") || reason.contains("restart limit") => "FATAL",
-        // A program that an apply has added is parked at once if it cannot be executed.
+        // A program that cannot be executed has no exit status.
         State::Parked if row.exit.is_none() || reason.contains(": not ") => "FATAL",
         State::Parked if reason.contains("before it was ready") => "FATAL",
         State::Parked | State::Stopped | State::Done => "EXITED",

@@ -13,6 +13,7 @@ use crate::Engine;
 use crate::event::PathId;
 use crate::records::child::{Child, ChildIndex, ChildStatus};
 use crate::records::paths::PathHistory;
+use crate::spec::Exhausted;
 use crate::time::Time;
 use std::time::Duration;
 
@@ -176,6 +177,7 @@ impl Engine {
 
     /// Advances the trial of a child that is about to start. Returns whether the start is to be skipped.
     pub(crate) fn begin_trial(&mut self, child_index: ChildIndex) -> bool {
+        let is_exempt = self.retries_failed_starts_itself(child_index);
         let child = &mut self.child[child_index];
         let skip =
             child.history.trial == Trial::AlreadyRun && child.worker().is_some_and(|worker| worker.oneshot);
@@ -183,10 +185,19 @@ impl Engine {
             _ if skip || child.is_supervisor() => Trial::None,
             // The failure of a service on another host says nothing about the release that was applied here.
             Trial::Next if child.worker().is_some_and(|worker| worker.is_external()) => Trial::None,
+            Trial::Next if is_exempt => Trial::None,
             Trial::Next | Trial::AlreadyRun => Trial::Starting,
             trial => trial,
         };
         skip
+    }
+
+    /// Returns whether only a child's own limit judges its starts, as `startretries` does under supervisord. Such a limit parks
+    /// the child in the end, so its supervisor needs no trial for protection.
+    fn retries_failed_starts_itself(&self, child_index: ChildIndex) -> bool {
+        let limit = self.child[child_index].worker().and_then(|worker| worker.limit.as_ref());
+        !self.node_of(child_index).sup.contains_failures
+            && limit.is_some_and(|limit| limit.min_uptime.is_some() && limit.exhausted == Exhausted::Park)
     }
 
     pub(crate) fn is_on_trial(&self, child_index: ChildIndex) -> bool {

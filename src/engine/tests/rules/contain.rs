@@ -242,6 +242,21 @@ fn every_service_that_the_command_starts_is_on_trial() {
 }
 
 #[test]
+fn under_otp_a_limit_with_min_uptime_retries_the_failed_starts_of_an_apply() {
+    let script = "boot => open t, start a, start b, ready t, reply ok
+                  apply of new => ask a 5000
+                  a exit 0 => start a, reply ok";
+    let contained = PAIR.replace("t/a", "t/a limit=1,600,park min_uptime=9000");
+    let otp = contained.replace("contains_failures", "");
+    for (tree, failures) in [
+        (contained, "a exit 1 => parked a"),
+        (otp, "a exit 1 => restart a 1, start a\n a exit 1 => limit a, parked a"),
+    ] {
+        check_apply(&tree, &[("new", &tree.replace("t/a", "t/a key=1"))], &format!("{script}\n{failures}"));
+    }
+}
+
+#[test]
 fn under_otp_a_failure_after_a_manual_restart_is_counted() {
     check(
         &PAIR.replace("contains_failures", ""),
