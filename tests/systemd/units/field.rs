@@ -282,6 +282,10 @@ impl TreeUnderTest {
         )
         .expect("a string takes everything");
         let mut found = differences(&self.shape, incident, &native, &woodward);
+        if self.story.starts_running_supervisor(incident) {
+            // A difference of two workers is one of their order.
+            found.retain(|difference| difference.paths.len() == 1);
+        }
         let at_root = matches!(incident, Incident::Stop(path) if *path == self.case.id);
         if self.diverged {
             // The sides have diverged, so only check that stopping the whole tree makes them the same again.

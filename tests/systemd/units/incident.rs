@@ -50,12 +50,19 @@ pub struct IncidentHistory {
     last_victim: Option<String>,
     /// Whether the restart counts may differ between the sides. Only a restart of the whole tree resets them.
     needs_reset: bool,
+    /// Whether the last manual start followed a manual stop of the same path.
+    start_followed_stop: bool,
 }
 
 impl IncidentHistory {
     /// Returns whether a child or one of its ancestors was stopped manually and not started since.
     pub fn is_stopped(&self, path: &str) -> bool {
         self.stopped.iter().any(|top| is_within(path, top))
+    }
+
+    /// Returns whether an incident may have started a supervisor that was running. Its children then start side by side.
+    pub fn starts_running_supervisor(&self, incident: &Incident) -> bool {
+        matches!(incident, Incident::Start(_)) && !self.start_followed_stop
     }
 
     /// Records that the sides are in different states, so that the tree must be restarted.
@@ -130,7 +137,7 @@ impl IncidentHistory {
     }
 
     fn start(&mut self, path: String) -> Incident {
-        self.stopped.remove(&path);
+        self.start_followed_stop = self.stopped.remove(&path);
         if !path.contains('/') {
             (self.last_victim, self.needs_reset) = (None, false);
         }
