@@ -68,12 +68,13 @@ fn lint_has_no_false_findings_in_the_units_of_this_machine() {
     let found = lint(&UnitGraph::new(&search_path, &names, Release(252)));
     // Each of these was confirmed: the units have no stop timeout, leave processes behind, give up after five
     // quick failures, start without a network (rc-local), have their start limit where systemd before 229 read
-    // it (docker), or stay down after the first failure of a required unit (rescue-ssh).
+    // it (docker), stay down after the first failure of a required unit (rescue-ssh), or do not wait for one (cockpit).
     let true_ones = [
         "kill-mode-process",
         "limit-at-once",
         "limit-in-service",
         "network-not-pulled",
+        "order-missing",
         "requires-first-failure",
         "stop-timeout-zero",
         "stop-timeout-infinity",
