@@ -91,6 +91,11 @@ fn let_finish(bed: &Bed, file: &str, mut apply: Child) {
     bed.wait_until_up();
 }
 
+/// A rollback skips a revision that was replaced before it was live, and the clients of the release do not wait for that.
+fn wait_until_live(bed: &Bed) {
+    bed.wait("the revision to be live", |bed| !bed.client_ok(&["revisions", "t"]).contains("switching"));
+}
+
 fn lines(bed: &Bed, file: &str) -> String {
     bed.read(file).lines().collect::<Vec<_>>().join(" ")
 }
@@ -104,6 +109,7 @@ fn an_apply_survives_the_upgrade_from_a_release_and_the_way_back() {
     let apply = begin_apply(&bed, "v3", "unready");
     switch_to(&mut bed, &program());
     let_finish(&bed, "v3.unready", apply);
+    wait_until_live(&bed);
     bed.client_ok(&["apply", "--var", "release=v4"]);
     bed.client_ok(&["rollback", "t"]);
     assert_eq!(lines(&bed, "served"), "v1 v2 v3 v4 v3");
@@ -116,6 +122,7 @@ fn an_apply_survives_the_upgrade_from_a_release_and_the_way_back() {
 
     // The stored revisions know nothing of what the release did meanwhile, and must not override it.
     switch_to(&mut bed, &program());
+    wait_until_live(&bed);
     bed.client_ok(&["apply", "--var", "release=v7"]);
     bed.client_ok(&["rollback", "t"]);
     assert_eq!(lines(&bed, "served"), "v1 v2 v3 v4 v3 v5 v3 v6 v7 v6");
