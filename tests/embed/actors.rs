@@ -4,6 +4,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort, registry};
 use woodward::embed::{
@@ -219,12 +220,14 @@ async fn a_signal_to_an_actor_is_refused() {
     let tree = Supervisor::new("t").child(mount(&ActorHandle::new(), &Log::default()));
     let running = Builder::new(tree).socket(&socket).start().await.expect("the tree starts");
     assert!(running.ready().await);
-    let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_woodward"));
-    command.args(["signal", "mount", "HUP"]);
-    command.env("WOODWARD_SOCKET", &socket).env("WOODWARD_SETTINGS", "/dev/null");
-    let output = command.output().await.expect("woodward runs");
-    let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && errors.contains("t/mount: it is not a service"), "{errors}");
+    // Without default features, the program has no `signal` command.
+    let request =
+        "POST /v1/signal?path=mount&signal=HUP HTTP/1.1\r\nHost: woodward\r\nConnection: close\r\n\r\n";
+    let mut client = tokio::net::UnixStream::connect(&socket).await.expect("the tree listens");
+    client.write_all(request.as_bytes()).await.expect("the tree reads");
+    let mut response = String::new();
+    client.read_to_string(&mut response).await.expect("the tree responds");
+    assert!(response.contains("t/mount: it is not a service"), "{response}");
     running.stop().await.expect("the tree stops");
 }
 

@@ -217,11 +217,16 @@ async fn the_socket_answers_why_logs_events_and_restart() {
         // `status` reports the crashed task in its exit code.
         assert!(output.status.success() || arguments == ["status"], "{arguments:?}: {text}{errors}");
     }
-    let mut apply = Command::new(env!("CARGO_BIN_EXE_woodward"));
-    apply.arg("apply").env("WOODWARD_SOCKET", &socket).env("WOODWARD_SETTINGS", "/dev/null");
-    let output = apply.output().await.expect("woodward runs");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("the program that embeds woodward defines it"));
-    assert_eq!(output.status.code(), Some(64));
+    // Without default features, the program has no `apply` command.
+    if cfg!(feature = "full") {
+        let mut apply = Command::new(env!("CARGO_BIN_EXE_woodward"));
+        apply.arg("apply").env("WOODWARD_SOCKET", &socket).env("WOODWARD_SETTINGS", "/dev/null");
+        let output = apply.output().await.expect("woodward runs");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains("the program that embeds woodward defines it")
+        );
+        assert_eq!(output.status.code(), Some(64));
+    }
     let after = running.status().row("t/driver").and_then(|row| row.pid);
     assert!(after.is_some() && after != before);
     running.stop().await.expect("the tree stops");
@@ -231,9 +236,18 @@ async fn a_failover_group_is_refused() {
     let file = tempfile::NamedTempFile::new().expect("a file");
     let text = "id = 't'\n[failover]\nnodes = ['a', 'b']\n[[child]]\nid = 'camera'\ncommand = 'sleep 1000'\n";
     std::fs::write(file.path(), text).expect("the file is writable");
-    let started = Builder::read(file.path()).expect("the tree is valid").start().await;
-    let error = started.map(drop).expect_err("the tree is refused").to_string();
-    assert!(error.starts_with("cannot build t: an embedded tree cannot have a [failover] table"), "{error}");
+    let read = Builder::read(file.path());
+    if cfg!(feature = "full") {
+        let started = read.expect("the tree is valid").start().await;
+        let error = started.map(drop).expect_err("the tree is refused").to_string();
+        assert!(
+            error.starts_with("cannot build t: an embedded tree cannot have a [failover] table"),
+            "{error}"
+        );
+    } else {
+        let error = read.map(drop).expect_err("the file is refused").to_string();
+        assert!(error.contains("this build has no cluster support"), "{error}");
+    }
 }
 
 async fn a_probe_can_be_a_health_check() {
