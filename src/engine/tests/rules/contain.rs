@@ -245,7 +245,8 @@ fn every_service_that_the_command_starts_is_on_trial() {
 fn under_otp_a_limit_with_min_uptime_retries_the_failed_starts_of_an_apply() {
     let script = "boot => open t, start a, start b, ready t, reply ok
                   apply of new => ask a 5000
-                  a exit 0 => start a, reply ok";
+                  a exit 0 => start a
+                  a started => reply ok";
     let contained = PAIR.replace("t/a", "t/a limit=1,600,park min_uptime=9000");
     let otp = contained.replace("contains_failures", "");
     for (tree, failures) in [
