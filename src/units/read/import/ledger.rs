@@ -84,6 +84,12 @@ impl<'u> Ledger<'u> {
         self.left.push(Left::new(&self.unit.name.full, line, why));
     }
 
+    /// Returns whether a tree accepts the key and value that a line was converted to. If not, the line is reported.
+    #[must_use]
+    pub fn accepts(&mut self, line: &Assignment, key: &str, value: &str) -> bool {
+        super::accepted::check(&[(key, value)]).map_err(|why| self.leave(line, why)).is_ok()
+    }
+
     /// Reports every effective line that was not consumed, with the reason that `why` gives, and every line
     /// that cannot be parsed.
     pub fn close(&mut self, why: impl Fn(&Assignment) -> &'static str) {

@@ -6,6 +6,7 @@
 //! become workers of one root with `order = "dependencies"`. Those that restart one another ([`group`]) get a
 //! supervisor with the matching strategy. [`activation`] decides which of them start, and how often.
 
+mod accepted;
 mod activation;
 mod command;
 mod generated;

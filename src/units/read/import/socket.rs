@@ -1,10 +1,12 @@
 //! Converts the socket units of a service to its `listen` key.
 
+use std::num::NonZeroU16;
+
 use super::super::graph::UnitGraph;
 use super::super::values;
 use super::ledger::{Ledger, no_equivalent};
 use super::relations;
-use crate::tree::write::string;
+use crate::tree::write::{string, table};
 
 /// One entry of `listen`, as key-value pairs.
 pub type Listen = Vec<(&'static str, String)>;
@@ -97,7 +99,7 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>
     }
     let _ = ledger.parse("Socket", "Accept", |text| values::boolean(text).filter(|accepts| !accepts));
     let mut common: Listen = vec![("name", string(&descriptor_name(graph, socket)))];
-    let backlog = ledger.parse("Socket", "Backlog", |text| text.parse::<u16>().ok());
+    let backlog = ledger.parse("Socket", "Backlog", |text| text.parse::<NonZeroU16>().ok());
     common.extend(backlog.map(|backlog| ("backlog", backlog.to_string())));
     let mut file: Listen = Vec::new();
     for (theirs, ours) in FILE_KEYS {
@@ -127,7 +129,9 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>
                 }
                 pairs.push((key, string(&address)));
                 pairs.extend(file.iter().filter(|_| key == "unix").cloned());
-                listen.push(pairs);
+                if ledger.accepts(assignment, "listen", &format!("[{}]", table(pairs.clone()))) {
+                    listen.push(pairs);
+                }
             }
             None => ledger.leave(
                 assignment,

@@ -1,8 +1,11 @@
 //! Tests that every line of a unit is either imported or reported as not carried over.
 
+use std::path::Path;
+
 use super::super::load::Entry;
 use super::super::{SearchPath, UnitGraph};
 use super::{Imported, import};
+use crate::tree::{self, Files};
 use crate::units::Release;
 
 /// Imports units from text in which `# NAME` begins each unit. All units except templates are requested.
@@ -42,6 +45,64 @@ fn numbers_are_rewritten_for_toml_or_left_out() {
     check_service(lines, &["nice = -5", "oom_score_adjust = 100", "tasks_max = 8"]);
     let text = import_units("# a.service\n[Service]\nExecStart=/bin/a\nNice=low").text;
     assert!(text.contains("Nice=low") && !text.contains("nice ="), "{text}");
+}
+
+#[test]
+fn a_value_that_a_tree_rejects_is_reported_and_the_rest_is_imported() {
+    for line in
+        ["Nice=99", "OOMScoreAdjust=2000", "UMask=999", "CPUWeight=0", "CPUQuota=half", "LimitNOFILE=9:1"]
+    {
+        let imported = import_units(&format!(
+            "# a.service\n[Service]\nExecStart=/bin/a\n{line}\nLimitCORE=0\nIOWeight=7"
+        ));
+        let left: Vec<String> =
+            imported.left.iter().map(|left| format!("{}={}", left.key, left.value)).collect();
+        assert_eq!(left, [line]);
+        let text = imported.text;
+        assert!(text.contains("limits = { core = \"0\" }") && text.contains("io_weight = 7"), "{text}");
+    }
+}
+
+#[test]
+fn no_number_makes_the_imported_tree_invalid() {
+    let service = "Nice OOMScoreAdjust UMask CPUAffinity CPUWeight IOWeight CPUQuota MemoryMax MemoryHigh TasksMax \
+        LimitNOFILE LimitCPU LimitNICE RestartSec StartLimitBurst StartLimitInterval TimeoutSec TimeoutStartSec \
+        TimeoutStopSec WatchdogSec KillSignal SuccessExitStatus RestartPreventExitStatus RestartForceExitStatus";
+    let sections = [
+        ("Restart=always", service),
+        ("Type=oneshot", service),
+        ("# a.socket\n[Socket]\nListenStream=/run/a", "ListenStream ListenDatagram Backlog SocketMode"),
+        ("# a.timer\n[Timer]\nOnCalendar=daily", "RandomizedDelaySec"),
+        ("# a.timer\n[Timer]", "OnUnitActiveSec"),
+    ];
+    let mut invalid = Vec::new();
+    for (start, keys) in sections {
+        for key in keys.split_whitespace() {
+            for value in ["0", "-1", "19", "999", "4000000000", "1us", "500y", "infinity", "0%", "9:1"] {
+                let unit = format!("# a.service\n[Service]\nExecStart=/bin/a\n{start}\n{key}={value}");
+                let file = Path::new("tree.toml");
+                let files = Files::of(file, &import_units(&unit).text);
+                if let Err(errors) = tree::load(file, &tree::Options { files, ..tree::Options::default() }) {
+                    invalid.push(format!("{key}={value}: {}", errors[0].message));
+                }
+            }
+        }
+    }
+    assert!(invalid.is_empty(), "{invalid:#?}");
+}
+
+#[test]
+fn a_socket_activated_service_that_cannot_be_lazy_starts_with_the_tree() {
+    for (line, left) in
+        [("Type=notify", 0), ("TimeoutStartSec=5", 0), ("ExecStartPost=/bin/b", 0), ("Type=oneshot", 1)]
+    {
+        let socket = "# a.socket\n[Socket]\nListenStream=/run/a";
+        let imported = import_units(&format!("# a.service\n[Service]\nExecStart=/bin/a\n{line}\n{socket}"));
+        let text = imported.text;
+        assert!(text.contains("listen = [{ name = \"a.socket\", unix = \"/run/a\" }]"), "{text}");
+        assert_eq!(imported.left.len(), left, "{text}");
+        assert_eq!(text.contains("note: the service starts with the tree"), left == 0, "{text}");
+    }
 }
 
 #[test]

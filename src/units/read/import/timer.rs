@@ -10,6 +10,7 @@ use super::{Left, relations};
 use crate::plan::schedule::Calendar;
 use crate::tree::write::{list, string, table};
 use crate::util::values::durations::show;
+use crate::util::values::quantities;
 
 /// The tree keys that a scheduled job cannot have.
 const NOT_FOR_JOBS: &[&str] = &[
@@ -68,6 +69,11 @@ pub fn without_service(graph: &UnitGraph, members: &[usize]) -> Vec<Left> {
     (0..graph.units.len()).filter(is_lost).map(left).collect()
 }
 
+/// Parses a time span, unless it is too long for a tree file.
+fn tree_duration(text: &str) -> Option<Duration> {
+    values::span(text).filter(|span| *span != INFINITY && quantities::duration(&show(*span)).is_ok())
+}
+
 impl Timers {
     /// Converts all timers that start the service at `at`.
     pub fn of(graph: &UnitGraph, at: usize, members: &[usize]) -> Timers {
@@ -98,7 +104,7 @@ impl Timers {
                         }
                     },
                     "OnUnitActiveSec" | "OnUnitInactiveSec" => {
-                        intervals.push((name, a, values::span(&a.value).filter(|span| *span != INFINITY)));
+                        intervals.push((name, a, tree_duration(&a.value)));
                     }
                     _ => delays.push((name, a)),
                 }
@@ -107,8 +113,7 @@ impl Timers {
                 pairs.push(("late", string("infinity")));
             }
             for key in ["RandomizedDelaySec", "RandomizedOffsetSec"] {
-                let span =
-                    ledger.parse("Timer", key, |text| values::span(text).filter(|span| *span != INFINITY));
+                let span = ledger.parse("Timer", key, tree_duration);
                 pairs.extend(span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))));
                 if span.is_some() && !is_generated {
                     ledger.remarks.push(format!(

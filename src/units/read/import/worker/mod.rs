@@ -18,7 +18,7 @@ use super::super::text::Assignment;
 use super::super::values::{self, INFINITY};
 use super::command::Variables;
 use super::ledger::{INVALID, Ledger, no_equivalent};
-use super::relations;
+use super::{accepted, relations};
 use crate::tree::write::{string, table};
 use crate::util::values::durations::show;
 use crate::util::values::quantities::signal_name;
@@ -87,6 +87,7 @@ impl<'s> ServiceImporter<'s> {
         reader.ledger.close(no_equivalent);
         let mut timers = super::timer::Timers::of(graph, at, members);
         timers.apply_to(&mut reader.lines, graph, at);
+        accepted::remove_rejected(&mut reader.lines, &graph.units[at].loaded, &mut reader.ledger);
         reader.ledger.left.append(&mut timers.left);
         reader.ledger.remarks.append(&mut timers.remarks);
         reader

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::ledger::INVALID;
-use super::super::socket;
+use super::super::{Left, socket};
 use super::run::DIRECTORIES;
 use super::{Assignment, ServiceImporter};
 use crate::plan::credentials;
@@ -142,8 +142,10 @@ impl ServiceImporter<'_> {
             (_, size) => size.map(|number| number.to_string()),
         };
         let both = |text: &str| text.split(':').map(one).collect::<Option<Vec<String>>>();
-        let both = self.take_parsed(&format!("Limit{}", name.to_uppercase()), both)?;
-        Some((name.to_owned(), string(&both.join(":"))))
+        let key = format!("Limit{}", name.to_uppercase());
+        let value = string(&self.take_parsed(&key, both)?.join(":"));
+        let line = self.take(&key)?;
+        self.ledger.accepts(line, &format!("limits.{name}"), &value).then(|| (name.to_owned(), value))
     }
 
     pub(super) fn import_streams(&mut self) {
@@ -241,6 +243,7 @@ impl ServiceImporter<'_> {
             match values::size(&a.value) {
                 Some(u64::MAX) => self.set(ours, "\"infinity\""),
                 Some(bytes) => self.set(ours, string(&bytes.to_string())),
+                None if !a.value.ends_with('%') => self.skip_line(a, INVALID),
                 None => self.skip_line(a, "a percentage of the host's memory is not supported"),
             }
         }
@@ -260,6 +263,7 @@ impl ServiceImporter<'_> {
                 "infinity" => self.set("tasks_max", "\"infinity\""),
                 text => match text.parse::<u32>() {
                     Ok(number) => self.set("tasks_max", number.to_string()),
+                    Err(_) if !text.ends_with('%') => self.skip_line(a, INVALID),
                     Err(_) => self.skip_line(a, "a percentage of the host's task limit is not supported"),
                 },
             }
@@ -357,6 +361,23 @@ impl ServiceImporter<'_> {
         );
     }
 
+    /// Returns whether a tree can start the service at its first connection. If not, the difference is reported.
+    fn can_be_lazy(&mut self) -> bool {
+        let has = |name: &str| self.lines.iter().any(|(key, _)| key.split('.').next() == Some(name));
+        if has("kind") {
+            let why = "a one-shot runs when the tree starts, not at each connection";
+            self.ledger.left.push(Left::of_unit(self.graph.name(self.at), "Sockets", why));
+            false
+        } else if has("ready") || has("after_ready") {
+            let text = "the service starts with the tree; to start it at the first connection, remove `ready` and \
+                        `after_ready`, and add `lazy = true` to `listen`";
+            self.ledger.remarks.push(text.to_owned());
+            false
+        } else {
+            true
+        }
+    }
+
     pub(super) fn import_sockets(&mut self) {
         let (listen, sockets) = socket::listen(self.graph, self.at, self.members, &mut self.ledger);
         let graph = self.graph;
@@ -364,7 +385,8 @@ impl ServiceImporter<'_> {
         if !listen.is_empty() {
             let wanted = self.graph.naming(self.at, &["Wants", "Requires", "BindsTo", "Upholds"]);
             let installed = self.unit().loaded.assignments.iter().any(|a| a.section == "Install");
-            let lazy = !installed && wanted.into_iter().all(|edge| sockets.contains(&edge.from));
+            let on_demand = !installed && wanted.into_iter().all(|edge| sockets.contains(&edge.from));
+            let lazy = on_demand && self.can_be_lazy();
             let one = |mut pairs: Vec<(&'static str, String)>| {
                 if lazy {
                     pairs.push(("lazy", "true".to_owned()));
