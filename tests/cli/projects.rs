@@ -40,6 +40,22 @@ fn a_command_names_the_other_trees_that_it_affects() {
 }
 
 #[test]
+fn forget_names_the_running_tree_that_shares_the_history() {
+    let mut bed = with_two_projects();
+    bed.run(&["shop.toml", "wiki.toml"]);
+    bed.wait_until_up();
+    check(&bed, &["shutdown", "shop"], 0, &[]);
+    bed.wait_for_exit();
+    bed.run(&["wiki.toml"]);
+    bed.wait_until_up();
+    let forget = ["forget", "shop", "--state", "state"];
+    check(&bed, &forget, 1, &["shares its history with wiki, which is running", "woodward shutdown wiki"]);
+    check(&bed, &["shutdown", "wiki"], 0, &[]);
+    bed.wait_for_exit();
+    check(&bed, &forget, 0, &["deleted the history of shop"]);
+}
+
+#[test]
 fn projects_run_side_by_side_and_none_starts_twice() {
     let mut bed = with_two_projects();
     let run = bed.path().join("run");

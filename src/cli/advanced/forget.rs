@@ -72,9 +72,15 @@ fn forget(args: &Args) -> Result<(), Failure> {
             });
         };
         let facts = offline::read_events(of_it).unwrap_or_default();
-        let runs = |id: &String| id == asked || facts.iter().any(|fact| fact.path == *id);
-        let served = of_it.run.as_deref().and_then(woodward_keeper::served).is_some();
-        if served || running.iter().any(runs) {
+        let is_running = running.iter().any(|id| id == asked);
+        if !is_running
+            && let Some(other) = running.iter().find(|id| facts.iter().any(|fact| fact.path == **id))
+        {
+            let message =
+                format!("cannot forget {asked}: it shares its history with {other}, which is running");
+            return Err(Failure::new(Code::Failed, message).hint(format!("woodward shutdown {other}")));
+        }
+        if is_running || of_it.run.as_deref().and_then(woodward_keeper::served).is_some() {
             return Err(Failure::new(Code::Failed, format!("cannot forget {asked}: it is running"))
                 .hint(format!("woodward shutdown {asked}")));
         }
