@@ -15,6 +15,7 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
     if let Some(cause) = end.and_then(|end| end.word("cause")) {
         return format!("{path} gave up because of {cause}");
     }
+    let command_below = describe_command_below(chain);
     if let Some(row) = known.row(path) {
         if let Some(delay) = row.delay() {
             return format!("{path} is {delay}");
@@ -48,6 +49,7 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
         }
         let calm = row.state == State::Up && row.restarts == 0;
         if calm
+            && command_below.is_none()
             && chain.own_events().all(|fact| !fact.is(FactKind::Ended))
             && chain.restarted_children().is_empty()
         {
@@ -57,15 +59,23 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
                 );
             }
             let root = parent(path).map(|_| path.split('/').next().unwrap_or(path));
+            let is_start = |fact: &FactLine| {
+                matches!(fact.kind(), FactKind::Starting | FactKind::Started | FactKind::Ready)
+            };
             let with = match chain.cause().filter(|cause| cause.is(FactKind::StartedByHand)) {
                 _ if chain.own_events().any(|fact| fact.is(FactKind::StartedByApply)) => {
                     " by an apply".to_owned()
                 }
+                // The incident is a later one, such as a hold, and does not show how the path was started.
+                _ if !chain.own_events().any(is_start) => String::new(),
                 Some(start) => format!(" {}", start.by_whom()),
                 None => root.map(|root| format!(" with {root}")).unwrap_or_default(),
             };
             return format!("{path} was started{with} and has not been restarted since");
         }
+    }
+    if let Some(command) = command_below {
+        return format!("{path} itself did not change; {command}");
     }
     let Some(cause) = chain.cause() else {
         return match known.row(path) {
@@ -82,6 +92,20 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
     let core = chain.events.iter().rfind(|fact| fact.is(FactKind::CoreDump) && fact.path == cause.path);
     let core = core.and_then(|fact| fact.word("file")).map(|file| format!("; core dumped to {file}"));
     format!("{path} {happened}{because}{background}{}", core.unwrap_or_default())
+}
+
+/// Describes an operator's command to a child below the path, if the path itself had no part in the incident.
+fn describe_command_below(chain: &Chain<'_>) -> Option<String> {
+    let cause = chain.cause().filter(|cause| is_within(&cause.path, chain.path))?;
+    let done = match cause.kind() {
+        FactKind::StartedByHand => "started",
+        FactKind::StoppedByHand => "stopped",
+        FactKind::Held => "held",
+        FactKind::Released => "released",
+        _ => return None,
+    };
+    let had_no_part = chain.own_events().next().is_none() && chain.restarted_children().is_empty();
+    had_no_part.then(|| format!("{} was {done} {}", cause.path, cause.by_whom()))
 }
 
 /// Returns what keeps the child from starting or restarting, if anything does.

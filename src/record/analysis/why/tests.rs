@@ -321,6 +321,31 @@ fn a_child_that_never_exited_is_reported_as_never_restarted() {
 }
 
 #[test]
+fn a_command_to_a_child_is_not_attributed_to_its_supervisor() {
+    let restarted = supervisor("acs", "one_for_one", 0, 3, 300);
+    let never_restarted = Row { restarts: 0, ..restarted.clone() };
+    for rows in [vec![], vec![restarted], vec![never_restarted]] {
+        for (kind, done) in [("started_by_hand", "started"), ("stopped_by_hand", "stopped"), ("held", "held")]
+        {
+            let facts = [fact(0, "acs/naming", 2, kind, done).with("by", "ana")];
+            let text = check("acs", &facts, &rows, &[], AT + 90_000);
+            assert!(
+                text.starts_with(&format!("acs itself did not change; acs/naming was {done} by ana")),
+                "{text}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_later_incident_does_not_show_how_a_child_was_started() {
+    let facts = [fact(0, "acs/naming", 2, "released", "released by ana").with("by", "ana")];
+    let naming = Row { restarts: 0, ..row("acs/naming", State::Up, AT - 1000) };
+    let text = check("acs/naming", &facts, &[naming], &[], AT + 90_000);
+    assert!(text.starts_with("acs/naming was started and has not been restarted since"), "{text}");
+}
+
+#[test]
 fn a_child_added_by_an_apply_names_the_apply() {
     let apply = "started by apply: new in the tree";
     let facts = [
