@@ -49,9 +49,15 @@ fn numbers_are_rewritten_for_toml_or_left_out() {
 
 #[test]
 fn a_value_that_a_tree_rejects_is_reported_and_the_rest_is_imported() {
-    for line in
-        ["Nice=99", "OOMScoreAdjust=2000", "UMask=999", "CPUWeight=0", "CPUQuota=half", "LimitNOFILE=9:1"]
-    {
+    for line in [
+        "Nice=99",
+        "OOMScoreAdjust=2000",
+        "UMask=999",
+        "CPUWeight=0",
+        "MemoryMax=0",
+        "CPUQuota=half",
+        "LimitNOFILE=9:1",
+    ] {
         let imported = import_units(&format!(
             "# a.service\n[Service]\nExecStart=/bin/a\n{line}\nLimitCORE=0\nIOWeight=7"
         ));
@@ -102,6 +108,7 @@ fn a_socket_activated_service_that_cannot_be_lazy_starts_with_the_tree() {
         assert!(text.contains("listen = [{ name = \"a.socket\", unix = \"/run/a\" }]"), "{text}");
         assert_eq!(imported.left.len(), left, "{text}");
         assert_eq!(text.contains("note: the service starts with the tree"), left == 0, "{text}");
+        assert_eq!(text.contains("note: a connection does not start the service again"), left == 0, "{text}");
     }
 }
 

@@ -97,6 +97,11 @@ impl<'s> ServiceImporter<'s> {
         &self.graph.units[self.at]
     }
 
+    /// Returns whether a tree key, or a key in the table of that name, has been added.
+    fn has_key(&self, name: &str) -> bool {
+        self.lines.iter().any(|(key, _)| key.split('.').next() == Some(name))
+    }
+
     /// Adds a tree key.
     fn set(&mut self, key: &str, value: impl Into<String>) {
         self.lines.push((key.to_owned(), value.into()));

@@ -242,6 +242,7 @@ impl ServiceImporter<'_> {
             let Some(a) = self.take(key) else { continue };
             match values::size(&a.value) {
                 Some(u64::MAX) => self.set(ours, "\"infinity\""),
+                Some(0) => self.skip_line(a, "systemd ignores a limit of 0"),
                 Some(bytes) => self.set(ours, string(&bytes.to_string())),
                 None if !a.value.ends_with('%') => self.skip_line(a, INVALID),
                 None => self.skip_line(a, "a percentage of the host's memory is not supported"),
@@ -363,12 +364,11 @@ impl ServiceImporter<'_> {
 
     /// Returns whether a tree can start the service at its first connection. If not, the difference is reported.
     fn can_be_lazy(&mut self) -> bool {
-        let has = |name: &str| self.lines.iter().any(|(key, _)| key.split('.').next() == Some(name));
-        if has("kind") {
+        if self.has_key("kind") {
             let why = "a one-shot runs when the tree starts, not at each connection";
             self.ledger.left.push(Left::of_unit(self.graph.name(self.at), "Sockets", why));
             false
-        } else if has("ready") || has("after_ready") {
+        } else if self.has_key("ready") || self.has_key("after_ready") {
             let text = "the service starts with the tree; to start it at the first connection, remove `ready` and \
                         `after_ready`, and add `lazy = true` to `listen`";
             self.ledger.remarks.push(text.to_owned());
@@ -385,6 +385,11 @@ impl ServiceImporter<'_> {
         if !listen.is_empty() {
             let wanted = self.graph.naming(self.at, &["Wants", "Requires", "BindsTo", "Upholds"]);
             let installed = self.unit().loaded.assignments.iter().any(|a| a.section == "Install");
+            if !self.generated && self.has_key("restart") && !self.has_key("kind") {
+                let text = "a connection does not start the service again after it has exited, as it does under \
+                            systemd; set `restart = \"permanent\"` to keep it available";
+                self.ledger.remarks.push(text.to_owned());
+            }
             let on_demand = !installed && wanted.into_iter().all(|edge| sockets.contains(&edge.from));
             let lazy = on_demand && self.can_be_lazy();
             let one = |mut pairs: Vec<(&'static str, String)>| {
