@@ -40,7 +40,7 @@ fn a_command_names_the_other_trees_that_it_affects() {
 }
 
 #[test]
-fn forget_names_the_running_tree_that_shares_the_history() {
+fn forget_names_the_tree_that_shares_the_history() {
     let mut bed = with_two_projects();
     bed.run(&["shop.toml", "wiki.toml"]);
     bed.wait_until_up();
@@ -52,7 +52,11 @@ fn forget_names_the_running_tree_that_shares_the_history() {
     check(&bed, &forget, 1, &["shares its history with wiki, which is running", "woodward shutdown wiki"]);
     check(&bed, &["shutdown", "wiki"], 0, &[]);
     bed.wait_for_exit();
-    check(&bed, &forget, 0, &["deleted the history of shop"]);
+    let forget = ["forget", "wiki", "--state", "state"];
+    check(&bed, &forget, 0, &["some events of wiki remain in the history of shop"]);
+    check(&bed, &forget, 64, &["shares its history with shop", "woodward forget shop --state state"]);
+    let deleted = "deleted the history of shop\ndeleted the history of wiki";
+    check(&bed, &["forget", "wiki", "shop", "--state", "state"], 0, &[deleted]);
 }
 
 #[test]

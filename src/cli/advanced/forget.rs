@@ -52,20 +52,37 @@ fn forget(args: &Args) -> Result<(), Failure> {
     }
     let kept = host().kept(args.state.as_deref());
     let state = args.state.clone().or(host().state);
-    let mut directories = Vec::new();
+    let state_flag =
+        args.state.as_ref().map(|state| format!(" --state {}", state.display())).unwrap_or_default();
+    let is_named = |name: &str| args.trees.iter().any(|tree| tree.trim_matches('/') == name);
+    // A tree whose events are in another tree's history is reported only after that history is deleted.
+    let (mut directories, mut shared) = (Vec::new(), Vec::new());
     for asked in &args.trees {
         let asked = asked.trim_matches('/');
+        let has_events = |kept: &Kept| {
+            offline::read_events(kept).is_some_and(|all| all.iter().any(|fact| fact.path == asked))
+        };
+        let (deleted, remaining): (Vec<&String>, Vec<&String>) = kept
+            .iter()
+            .filter(|(tree, kept)| *tree != asked && has_events(kept))
+            .map(|(tree, _)| tree)
+            .partition(|tree| is_named(tree));
         let Some(of_it) = kept.get(asked) else {
+            if let Some(first) = remaining.first() {
+                return Err(Failure::usage(format!(
+                    "cannot forget {asked}: it shares its history with {first}"
+                ))
+                .hint(format!("to delete both, run `woodward forget {first}{state_flag}`")));
+            }
+            if !deleted.is_empty() {
+                shared.push((
+                    asked,
+                    Vec::from_iter(state.as_ref().map(|state| revisions_directory(state, asked))),
+                ));
+                continue;
+            }
             let failure =
                 Failure::usage(format!("cannot forget {asked}: no tree of that name has a history"));
-            let has = |kept: &Kept| {
-                offline::read_events(kept).is_some_and(|all| all.iter().any(|fact| fact.path == asked))
-            };
-            if let Some((first, _)) = kept.iter().find(|(_, kept)| has(kept)) {
-                return Err(failure.hint(format!(
-                    "it shares its history with {first}; to delete both, run `woodward forget {first}`"
-                )));
-            }
             return Err(match resolve::nearest(asked, kept.keys().map(String::as_str)) {
                 Some(near) => failure.hint(format!("did you mean {near}?")),
                 None => failure.hint("run `woodward status` to list the trees"),
@@ -89,8 +106,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
         {
             let (es, runs, them) = if left == 1 { ("", "is", "it") } else { ("es", "are", "them") };
             let message = format!("cannot forget {asked}: {left} process{es} {runs} still running");
-            let state = args.state.as_ref().map(|state| format!(" --state {}", state.display()));
-            let sweep = format!("woodward sweep {asked}{}", state.unwrap_or_default());
+            let sweep = format!("woodward sweep {asked}{state_flag}");
             return Err(Failure::new(Code::Failed, message).hint(format!(
                 "run `{sweep}` to stop {them}, or `woodward run FILE` to supervise {them} again"
             )));
@@ -99,11 +115,15 @@ fn forget(args: &Args) -> Result<(), Failure> {
             .iter()
             .map(|fact| fact.path.as_str())
             .filter(|path| !path.is_empty() && !path.contains('/'));
-        let others: BTreeSet<&str> =
-            roots.filter(|root| !args.trees.iter().any(|tree| tree.trim_matches('/') == *root)).collect();
+        let others: BTreeSet<&str> = roots.filter(|root| !is_named(root)).collect();
         if !others.is_empty() {
             let others = Vec::from_iter(others.iter().copied()).join(", ");
             report::print_stderr(format_args!("warning: this also deletes the history of: {others}"));
+        }
+        for other in remaining {
+            report::print_stderr(format_args!(
+                "warning: some events of {asked} remain in the history of {other}"
+            ));
         }
         // A tree that also has a history of its own keeps its revisions until that is deleted.
         let trees = others.into_iter().filter(|tree| !kept.contains_key(*tree)).chain([asked]);
@@ -111,7 +131,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
         let own = of_it.history.iter().chain(&of_it.run).cloned();
         directories.push((asked, revisions.chain(own).collect::<Vec<_>>()));
     }
-    for (asked, directories) in directories {
+    for (asked, directories) in directories.into_iter().chain(shared) {
         for directory in directories {
             match std::fs::remove_dir_all(&directory) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
