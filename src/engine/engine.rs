@@ -46,6 +46,8 @@ pub struct Engine {
     pub(crate) shared_replies: HashMap<ReqId, SharedReply>,
     /// Trial states to set once the next plan has created their paths.
     pub(crate) expected_trials: Vec<(String, Trial)>,
+    /// The trees in which only the restart limits judge a failed start.
+    pub(crate) trees_without_trials: Vec<String>,
     /// The full paths whose stop the embedder has saved.
     pub(crate) saved_stops: std::collections::BTreeSet<String>,
     /// The generations that a rolling restart stops only with the embedder's permission.
@@ -71,6 +73,7 @@ impl Default for Engine {
             effects: Vec::new(),
             shared_replies: HashMap::new(),
             expected_trials: Vec::new(),
+            trees_without_trials: Vec::new(),
             saved_stops: Default::default(),
             roll_guards: Default::default(),
             last_generation: 0,

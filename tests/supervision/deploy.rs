@@ -72,6 +72,33 @@ fn a_start_stays_on_trial_when_the_daemon_is_replaced() {
 }
 
 #[test]
+fn a_limit_with_min_uptime_does_not_hide_a_failed_release() {
+    let bed = Bed::up(
+        r#"
+        id = "t"
+        semantics = "otp"
+        vars.run = "echo serving; exec sleep 1000"
+        [[child]]
+        id = "web"
+        command = ["sh", "-c", "${run}"]
+        ready.log = "serving"
+        limit = { intensity = 3, period = "1m", exhausted = "park", min_uptime = "1s" }
+        "#,
+    );
+    let bad = "run=echo began >>starts; until test -e fail; do sleep 0.05; done; exit 1";
+    apply(&bed, &["--no-wait", "--var", bad], 0);
+    bed.wait("the new release to start", |bed| bed.path().join("starts").exists());
+    kill_the_daemon(&bed);
+    bed.write("fail", "");
+    bed.wait("the revision to fail", |bed| {
+        bed.client_ok(&["revisions", "t", "--json"]).contains("\"failed\"")
+    });
+    apply(&bed, &[], 1);
+    assert_eq!(bed.read("starts"), "began\nbegan\n");
+    bed.stop();
+}
+
+#[test]
 fn an_immediate_exit_fails_the_apply_even_without_a_probe() {
     let bed = Bed::up(
         "id = \"t\"\nintensity = 0\nvars.p = \"sleep\"\n[[child]]\nid = \"a\"\ncommand = \"${p} 1000\"\n",

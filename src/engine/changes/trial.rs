@@ -13,7 +13,6 @@ use crate::Engine;
 use crate::event::PathId;
 use crate::records::child::{Child, ChildIndex, ChildStatus};
 use crate::records::paths::PathHistory;
-use crate::spec::Exhausted;
 use crate::time::Time;
 use std::time::Duration;
 
@@ -177,7 +176,7 @@ impl Engine {
 
     /// Advances the trial of a child that is about to start. Returns whether the start is to be skipped.
     pub(crate) fn begin_trial(&mut self, child_index: ChildIndex) -> bool {
-        let is_exempt = self.retries_failed_starts_itself(child_index);
+        let is_exempt = self.is_exempt_from_trials(self.child[child_index].path);
         let child = &mut self.child[child_index];
         let skip =
             child.history.trial == Trial::AlreadyRun && child.worker().is_some_and(|worker| worker.oneshot);
@@ -192,12 +191,18 @@ impl Engine {
         skip
     }
 
-    /// Returns whether only a child's own limit judges its starts, as `startretries` does under supervisord. Such a limit parks
-    /// the child in the end, so its supervisor needs no trial for protection.
-    fn retries_failed_starts_itself(&self, child_index: ChildIndex) -> bool {
-        let limit = self.child[child_index].worker().and_then(|worker| worker.limit.as_ref());
-        !self.node_of(child_index).sup.contains_failures
-            && limit.is_some_and(|limit| limit.min_uptime.is_some() && limit.exhausted == Exhausted::Park)
+    /// Sets whether the starts in a tree are trials from now on. By default they are.
+    #[doc(hidden)]
+    pub fn use_trials(&mut self, tree: &str, enabled: bool) {
+        self.trees_without_trials.retain(|other| other != tree);
+        if !enabled {
+            self.trees_without_trials.push(tree.to_owned());
+        }
+    }
+
+    fn is_exempt_from_trials(&self, id: PathId) -> bool {
+        let mut roots = self.trees_without_trials.iter().filter_map(|tree| self.paths.find(tree));
+        roots.any(|root| self.paths.is_below(id, root))
     }
 
     pub(crate) fn is_on_trial(&self, child_index: ChildIndex) -> bool {

@@ -29,6 +29,8 @@ pub(in crate::runtime) struct Proposal {
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
     pub(in crate::runtime) overrides: Option<Option<String>>,
     pub(in crate::runtime) purpose: Purpose,
+    /// Whether a service is parked at its first failed start, and is retried by the next apply.
+    pub(in crate::runtime) has_trials: bool,
     pub(in crate::runtime) tree_change: TreeChange,
     /// One-shots with `apply_first` that the engine is not to run.
     pub(in crate::runtime) already_run: Vec<String>,
@@ -70,6 +72,7 @@ impl Proposal {
             is_from_disk: false,
             overrides: None,
             purpose,
+            has_trials: true,
             tree_change: TreeChange::Unchanged,
             already_run: Vec::new(),
             not_run: Vec::new(),
@@ -241,7 +244,8 @@ pub(super) fn change_groups(
         .plan
         .ok_or_else(|| Refused::Broken(format!("{errors}cannot apply {tree}; nothing was changed")))?;
     let proposal = Proposal::new(plan, source, options, keys, Purpose::Files);
-    Ok(proposal.with_old_keys(applied, running))
+    // supervisord gives a new program its `startretries`, and does not start the other `FATAL` programs again.
+    Ok(Proposal { has_trials: false, ..proposal }.with_old_keys(applied, running))
 }
 
 /// Returns a proposal that changes the limits of one service and nothing else.

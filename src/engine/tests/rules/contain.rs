@@ -242,18 +242,17 @@ fn every_service_that_the_command_starts_is_on_trial() {
 }
 
 #[test]
-fn under_otp_a_limit_with_min_uptime_retries_the_failed_starts_of_an_apply() {
-    let script = "boot => open t, start a, start b, ready t, reply ok
-                  apply of new => ask a 5000
-                  a exit 0 => start a
-                  a started => reply ok";
-    let contained = PAIR.replace("t/a", "t/a limit=1,600,park min_uptime=9000");
-    let otp = contained.replace("contains_failures", "");
-    for (tree, failures) in [
-        (contained, "a exit 1 => parked a"),
-        (otp, "a exit 1 => restart a 1, start a\n a exit 1 => limit a, parked a"),
-    ] {
-        check_apply(&tree, &[("new", &tree.replace("t/a", "t/a key=1"))], &format!("{script}\n{failures}"));
+fn only_a_tree_without_trials_retries_the_failed_starts_of_an_apply() {
+    let tree = PAIR.replace("t/a", "t/a limit=1,600,park min_uptime=9000").replace("contains_failures", "");
+    for (has_trials, expected) in [(true, "parked a"), (false, "restart a 1, start a")] {
+        let mut stage = ScriptRunner::new(&tree);
+        stage.add_plan("new", &tree.replace("t/a", "t/a key=1"));
+        stage.engine.use_trials("t", false);
+        stage.engine.use_trials("t", has_trials);
+        ["boot", "apply of new", "a exit 0", "a started"].iter().for_each(|step| stage.input(step));
+        stage.take_output();
+        stage.input("a exit 1");
+        assert_eq!(stage.take_output(), expected);
     }
 }
 
