@@ -2,7 +2,7 @@
 //! Docker Compose has to pass the same steps.
 
 use super::host::Host;
-use crate::support::bed::program;
+use crate::support::bed::{program, write_program};
 
 /// Each service counts its starts in a file of its container, and copies the count to the host.
 const PROJECT: &str = r#"
@@ -29,6 +29,17 @@ services:
     <<: *common
     environment: {NAME: client}
     network_mode: service:app
+"#;
+
+/// Runs podman, but fails the first query for the PID of `app`, and answers the second only when that process is gone.
+const LATE_PODMAN: &str = r#"#!/bin/sh
+case $* in *'{{.State.Pid}} shop-app-1')
+  mkdir "$0.failed" 2>/dev/null && { echo 'Error: database is locked' >&2; exit 125; }
+  pid=$(/usr/bin/podman "$@") || exit
+  mkdir "$0.asked" 2>/dev/null && while [ -e "/proc/$pid" ]; do sleep 0.05; done
+  exec echo "$pid"
+esac
+exec /usr/bin/podman "$@"
 "#;
 
 fn expect_starts(host: &Host, service: &str, count: u32) {
@@ -93,4 +104,23 @@ fn a_project_behaves_as_under_compose_with_docker() {
 #[test]
 fn a_project_behaves_as_under_compose_with_podman() {
     live_through(Host::podman(), None);
+}
+
+#[test]
+fn a_client_notices_that_the_owner_of_its_network_exited_during_a_query() {
+    let mut host = Host::podman();
+    host.bed.write("compose.yaml", PROJECT);
+    host.sh("mkdir out late; tar -C root -c . | podman import -c 'ENV PATH=/bin' - localhost/small");
+    host.sh(&format!("{:?} import compose compose.yaml --engine podman -o tree.toml", program()));
+    let late = host.bed.path().join("late");
+    write_program(&late.join("podman"), LATE_PODMAN);
+    host.environment
+        .push(("PATH", format!("{}:{}", late.display(), std::env::var("PATH").unwrap_or_default())));
+    host.run();
+    expect_starts(&host, "client", 1);
+    host.bed.wait("the second query", |_| late.join("podman.asked").exists());
+    host.bed.write("out/app.crash", "");
+    expect_starts(&host, "app", 2);
+    expect_starts(&host, "client", 2);
+    host.shut_down();
 }

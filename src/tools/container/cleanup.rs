@@ -92,12 +92,15 @@ impl Container {
     }
 }
 
+/// Returns whether an error message of a runtime means that the container does not exist.
+pub(super) fn is_unknown_container(why: &str) -> bool {
+    why.to_lowercase().contains("no such container") || why.contains("does not exist")
+}
+
 /// Runs a runtime command for a container and returns its output, or `None` if the container does not exist.
 async fn query_if_exists(command: &[String]) -> Result<Option<String>, String> {
     match sidecar::asked(command).await {
-        Err(why) if why.to_lowercase().contains("no such container") || why.contains("does not exist") => {
-            Ok(None)
-        }
+        Err(why) if is_unknown_container(&why) => Ok(None),
         output => output.map(Some),
     }
 }

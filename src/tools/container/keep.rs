@@ -6,6 +6,9 @@
 //!
 //! A label holds a checksum of the configuration. If that changes, the service starts from its image again, as under Compose.
 
+use std::time::Duration;
+
+use super::cleanup::is_unknown_container;
 use super::volumes::{RunArguments, announcing_pull, is_unknown_image};
 use super::{Container, label, owner_id, owner_ids, with_retries};
 use crate::os::sidecar::Process;
@@ -16,6 +19,8 @@ use crate::util::report::print_stderr;
 const KEEP_LABEL: &str = "woodward.keep";
 /// The number of layers at which podman's image is squashed. Each commit adds a layer.
 const MAX_LAYERS: usize = 50;
+/// The pause after a failed query about the container whose network is shared.
+const WATCH_RETRY: Duration = Duration::from_secs(1);
 
 impl Container {
     /// Returns whether the same container is started again and again.
@@ -152,24 +157,31 @@ impl Container {
 
     /// Resolves when the container whose network this one shares has exited, and returns its name. Its next run has a new network.
     pub(super) async fn network_lost(&self, run: &RunArguments) -> String {
-        if let Some(other) = network_owner(run).filter(|_| self.keep.is_some()) {
-            let exit = async {
-                if self.engine == Engine::Docker {
-                    return self.query(&["wait", other]).await.ok().map(drop);
-                }
-                let pid =
-                    self.query(&["container", "inspect", "--format={{.State.Pid}}", other]).await.ok()?;
-                let pid: i32 = pid.trim().parse().ok()?;
-                if pid > 0 {
-                    Process::open(pid).ok()?.ended().await;
-                }
-                Some(())
-            };
-            if exit.await.is_some() {
-                return other.to_owned();
+        let Some(other) = network_owner(run).filter(|_| self.keep.is_some()) else {
+            return std::future::pending().await;
+        };
+        // podman cannot restart the other container until this one has stopped, so a failed query must not end the watch.
+        while self.wait_for_exit_of(other).await.is_err_and(|why| !is_unknown_container(&why)) {
+            tokio::time::sleep(WATCH_RETRY).await;
+        }
+        other.to_owned()
+    }
+
+    async fn wait_for_exit_of(&self, other: &str) -> Result<(), String> {
+        if self.engine == Engine::Docker {
+            return self.query(&["wait", other]).await.map(drop);
+        }
+        let pid = self.query(&["container", "inspect", "--format={{.State.Pid}}", other]).await?;
+        let pid = pid.trim().parse::<i32>().map_err(|error| error.to_string())?;
+        if pid > 0 {
+            match Process::open(pid) {
+                Ok(process) => process.ended().await,
+                // The container has exited since podman looked at it.
+                Err(error) if error.raw_os_error() == Some(libc::ESRCH) => {}
+                Err(error) => return Err(error.to_string()),
             }
         }
-        std::future::pending().await
+        Ok(())
     }
 }
 
