@@ -63,6 +63,11 @@ fn in_file(applied: &Applied, source: &Source) -> Result<Programs, Refused> {
     Programs::from_text(&text).ok_or_else(|| not_supervisord(&source.id))
 }
 
+/// supervisord gives a new program its `startretries`, and does not start the other `FATAL` programs again.
+fn terms(who: Who) -> Terms {
+    Terms { who, skips_trials: true, ..Terms::default() }
+}
+
 impl Handle {
     /// Returns the groups that are in use or, with `from_file`, those that the files have now. It blocks on the file system.
     pub(crate) fn programs(&self, only: Option<&str>, from_file: bool) -> Result<Vec<Listing>, Refused> {
@@ -95,8 +100,7 @@ impl Handle {
         who: Who,
     ) -> Result<(), Refusal> {
         let is_removal = matches!(change, GroupChange::Remove(_));
-        let terms = Terms { who, ..Terms::default() };
-        let mut following = self.submit(Operation::Groups(tree.to_owned(), change), terms);
+        let mut following = self.submit(Operation::Groups(tree.to_owned(), change), terms(who));
         following.switched().await?;
         if is_removal {
             following.finished().await?;
@@ -120,7 +124,7 @@ impl Handle {
         Ok(async move {
             handle.change_groups(&tree, GroupChange::Remove(None), who.clone()).await?;
             let operation = Operation::Wanted(Wanted::File(Some(file), Vec::new()));
-            handle.submit(operation, Terms { who, ..Terms::default() }).switched().await.map(drop)
+            handle.submit(operation, terms(who)).switched().await.map(drop)
         })
     }
 }

@@ -268,7 +268,8 @@ def daemon(side: Side) -> None:
     side.note(f"a second one: {side.call('supervisord', '-c', 'supervisord.conf').returncode}")
     os.kill(side.pid, signal.SIGUSR2)
     web = side.settle()["web:web"][1]
-    side.write(program("web", "2") + "[program:missing]\ncommand=/no/such/file\nstartretries=0\n")
+    broken = program("bad", "broken", startsecs=1000, startretries=1)
+    side.write(program("web", "2") + broken + "[program:missing]\ncommand=/no/such/file\nstartretries=0\n")
     os.kill(side.pid, signal.SIGHUP)
     side.until("the new programs", lambda: "missing:missing" in (side.states() or {}))
     side.settle(web)

@@ -244,8 +244,7 @@ pub(super) fn change_groups(
         .plan
         .ok_or_else(|| Refused::Broken(format!("{errors}cannot apply {tree}; nothing was changed")))?;
     let proposal = Proposal::new(plan, source, options, keys, Purpose::Files);
-    // supervisord gives a new program its `startretries`, and does not start the other `FATAL` programs again.
-    Ok(Proposal { has_trials: false, ..proposal }.with_old_keys(applied, running))
+    Ok(proposal.with_old_keys(applied, running))
 }
 
 /// Returns a proposal that changes the limits of one service and nothing else.

@@ -66,6 +66,8 @@ pub(crate) struct Terms {
     pub rollout: Option<String>,
     /// Whether to interrupt busy services.
     pub now: bool,
+    /// Whether only the restart limits judge the services that the change starts.
+    pub skips_trials: bool,
     /// Whether a client waits for the outcome. If it leaves while the change waits for a busy service, that cancels the change.
     pub is_attended: bool,
     /// For a change that the previous daemon had deferred, the identities that its configurations must still have.
