@@ -1,5 +1,5 @@
-//! The interface between the server and a running daemon. The runtime's [`Handle`] implements it, and tests
-//! use an implementation without processes.
+//! The released interface between the server and a daemon. The runtime's [`Handle`] implements it, and so may
+//! other programs. It no longer grows: the handlers use `Backend`, which contains it.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -329,28 +329,4 @@ impl DaemonApi for Handle {
     ) -> Result<Reply, InstanceError> {
         self.start_instance(path, args, who).await
     }
-}
-
-/// Returns a view that has at least the rows at and below `top`, and the rows that their conditions depend on.
-pub(super) fn view_around(daemon: &impl DaemonApi, top: &str) -> Arc<View> {
-    daemon.runtime().map_or_else(|| daemon.view(), |runtime| runtime.view_around(top))
-}
-
-/// Returns a plan that has at least the child at `path` and the supervisors above it.
-pub(super) fn plan_excerpt(daemon: &impl DaemonApi, path: &str) -> Option<Arc<Plan>> {
-    daemon.runtime().map_or_else(|| daemon.plan_of(path), |runtime| runtime.plan_excerpt(path))
-}
-
-/// Returns the last `count` lines of one generation only, because the next one may already be writing.
-pub(super) async fn last_lines(
-    daemon: &impl DaemonApi,
-    path: &str,
-    generation: u64,
-    count: usize,
-) -> Vec<Line> {
-    let path = [path.to_owned()];
-    daemon.read_out(&path).await;
-    let lines = daemon.lines(&path, usize::MAX);
-    let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
-    own[own.len().saturating_sub(count)..].iter().map(|line| (***line).clone()).collect()
 }

@@ -1,22 +1,21 @@
 //! `POST /v1/apply` and `POST /v1/set`. They parse a request and submit it; [`super::revisions`] has the response.
 
-use std::collections::HashMap;
 use std::path::PathBuf;
 
 use axum::extract::{self, ConnectInfo};
 use axum::response::Response;
 use tokio::task::spawn;
-use woodward_engine::Reply;
 
 use super::api::DaemonApi;
+use super::backend::Backend;
 use super::message::Problem;
 use super::params::Params;
-use super::revisions::{parse_terms, problem, refused, resolve_tree, respond, runtime, take_rollout};
+use super::revisions::{parse_terms, problem, refused, resolve_tree, respond, take_rollout};
 use super::server::{Peer, ServerState, resolve_one};
 use crate::runtime::apply::{Operation, Refused, Wanted};
-use crate::runtime::changes::{Following, Outcome, Terms, Update};
+use crate::runtime::changes::Terms;
 use crate::runtime::set::Set;
-use crate::util::report::{Code, Failure};
+use crate::util::report::Code;
 
 fn usage(why: &str) -> Problem {
     Problem::with_code(Code::Usage, format!("cannot apply: {why}"))
@@ -47,13 +46,13 @@ pub(super) async fn apply<H: DaemonApi>(
     let operation = match (undo, remove) {
         (false, _) if tree.is_some() => return Err(usage("`tree` needs `undo`")),
         (false, None) if save && !vars.is_empty() && unset.is_empty() => {
-            runtime(&daemon)?.check_saving_variables(file.as_deref()).await.map_err(problem)?;
+            daemon.handle()?.check_saving_variables(file.as_deref()).await.map_err(problem)?;
             terms.save.clone_from(&vars);
             Operation::Wanted(Wanted::File(file, vars))
         }
         (false, None) if !unset.is_empty() && vars.is_empty() && !save && !rollback => {
             // The saved values must be removed even if the client disconnects.
-            let (runtime, own) = (runtime(&daemon)?, terms.clone());
+            let (runtime, own) = (daemon.handle()?, terms.clone());
             let unsetting = spawn(async move { runtime.unset_variables(file.as_deref(), &unset, own).await });
             let following = unsetting.await.unwrap_or(Err(Refused::Closed)).map_err(refused)?;
             return respond(daemon, following, terms, wait).await;
@@ -65,9 +64,7 @@ pub(super) async fn apply<H: DaemonApi>(
         }
         (false, None) => Operation::Wanted(Wanted::File(file, vars)),
         (true, None) if !rollback => match tree {
-            Some(tree) if daemon.runtime().is_some_and(|runtime| runtime.has_revisions(&tree)) => {
-                Operation::Undo(tree)
-            }
+            Some(tree) if daemon.has_revisions(&tree) => Operation::Undo(tree),
             Some(name) => Operation::Undo(resolve_tree(&daemon, Some(&name))?),
             None => Operation::Wanted(Wanted::Before),
         },
@@ -97,7 +94,7 @@ pub(super) async fn set<H: DaemonApi>(
     submit(server.daemon, Operation::Wanted(Wanted::Set(set)), terms, wait).await
 }
 
-fn check_removal<H: DaemonApi>(daemon: &H, tree: &str) -> Result<(), Problem> {
+fn check_removal<H: DaemonApi>(daemon: &Backend<H>, tree: &str) -> Result<(), Problem> {
     let plans = daemon.heads();
     let refuse = |why: &str, hint: String| {
         Err(Problem::with_code(Code::Usage, format!("cannot remove {tree}: {why}")).hint(hint))
@@ -118,57 +115,13 @@ fn check_removal<H: DaemonApi>(daemon: &H, tree: &str) -> Result<(), Problem> {
 }
 
 async fn submit<H: DaemonApi>(
-    daemon: H,
+    daemon: Backend<H>,
     operation: Operation,
     terms: Terms,
     wait: bool,
 ) -> Result<Response, Problem> {
-    let following = match daemon.runtime() {
-        // The variables of a client that does not wait are saved by its response.
-        Some(runtime) if !wait => runtime.submit(operation, Terms { save: Vec::new(), ..terms.clone() }),
-        Some(runtime) => runtime.submit(operation, terms.clone()),
-        None => submit_without_runtime(&daemon, operation, terms.clone()).await.map_err(refused)?,
-    };
+    // The variables of a client that does not wait are saved by its response.
+    let save = if wait { terms.save.clone() } else { Vec::new() };
+    let following = daemon.submit(operation, Terms { save, ..terms.clone() }).await.map_err(refused)?;
     respond(daemon, following, terms, wait).await
-}
-
-/// Passes a request to another implementation of the released [`DaemonApi`], which has no revisions.
-async fn submit_without_runtime(
-    daemon: &impl DaemonApi,
-    operation: Operation,
-    terms: Terms,
-) -> Result<Following, Refused> {
-    let (Terms { dry, who, expect, rollback, .. }, facts) = (terms, Some(daemon.follow_facts()));
-    let reloads = match operation {
-        _ if !expect.is_empty() => return Err(Refused::Closed),
-        Operation::Wanted(Wanted::File(file, vars)) => daemon.apply(file, vars, dry, who.clone()).await?,
-        Operation::Wanted(wanted) => daemon.change(wanted, dry, who.clone()).await?,
-        Operation::Remove(tree) => daemon.remove_tree(tree, dry, who.clone()).await?,
-        _ => return Err(Refused::Closed),
-    };
-    let ((follower, following), daemon) = (Following::new(), daemon.clone());
-    let forecasts = reloads.iter().map(|reload| reload.forecast.clone()).collect();
-    // The follower is dropped only if the client has disconnected.
-    let _ =
-        follower.send(Update::Switched { forecasts, revisions: HashMap::new(), events: Vec::new(), facts });
-    spawn(async move {
-        let mut outcomes = Vec::new();
-        for (tree, done) in
-            reloads.into_iter().filter_map(|reload| Some((reload.forecast.tree, reload.done?)))
-        {
-            let failure = match done.await {
-                Ok(Reply::Error(kind)) => {
-                    Some(Failure::new(Code::Failed, format!("cannot apply {tree}: {}", kind.clause())))
-                }
-                Ok(_) => None,
-                Err(_) => Some(Failure::new(Code::TryAgain, Refused::Closed.to_string())),
-            };
-            if rollback && failure.is_some() {
-                let _ = daemon.roll_back(vec![tree.clone()], who.clone()).await;
-            }
-            outcomes.push(Outcome { tree, revision: None, failure });
-        }
-        let _ = follower.send(Update::Finished(Ok(outcomes)));
-    });
-    Ok(following)
 }

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn;
 
 use super::api::DaemonApi;
+use super::backend::Backend;
 use super::message::{Dropped, Problem};
 use super::params::Params;
 pub(crate) use super::server::json_lines_response;
@@ -94,7 +95,7 @@ pub(super) async fn log_stores<H: DaemonApi>(
 }
 
 /// Resolves a comma-separated list of paths. An empty list selects everything.
-fn full_paths<H: DaemonApi>(daemon: &H, asked: &str) -> Result<Vec<String>, Problem> {
+fn full_paths<H: DaemonApi>(daemon: &Backend<H>, asked: &str) -> Result<Vec<String>, Problem> {
     let paths = asked.split(',').filter(|path| !path.is_empty());
     let tops = paths.map(|path| resolve_one(daemon, path)).collect::<Result<Vec<_>, _>>()?;
     Ok(if tops.is_empty() { vec![String::new()] } else { tops })

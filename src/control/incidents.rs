@@ -32,7 +32,7 @@ pub(super) async fn list<H: DaemonApi>(
     let paths = paths.map(|path| resolve_one(&server.daemon, path)).collect::<Result<_, _>>()?;
     let query = Query { paths, since, until, count: count.unwrap_or(DEFAULT_COUNT) };
     let cannot = |why: String| Problem::with_code(Code::Failed, format!("cannot list incidents: {why}"));
-    let runtime = server.daemon.runtime().ok_or_else(|| cannot("this daemon keeps no events".to_owned()))?;
+    let runtime = server.daemon.handle()?;
     let found = incidents::of_daemon(runtime.record(), server.daemon.view(), query).await;
     Ok(json(StatusCode::OK, &found.map_err(|error| cannot(format!("cannot read the history: {error}")))?))
 }

@@ -54,6 +54,7 @@ pub(crate) mod actions;
 mod api;
 #[cfg(feature = "full")]
 mod apply;
+mod backend;
 pub mod bind;
 #[cfg(feature = "full")]
 mod chaos;

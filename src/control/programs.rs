@@ -5,7 +5,7 @@ use http::StatusCode;
 use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
-use super::revisions::{problem, refused, runtime};
+use super::revisions::{problem, refused};
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json, run_blocking};
 use crate::runtime::programs::GroupChange;
 use crate::util::report::Code;
@@ -17,7 +17,7 @@ pub(super) async fn list<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let (tree, from_file) = (params.take("tree"), params.flag("from_file")?);
     params.finish()?;
-    let runtime = runtime(&server.daemon)?;
+    let runtime = server.daemon.handle()?;
     let listings = run_blocking(move || runtime.programs(tree.as_deref(), from_file)).await;
     Ok(json(StatusCode::OK, &listings.map_err(refused)?))
 }
@@ -31,7 +31,7 @@ pub(super) async fn change<H: DaemonApi>(
     let (tree, action, group) = (params.required("tree")?, params.required("action")?, params.take("group"));
     let who = peer.requester(&mut params);
     params.finish()?;
-    let runtime = runtime(&server.daemon)?;
+    let runtime = server.daemon.handle()?;
     let result = match (action.as_str(), group) {
         ("add", Some(group)) => runtime.change_groups(&tree, GroupChange::Add(group), who).await,
         ("remove", Some(group)) => runtime.change_groups(&tree, GroupChange::Remove(Some(group)), who).await,

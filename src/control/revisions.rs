@@ -12,7 +12,8 @@ use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
 use tokio::sync::mpsc;
 use tokio::task::spawn;
 
-use super::api::{DaemonApi, last_lines};
+use super::api::DaemonApi;
+use super::backend::Backend;
 use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
@@ -23,7 +24,7 @@ use crate::record::format::is_within;
 use crate::runtime::apply::{Operation, Refused};
 use crate::runtime::changes::machine::Stage;
 use crate::runtime::changes::{EVENT, Following, NOTICE, Outcome, Refusal, Terms, Update};
-use crate::runtime::{Handle, apply_first, busy};
+use crate::runtime::{apply_first, busy};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities::duration;
 
@@ -38,12 +39,8 @@ pub(super) fn refused(refused: Refused) -> Problem {
     problem(Refusal::from(refused).failure)
 }
 
-pub(super) fn runtime(daemon: &impl DaemonApi) -> Result<Handle, Problem> {
-    daemon.runtime().ok_or_else(|| refused(Refused::Closed))
-}
-
 /// Returns the ID of the tree that `name` names, or of the only tree.
-pub(super) fn resolve_tree(daemon: &impl DaemonApi, name: Option<&str>) -> Result<String, Problem> {
+pub(super) fn resolve_tree(daemon: &Backend<impl DaemonApi>, name: Option<&str>) -> Result<String, Problem> {
     let plans = daemon.heads();
     let found = match (name, plans.as_slice()) {
         (None, [only]) => Some(only),
@@ -67,7 +64,7 @@ pub(super) async fn list<H: DaemonApi>(
         (params.take("tree"), params.parsed("number", "a number", |text| text.parse().ok())?);
     let with_removed = params.flag("removed")?;
     params.finish()?;
-    let runtime = runtime(&server.daemon)?;
+    let runtime = server.daemon.handle()?;
     let trees = match name {
         None if number.is_none() && with_removed => runtime.trees_with_revisions(),
         None if number.is_none() => {
@@ -102,7 +99,7 @@ pub(super) async fn roll_back<H: DaemonApi>(
     let (terms, wait) = parse_terms(&peer, params)?;
     let terms = Terms { rollout, ..terms };
     let tree = resolve_tree(&server.daemon, name.as_deref())?;
-    let following = runtime(&server.daemon)?.submit(Operation::Rollback { tree, to }, terms.clone());
+    let following = server.daemon.handle()?.submit(Operation::Rollback { tree, to }, terms.clone());
     respond(server.daemon, following, terms, wait).await
 }
 
@@ -127,7 +124,7 @@ pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, boo
 
 /// Streams the updates of a change. A refusal that comes before any other update is the response itself.
 pub(super) async fn respond<H: DaemonApi>(
-    daemon: H,
+    daemon: Backend<H>,
     mut following: Following,
     terms: Terms,
     wait: bool,
@@ -154,7 +151,7 @@ pub(super) async fn respond<H: DaemonApi>(
 
 /// Passes the updates of one change to its client.
 struct Relay<H> {
-    daemon: H,
+    daemon: Backend<H>,
     sender: mpsc::Sender<Bytes>,
     /// The trees that the change has switched, whose events are forwarded.
     trees: Vec<String>,
@@ -232,7 +229,9 @@ impl<H: DaemonApi> Relay<H> {
         };
         let mut outcomes: Vec<Outcome> = self.trees.iter().map(accepted).collect();
         #[cfg(feature = "full")]
-        if let Some(runtime) = self.daemon.runtime().filter(|_| !terms.save.is_empty()) {
+        if !terms.save.is_empty()
+            && let Ok(runtime) = self.daemon.handle()
+        {
             runtime.save_after_success(&terms.save, &terms.who, &mut outcomes).await;
         }
         outcomes
@@ -243,7 +242,7 @@ impl<H: DaemonApi> Relay<H> {
         let mut tree = self.trees.first().or(self.deferred.as_ref()).cloned().unwrap_or_default();
         if let Some((path, generation)) = self.one_shot.take() {
             path.split('/').next().unwrap_or_default().clone_into(&mut tree);
-            self.output.insert(tree.clone(), last_lines(&self.daemon, &path, generation, LAST_LINES).await);
+            self.output.insert(tree.clone(), self.daemon.last_lines(&path, generation, LAST_LINES).await);
         }
         Outcome { tree, revision: None, failure: Some(refusal.failure) }
     }

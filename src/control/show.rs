@@ -7,7 +7,7 @@ use std::sync::Arc;
 use http::StatusCode;
 use woodward_engine::spec::{self, Child, Children, Kind, Shutdown};
 
-use super::api::{DaemonApi, plan_excerpt, view_around};
+use super::api::DaemonApi;
 use super::message::{Problem, Run, Shown};
 use super::params::Params;
 use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
@@ -40,14 +40,14 @@ pub(super) async fn show<H: DaemonApi>(
     params.finish()?;
     let path = resolve_one(&server.daemon, &asked)?;
     server.daemon.read_out(std::slice::from_ref(&path)).await;
-    let view = view_around(&server.daemon, &path);
+    let view = server.daemon.view_around(&path);
     let running = view.row(&path).and_then(|row| Some((row.generation, row.pid?)));
     let (daemon, of) = (server.daemon.clone(), path.clone());
     // Reading the memory usage can block, because the kernel may walk the whole address space or wait for a
     // change to it.
     let memory =
         run_blocking(move || running.and_then(|(generation, pid)| daemon.memory(&of, generation, pid))).await;
-    let plan = plan_excerpt(&server.daemon, &path);
+    let plan = server.daemon.plan_excerpt(&path);
     let planned = plan.as_deref().and_then(|plan| ChildPlan::find(plan, &path));
     let record = &server.daemon;
     let mut shown = Shown {
@@ -83,7 +83,7 @@ pub(super) async fn show<H: DaemonApi>(
         let within = crate::record::format::span(hook.within);
         shown.settings.push(("before_kill".to_owned(), format!("{command}, within {within}")));
     }
-    if let Some(runtime) = server.daemon.runtime() {
+    if let Ok(runtime) = server.daemon.handle() {
         if let Some(row) = view.row(&path).filter(|row| row.is_restart_pending()) {
             describe_outdated(&mut shown, runtime.outdated_command(row.generation));
         }
@@ -96,7 +96,7 @@ pub(super) async fn show<H: DaemonApi>(
     }
     let has_console =
         planned.and_then(|planned| planned.worker).is_some_and(|worker| worker.console.is_some());
-    if let Some(runtime) = server.daemon.runtime().filter(|_| has_console) {
+    if has_console && let Ok(runtime) = server.daemon.handle() {
         shown.settings.push(("console".to_owned(), runtime.describe_console(&path).await));
     }
     if is_brief {

@@ -8,6 +8,7 @@ use serde::Serialize;
 use tokio::task::spawn_blocking;
 
 use super::api::DaemonApi;
+use super::backend::Backend;
 use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one, resolve_one_or_all};
@@ -46,7 +47,7 @@ pub(super) async fn strips<H: DaemonApi>(
 }
 
 async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
-    daemon: &H,
+    daemon: &Backend<H>,
     path: String,
     mut params: Params,
     compute: fn(&Timelines, &Asked<'_>) -> T,
@@ -59,9 +60,12 @@ async fn compute_from_history<H: DaemonApi, T: Serialize + Send + 'static>(
 }
 
 /// Returns timelines that cover at least the time from `since`, and their end.
-async fn read_timelines<H: DaemonApi>(daemon: &H, since: Option<u64>) -> Result<(Timelines, u64), Problem> {
+async fn read_timelines<H: DaemonApi>(
+    daemon: &Backend<H>,
+    since: Option<u64>,
+) -> Result<(Timelines, u64), Problem> {
     let trees = daemon.heads().iter().map(|plan| plan.name().to_owned()).collect();
-    if let Some(runtime) = daemon.runtime()
+    if let Ok(runtime) = daemon.handle()
         && let Some(found) = cache::timelines(runtime.record(), trees, since).await
     {
         return Ok(found);

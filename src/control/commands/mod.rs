@@ -18,7 +18,7 @@ use woodward_engine::{Reply, Verb};
 
 use self::guarantee::{Progress, StartGuarantee, is_below_any, nearest_held};
 use super::api::DaemonApi;
-use super::api::last_lines;
+use super::backend::Backend;
 use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
@@ -57,7 +57,11 @@ enum ChildCommand {
 
 impl ChildCommand {
     /// Parses the command name from the URL and its query parameters.
-    fn parse<H: DaemonApi>(verb: &str, params: &mut Params, daemon: &H) -> Result<ChildCommand, Problem> {
+    fn parse<H: DaemonApi>(
+        verb: &str,
+        params: &mut Params,
+        daemon: &Backend<H>,
+    ) -> Result<ChildCommand, Problem> {
         Ok(match verb {
             "start" => match params.take_prefixed("arg") {
                 args if args.is_empty() => ChildCommand::Engine("start", Verb::Start),
@@ -92,21 +96,19 @@ impl ChildCommand {
     /// Sends the command to the daemon. `stores` is whether it changes a saved stop.
     async fn carry_out(
         self,
-        daemon: impl DaemonApi,
+        daemon: Backend<impl DaemonApi>,
         path: String,
         who: Who,
         stores: bool,
     ) -> Result<Reply, CommandError> {
-        let runtime = daemon.runtime();
+        let runtime = || daemon.handle().map_err(|problem| CommandError::Saving(problem.into()));
         match self {
-            ChildCommand::SavedStop => match runtime {
-                Some(runtime) => runtime.stop_and_save(&path, who).await.map_err(CommandError::Saving),
-                None => Err(Closed.into()),
-            },
-            ChildCommand::Engine(_, Verb::Start) if stores => match runtime {
-                Some(runtime) => runtime.start_and_unsave(&path, who).await.map_err(CommandError::Saving),
-                None => Err(Closed.into()),
-            },
+            ChildCommand::SavedStop => {
+                runtime()?.stop_and_save(&path, who).await.map_err(CommandError::Saving)
+            }
+            ChildCommand::Engine(_, Verb::Start) if stores => {
+                runtime()?.start_and_unsave(&path, who).await.map_err(CommandError::Saving)
+            }
             ChildCommand::Engine(_, verb) => {
                 daemon.request(&path, verb, who).await.map_err(CommandError::from)
             }
@@ -141,9 +143,9 @@ pub(super) async fn handle_command<H: DaemonApi>(
     mut params: Params,
 ) -> Result<Response, Problem> {
     let daemon = server.daemon;
-    let wish = ChildCommand::parse(&verb, &mut params, &daemon)?;
+    let command = ChildCommand::parse(&verb, &mut params, &daemon)?;
     let asked = params.required("path")?;
-    let now = matches!(wish.name(), "stop" | "restart") && params.flag("now")?;
+    let now = matches!(command.name(), "stop" | "restart") && params.flag("now")?;
     let who = peer.requester(&mut params);
     let wait = !params.flag("no_wait")?;
     params.finish()?;
@@ -151,7 +153,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let (sender, response) = follow::json_lines_response();
     spawn(async move {
         let asker = CommandTask { daemon, path, sender };
-        asker.serve_when_idle(wish, who, wait, now).await;
+        asker.serve_when_idle(command, who, wait, now).await;
     });
     Ok(response)
 }
@@ -207,24 +209,26 @@ struct Events {
 
 /// Runs one command and streams its progress to the client.
 struct CommandTask<H> {
-    daemon: H,
+    daemon: Backend<H>,
     path: String,
     sender: Sender<Bytes>,
 }
 
 impl<H: DaemonApi> CommandTask<H> {
     /// Serves a command as soon as no service that it interrupts is busy, or at once with `now`.
-    async fn serve_when_idle(self, wish: ChildCommand, who: Who, wait: bool, now: bool) {
-        let operation = match &wish {
+    async fn serve_when_idle(self, command: ChildCommand, who: Who, wait: bool, now: bool) {
+        let operation = match &command {
             ChildCommand::Engine(_, verb) => Operation::of(verb),
             ChildCommand::SavedStop => Some(Operation::Stop { save: true }),
             ChildCommand::Instance(_) | ChildCommand::ServiceAction(..) => None,
         };
-        let Some((operation, runtime)) = operation.zip(self.daemon.runtime()) else {
-            return self.serve(wish, who, wait).await;
+        let interruption =
+            operation.map(|operation| Interruption { operation, path: self.path.clone(), who: who.clone() });
+        let Some(mut deferral) = interruption.and_then(|interruption| self.daemon.defer(interruption, now))
+        else {
+            return self.serve(command, who, wait).await;
         };
-        let mut deferral =
-            runtime.defer(Interruption { operation, path: self.path.clone(), who: who.clone() }, now);
+
         let mut is_delayed = false;
         let result = loop {
             let update = tokio::select! {
@@ -242,27 +246,27 @@ impl<H: DaemonApi> CommandTask<H> {
                 drop(sender);
                 if deferral.over().await.is_ok() {
                     // The client has left, so only the events show the outcome.
-                    let _ = wish.carry_out(daemon, path, who, false).await;
+                    let _ = command.carry_out(daemon, path, who, false).await;
                 }
                 return;
             }
         };
-        let Err(why) = result else { return self.serve(wish, who, wait).await };
+        let Err(why) = result else { return self.serve(command, who, wait).await };
         let code = if why == STOPPING { Code::TryAgain } else { Code::Failed };
-        let problem = Problem::with_code(code, format!("cannot {} {}: {why}", wish.name(), self.path));
+        let problem = Problem::with_code(code, format!("cannot {} {}: {why}", command.name(), self.path));
         self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
     }
 
-    async fn serve(self, wish: ChildCommand, who: Who, wait: bool) {
-        let verb = wish.name();
+    async fn serve(self, command: ChildCommand, who: Who, wait: bool) {
+        let verb = command.name();
         let plan = self.daemon.plan_of(&self.path);
-        let goes_along = match &wish {
+        let goes_along = match &command {
             ChildCommand::Engine(_, Verb::Restart { only: false }) => {
                 siblings::restarted_together(plan.as_deref(), &self.path)
             }
             _ => Vec::new(),
         };
-        let stays_up = match &wish {
+        let stays_up = match &command {
             ChildCommand::Engine(_, Verb::Stop { .. }) | ChildCommand::SavedStop => {
                 siblings::unaffected_dependents(plan.as_deref(), &self.path)
             }
@@ -270,7 +274,7 @@ impl<H: DaemonApi> CommandTask<H> {
         };
         let concerned: HashSet<String> =
             [self.path.clone()].into_iter().chain(goes_along.iter().cloned()).collect();
-        let starts = matches!(wish, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
+        let starts = matches!(command, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
         let promise = starts
             .then(|| StartGuarantee::new(verb, &self.path, &goes_along, &self.daemon.view(), plan.clone()));
         self.send(&Step::Plan { path: self.path.clone(), goes_along, stays_up }).await;
@@ -289,11 +293,9 @@ impl<H: DaemonApi> CommandTask<H> {
         // Subscribe before sending the request, so that its first event is not missed.
         let facts = self.daemon.follow_facts();
         // Even without waiting for the services, success must mean that the stored decision has changed.
-        let runtime = self.daemon.runtime();
-        let stores = matches!(wish, ChildCommand::SavedStop)
-            || (verb == "start"
-                && runtime.as_ref().is_some_and(|runtime| runtime.has_saved_stop(&self.path)));
-        let request = spawn(wish.carry_out(self.daemon.clone(), self.path.clone(), who, stores));
+        let stores = matches!(command, ChildCommand::SavedStop)
+            || (verb == "start" && self.daemon.has_saved_stop(&self.path));
+        let request = spawn(command.carry_out(self.daemon.clone(), self.path.clone(), who, stores));
         let told = OutcomeSoFar { promise, ..OutcomeSoFar::default() };
         let mut events = Events { facts, concerned, told };
         let reply = match self.wait_for_reply(request, &mut events, wait, stores).await {
@@ -320,7 +322,7 @@ impl<H: DaemonApi> CommandTask<H> {
         };
         let lines = match (&problem, &told.failed) {
             (Some(_), Some((path, generation))) => {
-                last_lines(&self.daemon, path, *generation, LAST_LINES).await
+                self.daemon.last_lines(path, *generation, LAST_LINES).await
             }
             _ => Vec::new(),
         };

@@ -1,6 +1,7 @@
 //! Reloads a service, or every running service below a supervisor.
 
 use super::super::api::DaemonApi;
+use super::super::backend::Backend;
 use super::POLL_INTERVAL;
 use crate::record::format::is_within;
 use crate::runtime::view::{Kind, State};
@@ -9,7 +10,7 @@ use crate::runtime::{ServiceAction, ServiceActionError, Who};
 /// Reloads the services at and below `path` in start order. It stops at the first failure, so that a broken configuration does not
 /// reach the remaining services.
 pub(super) async fn reload<H: DaemonApi>(
-    daemon: &H,
+    daemon: &Backend<H>,
     path: &str,
     who: &Who,
 ) -> Result<(), ServiceActionError> {
@@ -32,7 +33,7 @@ pub(super) async fn reload<H: DaemonApi>(
 
 /// Reloads one service. The dispatcher refuses a service that is still starting, so this retries until the start is over.
 async fn reload_when_ready<H: DaemonApi>(
-    daemon: &H,
+    daemon: &Backend<H>,
     path: &str,
     who: &Who,
 ) -> Result<(), ServiceActionError> {

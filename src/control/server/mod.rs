@@ -19,6 +19,8 @@ pub(super) use axum::extract::{ConnectInfo, Path, State};
 use nix::unistd::Gid;
 use tokio::sync::oneshot;
 
+use super::api::DaemonApi;
+use super::backend::Backend;
 #[cfg(not(feature = "full"))]
 pub(super) use super::small::{Body, ConnectInfo, Path, State};
 use super::upgrade::Upgrades;
@@ -57,7 +59,7 @@ pub struct ServerConfig {
 /// The state that all handlers share.
 #[derive(Clone)]
 pub(super) struct ServerState<H> {
-    pub(super) daemon: H,
+    pub(super) daemon: Backend<H>,
     /// The number of events and lines that slow followers have missed.
     pub(super) dropped: Arc<AtomicU64>,
     settings: Arc<Vec<Setting>>,
@@ -70,10 +72,10 @@ pub(super) struct ServerState<H> {
     pub(super) alert_tester: Arc<Tester>,
 }
 
-impl<H> ServerState<H> {
+impl<H: DaemonApi> ServerState<H> {
     pub(super) fn new(daemon: H, config: ServerConfig) -> ServerState<H> {
         ServerState {
-            daemon,
+            daemon: Backend::new(daemon),
             dropped: Arc::default(),
             settings: Arc::new(config.settings),
             upgrades: config.upgrades,

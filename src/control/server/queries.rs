@@ -8,7 +8,8 @@ use http::StatusCode;
 
 use super::response::raw_json;
 use super::{Path, Response, ServerState, State, json};
-use crate::control::api::{DaemonApi, plan_excerpt, view_around};
+use crate::control::api::DaemonApi;
+use crate::control::backend::Backend;
 use crate::control::message::{Daemon, Found, Problem, Up};
 use crate::control::params::Params;
 use crate::control::{resolve, siblings};
@@ -22,17 +23,9 @@ use crate::util::report::Code;
 
 /// Returns all full paths that `asked` matches. This includes children that are planned but do not currently
 /// exist, such as a temporary child that has exited.
-fn candidates<H: DaemonApi>(daemon: &H, asked: &str) -> Found {
-    let indexed = daemon.runtime().map(|runtime| runtime.paths_matching(asked.trim_matches('/')));
-    match indexed.filter(|(rows, planned)| !rows.is_empty() || !planned.is_empty()) {
-        Some((rows, planned)) => choose(asked, &Vec::from_iter(rows.iter().map(String::as_str)), &planned),
-        // The hint for a path that does not exist needs all paths.
-        None => choose(
-            asked,
-            &Vec::from_iter(daemon.view().rows().map(|row| &*row.path)),
-            &daemon.planned_paths(),
-        ),
-    }
+fn candidates<H: DaemonApi>(daemon: &Backend<H>, asked: &str) -> Found {
+    let (rows, planned) = daemon.candidate_paths(asked.trim_matches('/'));
+    choose(asked, &Vec::from_iter(rows.iter().map(String::as_str)), &planned)
 }
 
 fn choose(asked: &str, rows: &[&str], planned: &[Arc<str>]) -> Found {
@@ -49,7 +42,10 @@ fn choose(asked: &str, rows: &[&str], planned: &[Arc<str>]) -> Found {
 }
 
 /// Resolves `asked` to exactly one full path, or fails with a hint.
-pub(in crate::control) fn resolve_one<H: DaemonApi>(daemon: &H, asked: &str) -> Result<String, Problem> {
+pub(in crate::control) fn resolve_one<H: DaemonApi>(
+    daemon: &Backend<H>,
+    asked: &str,
+) -> Result<String, Problem> {
     let Found { mut paths, nearest } = candidates(daemon, asked);
     match paths.len() {
         1 => Ok(paths.swap_remove(0)),
@@ -69,7 +65,7 @@ pub(in crate::control) fn resolve_one<H: DaemonApi>(daemon: &H, asked: &str) -> 
 
 /// Like [`resolve_one`], but a missing path selects everything and gives the empty string.
 pub(in crate::control) fn resolve_one_or_all<H: DaemonApi>(
-    daemon: &H,
+    daemon: &Backend<H>,
     asked: Option<String>,
 ) -> Result<String, Problem> {
     asked.map_or(Ok(String::new()), |asked| resolve_one(daemon, &asked))
@@ -80,20 +76,17 @@ pub(in crate::control) async fn about<H: DaemonApi>(
     params: Params,
 ) -> Result<Response, Problem> {
     params.finish()?;
-    let runtime = server.daemon.runtime();
     let answer = Daemon {
         woodward: env!("CARGO_PKG_VERSION").to_owned(),
         commit: crate::util::version::commit().map(str::to_owned),
         pid: std::process::id(),
         host: short_host_name(),
-        started: runtime
-            .as_ref()
-            .map_or_else(|| server.daemon.view().started.clone(), |runtime| runtime.started()),
+        started: server.daemon.started(),
         trees: server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
         dropped: server.dropped.load(Ordering::Relaxed),
     };
     let mut answer = serde_json::json!(answer);
-    let warnings = runtime.map(|runtime| runtime.storage_warnings()).unwrap_or_default();
+    let warnings = server.daemon.storage_warnings();
     #[cfg(feature = "full")]
     let warnings =
         [warnings, server.alert_tester.channels().iter().filter_map(|one| one.warning()).collect()].concat();
@@ -117,14 +110,10 @@ pub(in crate::control) async fn status<H: DaemonApi>(
     path: Option<Path<String>>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let is_compact = params.flag("compact")?;
+    let encoding = if params.flag("compact")? { Encoding::Compact } else { Encoding::Full };
     params.finish()?;
     let top = resolve_one_or_all(&server.daemon, path.map(|Path(path)| path))?;
-    let rows = match server.daemon.runtime().filter(|_| is_compact) {
-        Some(runtime) => runtime.status_json(&top, Encoding::Compact),
-        None => server.daemon.status_json(&top),
-    };
-    Ok(raw_json(StatusCode::OK, rows))
+    Ok(raw_json(StatusCode::OK, server.daemon.encoded_status(&top, encoding)))
 }
 
 pub(in crate::control) async fn find<H: DaemonApi>(
@@ -143,14 +132,14 @@ pub(in crate::control) async fn up<H: DaemonApi>(
     let asked = params.take("path");
     params.finish()?;
     let top = resolve_one_or_all(&server.daemon, asked)?;
-    let view = view_around(&server.daemon, &top);
+    let view = server.daemon.view_around(&top);
     let mut rows = view.rows().filter(|row| is_within(&row.path, &top)).peekable();
     // A service whose last start has failed is not up again before its `min_uptime` has passed.
     let is_unproven = |row: &Row| {
         let has_failed = row.limit.is_some_and(|limit| limit.used > 0) && row.kind != view::Kind::Supervisor;
         has_failed && row.state == view::State::Up && {
             let uptime = clock::wall().saturating_sub(from_rfc3339(&row.since).unwrap_or(0));
-            let least = siblings::min_uptimes(plan_excerpt(&server.daemon, &row.path).as_deref())
+            let least = siblings::min_uptimes(server.daemon.plan_excerpt(&row.path).as_deref())
                 .get(&row.path)
                 .copied();
             least.is_some_and(|least| u128::from(uptime) < least.as_millis())

@@ -83,7 +83,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/{verb}", post(commands::handle_command::<H>))
         .fallback(no_such_route)
         .method_not_allowed_fallback(wrong_method)
-        .layer(middleware::from_fn_with_state(server.daemon.clone(), wait_for_current_view::<H>))
+        .layer(middleware::from_fn_with_state(H::clone(&server.daemon), wait_for_current_view::<H>))
         .layer(middleware::from_fn(request_size::limit))
         .layer(middleware::from_fn_with_state(group, authorize))
         .with_state(server)

@@ -409,7 +409,7 @@ fn a_no_wait_request_still_reports_a_refusal() {
 }
 
 #[test]
-fn applying_several_trees_reports_events_and_outcomes_for_each() {
+fn another_implementation_of_the_api_reports_the_events_and_outcome_of_each_applied_tree() {
     let served = start_server(FakeDaemon::with_paths(&["t", "t/a", "u", "u/a"]));
     let (_, body) = http(&served.socket, "POST /v1/apply");
     for text in ["applied t", "applied u"] {

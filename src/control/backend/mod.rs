@@ -1,0 +1,122 @@
+//! The daemon as the handlers see it.
+//!
+//! [`DaemonApi`] is released, and other programs may implement it, so it cannot gain the operations of newer
+//! features. [`Backend`] contains it and adds them. It also defines what they mean for such a program.
+
+#[cfg(feature = "full")]
+mod foreign_apply;
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use super::api::DaemonApi;
+use super::message::Problem;
+use crate::plan::Plan;
+use crate::record::Line;
+use crate::record::condition::Encoding;
+use crate::runtime::Handle;
+use crate::runtime::busy::{Deferral, Interruption};
+use crate::runtime::view::View;
+#[cfg(feature = "full")]
+use crate::runtime::{
+    apply::{Operation, Refused},
+    changes::{Following, Terms},
+};
+use crate::util::report::Code;
+
+/// A daemon with all of its operations. It dereferences to the released ones.
+#[derive(Clone)]
+pub(super) struct Backend<H> {
+    api: H,
+    /// This is `None` if another program implements the API.
+    runtime: Option<Handle>,
+}
+
+impl<H> Deref for Backend<H> {
+    type Target = H;
+
+    fn deref(&self) -> &H {
+        &self.api
+    }
+}
+
+impl<H: DaemonApi> Backend<H> {
+    pub(super) fn new(api: H) -> Backend<H> {
+        Backend { runtime: api.runtime(), api }
+    }
+
+    /// Returns the runtime, for a feature that only woodward's own daemon has.
+    pub(super) fn handle(&self) -> Result<Handle, Problem> {
+        let error = "cannot handle the request: the program that serves this socket does not support it";
+        self.runtime.clone().ok_or_else(|| Problem::with_code(Code::Failed, error))
+    }
+
+    /// Returns when the daemon started, as in [`View::started`].
+    pub(super) fn started(&self) -> String {
+        self.runtime.as_ref().map_or_else(|| self.view().started.clone(), Handle::started)
+    }
+
+    /// Returns what the daemon cannot read or store.
+    pub(super) fn storage_warnings(&self) -> Vec<String> {
+        self.runtime.as_ref().map(Handle::storage_warnings).unwrap_or_default()
+    }
+
+    /// Returns the rows at and below `top` with their conditions, as a JSON array.
+    pub(super) fn encoded_status(&self, top: &str, encoding: Encoding) -> Vec<u8> {
+        match (&self.runtime, encoding) {
+            (Some(runtime), Encoding::Compact) => runtime.status_json(top, encoding),
+            _ => self.status_json(top),
+        }
+    }
+
+    /// Returns a view with at least the rows at and below `top`, and those that their conditions depend on.
+    pub(super) fn view_around(&self, top: &str) -> Arc<View> {
+        self.runtime.as_ref().map_or_else(|| self.view(), |runtime| runtime.view_around(top))
+    }
+
+    /// Returns a plan that has at least the child at `path` and the supervisors above it.
+    pub(super) fn plan_excerpt(&self, path: &str) -> Option<Arc<Plan>> {
+        self.runtime.as_ref().map_or_else(|| self.plan_of(path), |runtime| runtime.plan_excerpt(path))
+    }
+
+    /// Returns paths of rows and of planned services, including all that end with `end`. If there is no such
+    /// path, it returns all paths, so that a similar one can be suggested.
+    pub(super) fn candidate_paths(&self, end: &str) -> (Vec<String>, Vec<Arc<str>>) {
+        let indexed = self.runtime.as_ref().map(|runtime| runtime.paths_matching(end));
+        let all = || (self.view().rows().map(|row| row.path.clone()).collect(), self.planned_paths());
+        indexed.filter(|(rows, planned)| !rows.is_empty() || !planned.is_empty()).unwrap_or_else(all)
+    }
+
+    /// Returns the last `count` lines of one generation only, because the next one may already be writing.
+    pub(super) async fn last_lines(&self, path: &str, generation: u64, count: usize) -> Vec<Line> {
+        let path = [path.to_owned()];
+        self.read_out(&path).await;
+
+        let lines = self.lines(&path, usize::MAX);
+        let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
+        own[own.len().saturating_sub(count)..].iter().map(|line| (***line).clone()).collect()
+    }
+
+    pub(super) fn has_saved_stop(&self, path: &str) -> bool {
+        self.runtime.as_ref().is_some_and(|runtime| runtime.has_saved_stop(path))
+    }
+
+    /// Asks for permission to interrupt services. Returns `None` if no service of this daemon can be busy.
+    pub(super) fn defer(&self, interruption: Interruption, now: bool) -> Option<Deferral> {
+        Some(self.runtime.as_ref()?.defer(interruption, now))
+    }
+
+    #[cfg(feature = "full")]
+    pub(super) fn has_revisions(&self, tree: &str) -> bool {
+        self.runtime.as_ref().is_some_and(|runtime| runtime.has_revisions(tree))
+    }
+
+    /// Submits a change of the configuration.
+    #[cfg(feature = "full")]
+    pub(super) async fn submit(&self, operation: Operation, terms: Terms) -> Result<Following, Refused> {
+        match &self.runtime {
+            Some(runtime) => Ok(runtime.submit(operation, terms)),
+            None => foreign_apply::submit(&self.api, operation, terms).await,
+        }
+    }
+}
