@@ -255,7 +255,7 @@ impl Handle {
         let read = spawn_blocking(move || batch.read(&handle, operation).map(|()| batch));
         let mut batch = read.await.map_err(|_| Refused::Closed)??;
         let Batch { earlier, removals, proposals, terms, .. } = &mut batch;
-        proposals.iter_mut().for_each(|proposal| proposal.has_trials = !terms.skips_trials);
+        proposals.iter_mut().for_each(|proposal| proposal.skips_trials = terms.skips_trials);
         for id in proposals.iter().map(|proposal| &proposal.source.id) {
             if source_of(earlier, id).is_none()
                 && self.plan_headers().iter().any(|plan| *plan.tree.id == **id)

@@ -29,8 +29,8 @@ pub(in crate::runtime) struct Proposal {
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
     pub(in crate::runtime) overrides: Option<Option<String>>,
     pub(in crate::runtime) purpose: Purpose,
-    /// Whether a service is parked at its first failed start, and is retried by the next apply.
-    pub(in crate::runtime) has_trials: bool,
+    /// See [`Terms::skips_trials`](crate::runtime::changes::Terms::skips_trials).
+    pub(in crate::runtime) skips_trials: bool,
     pub(in crate::runtime) tree_change: TreeChange,
     /// One-shots with `apply_first` that the engine is not to run.
     pub(in crate::runtime) already_run: Vec<String>,
@@ -72,7 +72,7 @@ impl Proposal {
             is_from_disk: false,
             overrides: None,
             purpose,
-            has_trials: true,
+            skips_trials: false,
             tree_change: TreeChange::Unchanged,
             already_run: Vec::new(),
             not_run: Vec::new(),

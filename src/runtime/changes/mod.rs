@@ -66,7 +66,8 @@ pub(crate) struct Terms {
     pub rollout: Option<String>,
     /// Whether to interrupt busy services.
     pub now: bool,
-    /// Whether only the restart limits judge the services that the change starts.
+    /// Whether only the restart limits judge the services that the change starts. Otherwise a service is
+    /// parked at its first failed start, and is retried by the next apply.
     pub skips_trials: bool,
     /// Whether a client waits for the outcome. If it leaves while the change waits for a busy service, that cancels the change.
     pub is_attended: bool,

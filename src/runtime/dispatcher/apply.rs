@@ -56,7 +56,7 @@ impl Dispatcher {
             options,
             overrides,
             purpose,
-            has_trials,
+            skips_trials,
             tree_change,
             already_run,
             not_run,
@@ -76,8 +76,9 @@ impl Dispatcher {
         let instances = self.replan_instances(&plan, purpose)?;
         let running = Arc::new(RunningPlan::new((*plan).clone()));
         // A new key makes the engine retry what the last apply has parked, since the fix may be outside the tree file.
-        let is_retried =
-            |worker: &WorkerRef| has_trials && purpose != Purpose::Set && self.has_failed_trial(&worker.path);
+        let is_retried = |worker: &WorkerRef| {
+            !skips_trials && purpose != Purpose::Set && self.has_failed_trial(&worker.path)
+        };
         let renewal =
             self.table.assign_keys(running, |worker| self.waits_for_old_probe(worker) || is_retried(worker));
         // A placeholder is enough for the preview, which only checks whether the keys differ.
@@ -142,7 +143,7 @@ impl Dispatcher {
             .map(|worker| (worker.path.clone(), Trial::Next));
         let not_run = not_run.into_iter().map(|path| (path, Trial::Next));
         let already_run = already_run.into_iter().map(|path| (path, Trial::AlreadyRun));
-        self.engine.use_trials(&id, has_trials);
+        self.engine.use_trials(&id, !skips_trials);
         self.engine.expect_trials(started.chain(not_run).chain(already_run).collect());
         let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
         self.engine.expect_trials(Vec::new());
