@@ -10,9 +10,11 @@ use nix::unistd::geteuid;
 
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Step};
+use crate::control::resolve::listed;
 use crate::control::target::invalid_response;
 use crate::daemon::existing::keeper_of;
 use crate::os::clock;
+use crate::record::kinds::FactKind;
 use crate::runtime::own_unit::{TIMEOUT, Unit, UnitState};
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::Style;
@@ -59,6 +61,8 @@ pub(crate) fn shut_down_with_progress(
     let daemon = i32::try_from(endpoint.daemon.pid).unwrap_or(0);
     let (keeper, unit) = (keeper_of(daemon), restarting_unit(daemon));
     let started = clock::started(keeper);
+    let mut services = if no_wait { Vec::new() } else { running_services(client, endpoint) };
+
     let mut printer = ProgressPrinter::new("shutdown", &trees, true, Style::for_stdout());
     let query = request.message.map(|text| format!("?text={}", encode(text))).unwrap_or_default();
     let question = vec![(endpoint, format!("/v1/shutdown{query}"))];
@@ -70,6 +74,12 @@ pub(crate) fn shut_down_with_progress(
         if no_wait {
             // The shutdown has begun, so abort the stream instead of waiting for the rest.
             return Err(Problem::new(0, ""));
+        }
+        if let Step::Fact(fact) = &step
+            && fact.is(FactKind::Started)
+            && let Some(pid) = fact.number("pid").and_then(|pid| i32::try_from(pid).ok())
+        {
+            services.push(MainProcess::new(&fact.path, pid));
         }
         wait::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
         Ok(())
@@ -97,13 +107,57 @@ pub(crate) fn shut_down_with_progress(
         request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
         return Ok(());
     }
+
     while is_running(keeper, started) {
         Client::pause(POLL_INTERVAL);
     }
+    let mut stopped_unit = None;
+    if let Some((unit, restarts)) = unit {
+        wait.inspect(|wait| wait.waiting_for(format!("systemd to stop {unit}")));
+        stopped_unit = wait_for_unit_stop(&unit, restarts)?.then_some(unit);
+    }
+
+    require_exited(&trees, &services)?;
     request.print(&format!("{trees}: stopped; woodward has exited\n"));
-    let Some((unit, restarts)) = unit else { return Ok(()) };
-    wait.inspect(|wait| wait.waiting_for(format!("systemd to stop {unit}")));
-    wait_for_unit_stop(&unit, restarts, request)
+    if let Some(unit) = stopped_unit {
+        request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
+    }
+    Ok(())
+}
+
+/// The main process of a service.
+struct MainProcess {
+    path: String,
+    pid: i32,
+    started: u64,
+}
+
+impl MainProcess {
+    fn new(path: &str, pid: i32) -> MainProcess {
+        MainProcess { path: path.to_owned(), pid, started: clock::started(pid) }
+    }
+}
+
+/// Returns the main processes of a daemon's services. If it does not answer, the shutdown request reports that.
+fn running_services(client: &Client, endpoint: &Endpoint) -> Vec<MainProcess> {
+    let report = client.status(endpoint, "").unwrap_or_default();
+    report.rows.iter().filter_map(|row| Some(MainProcess::new(&row.path, row.pid?))).collect()
+}
+
+/// Fails if services have outlived woodward, as they do when the keeper is killed.
+fn require_exited(trees: &str, services: &[MainProcess]) -> Result<(), Failure> {
+    let left = services.iter().filter(|service| is_running(service.pid, service.started));
+    let left: Vec<String> = left.map(|service| format!("{}, pid {}", service.path, service.pid)).collect();
+    if left.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!(
+        "cannot shut down {trees}: woodward has exited, but these services are still running:{}",
+        listed(&left)
+    );
+    Err(Failure::new(Code::Failed, message)
+        .hint("stop them with woodward sweep FILE, where FILE is the tree file"))
 }
 
 /// Returns whether the keeper exits within a short time. It keeps running if only the daemon has died.
@@ -124,8 +178,9 @@ fn restarting_unit(daemon: i32) -> Option<(Unit, u64)> {
     state.could_restart(keeper).then_some((unit, state.restarts))
 }
 
-/// Waits until systemd has finished stopping the unit, and stops it if systemd has restarted it.
-fn wait_for_unit_stop(unit: &Unit, restarts: u64, request: &Request<'_>) -> Result<(), Failure> {
+/// Waits until systemd has finished stopping the unit, and stops it if systemd has restarted it. Returns
+/// whether the unit is down.
+fn wait_for_unit_stop(unit: &Unit, restarts: u64) -> Result<bool, Failure> {
     let mut state = UnitState::default();
     while let Ok(answer) = systemctl(unit.show_command()) {
         state = UnitState::parse(&answer);
@@ -142,10 +197,9 @@ fn wait_for_unit_stop(unit: &Unit, restarts: u64, request: &Request<'_>) -> Resu
         })?;
     } else if !state.is_down() {
         // The unit was started again in the meantime.
-        return Ok(());
+        return Ok(false);
     }
-    request.print(&format!("{unit}: stopped; start it again with {}\n", unit.command("start")));
-    Ok(())
+    Ok(true)
 }
 
 /// Runs a `systemctl` command. Returns its standard output, or its standard error if it fails.
