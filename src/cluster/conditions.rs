@@ -26,8 +26,10 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
             }
             let verdict = conditions.get_or_insert_with(|| dispatcher.conditions()).at(group);
             let trouble = verdict
-                .filter(|verdict| !matches!(verdict.condition, Condition::Healthy | Condition::Starting));
-            if cluster.trouble(group).as_ref() == trouble {
+                .filter(|verdict| !matches!(verdict.condition, Condition::Healthy | Condition::Starting))
+                // The root cause is not published, so it must not make the verdicts differ.
+                .map(|verdict| Verdict { root: None, ..verdict.clone() });
+            if cluster.trouble(group) == trouble {
                 continue;
             }
             // The requirements keep this write from undoing a newer state. If it fails, the next poll tries again.

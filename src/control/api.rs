@@ -19,6 +19,7 @@ use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::condition::{Encoding, json_array};
 use crate::record::fact::FactLine;
+use crate::record::state::older;
 use crate::record::stores::Store;
 use crate::record::why::Why;
 use crate::runtime::apply::{Refused, Reload, Wanted};
@@ -45,7 +46,7 @@ pub trait DaemonApi: Clone + Send + Sync + 'static {
     fn status_json(&self, top: &str) -> Vec<u8> {
         let view = self.view();
         json_array(
-            || view.rows().map(Cow::Borrowed),
+            || view.rows().cloned().map(older::read).map(Cow::Owned),
             top,
             &Default::default(),
             |path| self.dropped(path),

@@ -10,13 +10,14 @@ use crate::control::client::Client;
 use crate::control::places::{Host, Kept};
 use crate::control::resolve;
 use crate::os::clock;
-use crate::record::condition::{self, Condition, GAVE_UP, Report};
+use crate::record::condition::{self, Condition, Report};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
+use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::steady::steady;
-use crate::record::{format, history, history_tail};
+use crate::record::{Who, format, history, history_tail};
 pub(crate) use crate::runtime::view::blank;
-use crate::runtime::view::{Held, Kind, Row, State};
+use crate::runtime::view::{Held, Kind, State};
 use crate::util::input;
 use crate::util::report::{Code, Failure};
 
@@ -31,7 +32,7 @@ pub struct LastKnown {
     /// The index of the first event of the tree's last run.
     last_run_start: usize,
     /// The status rows after the last event.
-    pub rows: Vec<Row>,
+    pub rows: Vec<ChildState>,
     /// The time of the daemon's last event, in milliseconds since the Unix epoch.
     pub last_seen: u64,
 }
@@ -39,7 +40,7 @@ pub struct LastKnown {
 /// Builds a status row by replaying events.
 pub(crate) struct RowBuilder {
     /// The row after the events so far.
-    pub row: Row,
+    pub row: ChildState,
     /// The incident that the row's reason comes from.
     incident: u64,
 }
@@ -309,7 +310,7 @@ impl LastKnown {
         // The process of an `apply_first` one-shot has a path of its own, which is not a service of the tree.
         last.rows.retain(|row| row.pid.is_some() || !row.path.ends_with("#apply"));
         if let Some(cause) = last.cause_of_failure() {
-            last.rows[0].reason = Some(format!("{GAVE_UP}{cause}"));
+            last.rows[0].set_cause(Some(cause));
         }
         Some(last)
     }
@@ -320,9 +321,9 @@ impl LastKnown {
         self.last_run_events().iter().rfind(|fact| fact.is(FactKind::TreeEnded) && fact.path == *root)
     }
 
-    fn cause_of_failure(&self) -> Option<String> {
+    fn cause_of_failure(&self) -> Option<Cause> {
         let end = self.end_event()?;
-        let recorded = condition::tree_failure_cause(end)?;
+        let recorded = condition::tree_failure(end)?;
         // Earlier releases did not record the cause, so the last failure of a service stands in for it.
         let is_failure = |fact: &&FactLine| {
             matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed | FactKind::Sick)
@@ -331,12 +332,16 @@ impl LastKnown {
         };
         let inferred =
             end.word("cause").is_none().then(|| self.last_run_events().iter().rfind(is_failure)).flatten();
-        Some(inferred.map_or(recorded.to_owned(), |fact| format!("{}: {}", fact.path, fact.outcome())))
+        Some(inferred.map_or(recorded, |fact| Cause::GaveUp {
+            path: Some(fact.path.clone()),
+            essential: false,
+            last: Box::new(Cause::Ended { detail: fact.outcome().to_owned() }),
+        }))
     }
 
     /// Returns the rows with their conditions. These are unknown if the daemon disappeared while the tree ran.
     pub fn report(&self) -> Report {
-        let report = Report::assess(self.rows.clone(), self.last_seen);
+        let report = Report::of(self.rows.clone(), self.last_seen);
         if self.end_event().is_some() { report } else { report.into_unknown() }
     }
 
@@ -354,7 +359,9 @@ impl LastKnown {
                 (Some(_), _) => row.state = State::Up,
                 (None, State::Up | State::Stopping | State::Starting) => {
                     row.state = State::Stopped;
-                    row.reason = Some("exited while no daemon was running".to_owned());
+                    row.set_cause(Some(Cause::Ended {
+                        detail: "exited while no daemon was running".to_owned(),
+                    }));
                 }
                 (None, State::Backoff | State::Waiting) => row.state = State::Stopped,
                 (None, State::Stopped | State::Done | State::Parked) => {}
@@ -371,7 +378,7 @@ impl LastKnown {
     }
 
     /// Returns the number of rows whose process is still alive.
-    pub fn count_live_processes(rows: &[Row]) -> usize {
+    pub fn count_live_processes(rows: &[ChildState]) -> usize {
         rows.iter().filter(|row| row.pid.is_some()).count()
     }
 
@@ -383,7 +390,7 @@ impl LastKnown {
 
 /// Replays events into status rows. Each supervisor precedes its children, and siblings are in order of first
 /// appearance.
-pub fn replay_rows(facts: &[FactLine]) -> Vec<Row> {
+pub fn replay_rows(facts: &[FactLine]) -> Vec<ChildState> {
     let mut order: Vec<&str> = Vec::new();
     let mut folded: HashMap<&str, RowBuilder> = HashMap::new();
     for fact in facts.iter().filter(|fact| !fact.path.is_empty()) {
@@ -393,7 +400,8 @@ pub fn replay_rows(facts: &[FactLine]) -> Vec<Row> {
         });
         row.apply_event(fact);
     }
-    let mut rows: HashMap<&str, Row> = folded.into_iter().map(|(path, folded)| (path, folded.row)).collect();
+    let mut rows: HashMap<&str, ChildState> =
+        folded.into_iter().map(|(path, folded)| (path, folded.row)).collect();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
     let mut tops = Vec::new();
     for path in order {
@@ -420,14 +428,15 @@ pub fn replay_rows(facts: &[FactLine]) -> Vec<Row> {
 impl RowBuilder {
     /// Creates a blank row.
     pub fn new(path: &str) -> RowBuilder {
-        RowBuilder { row: blank(path), incident: 0 }
+        RowBuilder { row: ChildState::new(blank(path)), incident: 0 }
     }
 
     /// Updates the row with an event. The reasons match those that a running daemon shows.
     pub fn apply_event(&mut self, fact: &FactLine) {
         let row = &mut self.row;
         row.generation = row.generation.max(fact.generation);
-        let by = |did: &str| format!("{did} {}", fact.by_whom());
+        let operator =
+            || Some(Who { by: fact.word("by")?.to_owned(), text: fact.word("text").map(str::to_owned) });
         let state = match fact.kind() {
             FactKind::Starting => State::Starting,
             FactKind::Started => {
@@ -444,12 +453,13 @@ impl RowBuilder {
                 row.restarts += 1;
                 // A restart that counts toward the limit follows an exit, which has already set the reason.
                 let reason = match fact.word("with") {
-                    Some(with) => Some(format!("restarted with {}", format::leaf(with))),
+                    Some(with) => Some(Cause::RestartedWith { path: with.to_owned() }),
                     None => (fact.number("count") == Some(0) && fact.number("period") != Some(0))
-                        .then(|| by("restarted")),
+                        .then(|| Cause::Restarted { operator: operator() }),
                 };
                 if let Some(reason) = reason {
-                    (row.reason, self.incident) = (Some(reason), fact.incident);
+                    row.set_cause(Some(reason));
+                    self.incident = fact.incident;
                 }
                 return;
             }
@@ -458,7 +468,7 @@ impl RowBuilder {
                 State::Waiting
             }
             FactKind::BackgroundKilled => {
-                row.reason = Some("went into the background and was killed".to_owned());
+                row.set_cause(Some(Cause::Daemonized));
                 return;
             }
             FactKind::Held => {
@@ -478,21 +488,33 @@ impl RowBuilder {
         if !matches!(state, State::Up | State::Starting | State::Stopping) {
             row.pid = None;
         }
-        let how = || Some(fact.end().unwrap_or(&fact.text).to_owned());
-        let reason = match fact.kind() {
-            FactKind::StoppedByHand => Some(by("stopped")),
-            // The exit was requested, and the reason already names the requester.
-            FactKind::Ended if fact.flag("asked") && self.incident == fact.incident => None,
-            FactKind::Ended => match (fact.number("exit_signal"), fact.word("exit")) {
-                (Some(_), Some(signal)) if !fact.flag("asked") => Some(format!("killed by {signal}")),
-                _ => how(),
-            },
-            FactKind::StartFailed => how(),
+
+        let detail = || fact.end().unwrap_or(&fact.text).to_owned();
+        let number = |name: &str| i32::try_from(fact.number(name)?).ok();
+        let cause = match (fact.kind(), number("exit_code"), number("exit_signal")) {
+            (FactKind::StoppedByHand, ..) => Some(Cause::Stopped { operator: operator(), saved: false }),
+            // The exit was requested, and the cause already names the requester.
+            (FactKind::Ended, ..) if fact.flag("asked") && self.incident == fact.incident => None,
+            (FactKind::Ended, _, Some(signal)) if !fact.flag("asked") => Some(Cause::Killed { signal }),
+            (FactKind::Ended, Some(code), _) if !fact.flag("asked") && fact.word("error").is_none() => {
+                Some(Cause::Exited { code })
+            }
+            (FactKind::Ended, ..) => Some(Cause::Ended { detail: detail() }),
+            (FactKind::StartFailed, None, None) => Some(Cause::StartFailed { detail: detail() }),
+            (FactKind::StartFailed, code, signal) => {
+                Some(Cause::ExitedBeforeReady { code, signal, detail: detail() })
+            }
             _ => None,
         };
-        if reason.is_some() {
-            (row.reason, self.incident) = (reason, fact.incident);
+        if cause.is_some() {
+            row.set_cause(cause);
+            self.incident = fact.incident;
         }
+
+        row.wanted = match (state, row.cause()) {
+            (State::Stopping | State::Stopped, Some(Cause::Stopped { .. })) => Wanted::Down,
+            _ => Wanted::usual(row.kind, state),
+        };
         row.next = until(fact);
     }
 }

@@ -12,7 +12,6 @@ use super::message::{Problem, Run, Shown};
 use super::params::Params;
 use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
 use super::siblings;
-use crate::os::clock;
 use crate::plan::external::External;
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::resources::LIMITS;
@@ -21,6 +20,7 @@ use crate::record::condition::{Conditions, Status};
 use crate::record::fact::{self, FactLine};
 use crate::record::format::{is_within, span};
 use crate::record::kinds::FactKind;
+use crate::record::state::Moment;
 use crate::util::secrets::{hide, hide_arguments};
 use crate::util::values::shell_quote;
 
@@ -40,8 +40,9 @@ pub(super) async fn show<H: DaemonApi>(
     params.finish()?;
     let path = resolve_one(&server.daemon, &asked)?;
     server.daemon.read_out(std::slice::from_ref(&path)).await;
-    let view = server.daemon.view_around(&path);
-    let running = view.row(&path).and_then(|row| Some((row.generation, row.pid?)));
+    let children = server.daemon.states_around(&path);
+    let own = children.iter().find(|child| child.path == path);
+    let running = own.and_then(|row| Some((row.generation, row.pid?)));
     let (daemon, of) = (server.daemon.clone(), path.clone());
     // Reading the memory usage can block, because the kernel may walk the whole address space or wait for a
     // change to it.
@@ -84,7 +85,7 @@ pub(super) async fn show<H: DaemonApi>(
         shown.settings.push(("before_kill".to_owned(), format!("{command}, within {within}")));
     }
     if let Ok(runtime) = server.daemon.handle() {
-        if let Some(row) = view.row(&path).filter(|row| row.is_restart_pending()) {
+        if let Some(row) = own.filter(|row| row.is_outdated) {
             describe_outdated(&mut shown, runtime.outdated_command(row.generation));
         }
         let tree = path.clone();
@@ -105,9 +106,9 @@ pub(super) async fn show<H: DaemonApi>(
     let plan = server.daemon.plan_of(&path);
     shown.goes_along = siblings::restarted_together(plan.as_deref(), &path);
     shown.stays_up = siblings::unaffected_dependents(plan.as_deref(), &path);
-    let conditions = Conditions::compute(view.rows().map(Cow::Borrowed), clock::wall());
-    let rows: Vec<Status<'_>> = view
-        .rows()
+    let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), Moment::now());
+    let rows: Vec<Status<'_>> = children
+        .iter()
         .filter(|row| is_within(&row.path, &path))
         .map(|row| Status { row, verdict: conditions.get(row) })
         .collect();

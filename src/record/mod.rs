@@ -37,6 +37,7 @@ pub(crate) use files::spans;
 #[doc(hidden)]
 pub use format as words;
 pub(crate) use output::stores;
+pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 pub mod view;

@@ -69,8 +69,6 @@ pub(crate) const JOB_FAILED: &str = "last run failed: ";
 pub(crate) const JOB_MISSED: &str = "missed ";
 /// Starts the `reason` of a scheduled job that has skipped a run, and has not finished a run in time since.
 pub(crate) const JOB_SKIPPED: &str = "skipped ";
-/// Ends the `reason` of a service whose process is older than its configuration.
-pub(crate) const RESTART_PENDING: &str = "restart pending";
 /// The part of a `reason` that marks a busy service.
 pub(crate) const BUSY: &str = "busy";
 /// Precedes the operation that waits for a service, in the same part of its `reason`.
@@ -110,14 +108,24 @@ impl Row {
         self.busy().filter(|part| *part != BUSY)
     }
 
-    /// Returns whether the service's process is older than its configuration.
-    pub(crate) fn is_restart_pending(&self) -> bool {
-        self.state == State::Up && self.reason.as_ref().is_some_and(|text| text.ends_with(RESTART_PENDING))
+    /// Moves all timestamps forward by `by` milliseconds.
+    pub(crate) fn set_forward(&mut self, by: i64) {
+        let hold_ends = self.held.as_mut().and_then(|held| held.until.as_mut());
+
+        for text in [Some(&mut self.since), self.next.as_mut(), hold_ends].into_iter().flatten() {
+            move_timestamp(text, by);
+        }
     }
 
     /// Returns whether the child needs no attention: it is up, has completed, or waits for a manual start.
     pub fn is_as_planned(&self) -> bool {
         matches!(self.state, State::Up | State::Done) || self.manual
+    }
+}
+
+fn move_timestamp(text: &mut String, by: i64) {
+    if let Some(at) = from_rfc3339(text) {
+        *text = rfc3339(at.saturating_add_signed(by));
     }
 }
 
@@ -392,21 +400,14 @@ impl View {
     /// Returns a copy with all timestamps moved forward by `by` milliseconds, for use after the wall clock
     /// was set.
     pub fn set_forward(&self, by: i64) -> View {
-        let moved = |text: &mut String| {
-            if let Some(at) = from_rfc3339(text) {
-                *text = rfc3339(at.saturating_add_signed(by));
-            }
-        };
         let row = |row: &Arc<Row>| {
             let mut row = Row::clone(row);
-            moved(&mut row.since);
-            row.next.iter_mut().for_each(moved);
-            row.held.iter_mut().filter_map(|held| held.until.as_mut()).for_each(moved);
+            row.set_forward(by);
             Arc::new(row)
         };
         let chunks = self.chunks.iter().map(|chunk| Arc::new(chunk.iter().map(row).collect())).collect();
         let mut started = self.started.clone();
-        moved(&mut started);
+        move_timestamp(&mut started, by);
         View { version: self.version, started, chunks }
     }
 

@@ -1,39 +1,41 @@
-//! Derives from the facts of each path the short reason that explains its state, such as `restarted with
-//! redis`. The rows of the view show it ([`super::rows`]).
+//! Derives from the facts of each path the cause of its state, and how long it has been failing. The records
+//! of the view are built from both ([`super::rows`]).
 
 use std::collections::HashMap;
+use std::iter::successors;
+use std::sync::Arc;
 use std::time::Duration;
 
 use woodward_engine::effect::TreeEnd;
-use woodward_engine::{ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, What, spec};
+use woodward_engine::view::State;
+use woodward_engine::{ByApply, Engine, Exit, Fact, FailedStart, Incident, Reason, Time, What, spec};
 
 use super::Who;
+use super::outage::Outage;
 use super::state_log::SavedAnnotation;
 use super::table::RestartBudget;
 use super::worker::StartError;
-use crate::os::clock;
-use crate::record::condition::GAVE_UP;
-use crate::record::format::{exit, leaf, parent, signal, span};
+use crate::record::condition::PROBLEM_AFTER;
+use crate::record::format::parent;
+use crate::record::state::{Cause, older};
 
-/// The reason of a child whose processes have survived SIGKILL so far.
-const STUCK: &str = "killed, but has not exited";
-
-/// The details of each path's row that are derived from facts.
+/// The details of each path's record that are derived from facts.
 #[derive(Default)]
 pub(super) struct Annotations {
     by_path: HashMap<Box<str>, Annotation>,
-    /// The paths whose reason or operator has changed since it was written to the state log.
+    /// The paths whose annotation has changed since it was written to the state log.
     changed: Vec<Box<str>>,
 }
 
 #[derive(Default)]
 pub(super) struct Annotation {
-    /// A short description of the last change.
-    pub(super) reason: Option<String>,
-    /// The reason that [`STUCK`] has replaced, which applies again when the child has exited.
-    reason_before_stuck: Option<Box<str>>,
-    /// The incident of that change, and the reason that descendants inherit, such as `restarted with redis`.
-    inherited_reason: Option<(Incident, String)>,
+    /// The cause of the last change.
+    pub(super) cause: Option<Box<Cause>>,
+    /// The cause that [`Cause::Unkillable`] has replaced, which applies again when the child has exited.
+    cause_before_stuck: Option<Box<Cause>>,
+    /// The incident of that change, and the cause that descendants inherit from it.
+    inheritance: Option<(Incident, Inheritance)>,
+    pub(super) outage: Option<Box<Outage>>,
     /// Whether the main process exited successfully and its background processes were killed.
     daemonized: bool,
     /// The operator who held or stopped the child.
@@ -42,178 +44,287 @@ pub(super) struct Annotation {
     delay: Option<Duration>,
     /// The error of the most recent failed start.
     error: Option<StartError>,
-    /// For a supervisor, the latest failure below it, such as `site/web: exit 1`.
-    failure_below: Option<Box<(Incident, String)>>,
+    /// For a supervisor, the latest failure below it, as the cause with which it would give up.
+    failure_below: Option<Arc<(Incident, Cause)>>,
+}
+
+/// The cause that the descendants of a supervisor get when they follow its change.
+#[derive(Clone, Copy)]
+enum Inheritance {
+    /// They get the supervisor's own cause.
+    Same,
+    Stopped,
+    Started,
+    Restarted,
+}
+
+/// What the dispatcher knows about a fact besides its content.
+pub(super) struct Circumstances<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) now: Time,
+    /// The restart limit that applies to the child.
+    pub(super) budget: Option<RestartBudget>,
+    /// The readiness timeout.
+    pub(super) within: Option<Duration>,
+    /// The explanation of a failure or of an apply.
+    pub(super) detail: Option<&'a str>,
+    pub(super) is_out_of_memory: bool,
+    /// The dependency to which the fact charges a failure.
+    pub(super) blamed: Option<woodward_engine::PathId>,
+    /// The user who made the request.
+    pub(super) operator: Option<&'a Who>,
+}
+
+fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    successors(parent(path), |path| parent(path))
+}
+
+/// Returns the cause of a supervisor that gave up for a reason that names no service.
+fn gave_up_because(detail: &str) -> Cause {
+    Cause::GaveUp { path: None, essential: false, last: Box::new(Cause::Ended { detail: detail.to_owned() }) }
 }
 
 impl Annotations {
-    /// Updates the annotation of `path` for a fact. `error` explains a failure, and `who` is the user who
-    /// made the request.
-    pub(super) fn update(
-        &mut self,
-        path: &str,
-        fact: &Fact,
-        engine: &Engine,
-        budget: Option<RestartBudget>,
-        error: Option<&str>,
-        who: Option<&Who>,
-    ) {
+    /// Updates the annotation of `path` for a fact.
+    pub(super) fn update(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        self.follow_outage(path, fact, known);
+
+        let is_stuck = || self.cause(path) == Some(&Cause::Unkillable);
         match fact.what {
-            What::Held { .. } | What::StoppedByHand => self.set_operator(path, who.cloned()),
+            What::Held { .. } | What::StoppedByHand => self.set_operator(path, known.operator.cloned()),
             What::Released | What::StartedByHand => self.set_operator(path, None),
-            What::Backoff { until, .. } => self.get_or_insert(path).delay = Some(until.since(clock::now())),
-            What::Stuck if self.reason(path) != Some(STUCK) => {
-                self.get_or_insert(path).reason_before_stuck = self.reason(path).map(Box::from);
-                return self.set_reason(path, Some(STUCK.to_owned()));
+            What::Backoff { until, .. } => self.get_or_insert(path).delay = Some(until.since(known.now)),
+            What::Stuck if !is_stuck() => {
+                let annotation = self.get_or_insert(path);
+                annotation.cause_before_stuck = annotation.cause.take();
+                return self.set_cause(path, Some(Cause::Unkillable));
             }
-            What::Ended { .. } | What::StartFailed { .. } if self.reason(path) == Some(STUCK) => {
-                let before = self.get_or_insert(path).reason_before_stuck.take();
-                self.set_reason(path, before.map(String::from));
+            What::Ended { .. } | What::StartFailed { .. } if is_stuck() => {
+                let before = self.get_or_insert(path).cause_before_stuck.take();
+                self.set_cause(path, before.map(|cause| *cause));
             }
             What::TreeEnded { how } => return self.tree_ended(path, fact.incident, how),
             What::Starting => {
-                if let Some(cause) = self.gave_up(path) {
-                    self.set_reason(path, Some(format!("restarted after it {GAVE_UP}{cause}")));
+                if let Some(cause) = self.gave_up(path).cloned() {
+                    self.set_cause(path, Some(Cause::RestartedAfter { last: Box::new(cause) }));
                 }
             }
             _ => {}
         }
-        let by = |what: &str| who.map_or(format!("{what} by an operator"), |who| format!("{what} by {who}"));
-        let late = || match error {
-            Some(error) => format!("not ready in time: {error}"),
-            None => "not ready in time".to_owned(),
-        };
-        let left_behind = match fact.what {
-            What::Ended { .. } | What::Done | What::StartFailed { .. } => {
-                std::mem::take(&mut self.get_or_insert(path).daemonized)
+
+        let has_exited = matches!(fact.what, What::Ended { .. } | What::Done | What::StartFailed { .. });
+        let has_daemonized = has_exited
+            && self.by_path.get_mut(path).is_some_and(|found| std::mem::take(&mut found.daemonized));
+        let cause = if has_daemonized { Some(Cause::Daemonized) } else { self.own_cause(path, fact, known) };
+        let Some(cause) = cause else {
+            if matches!(fact.what, What::Ended { .. } | What::Starting) {
+                self.inherit_cause(path, fact);
             }
-            _ => false,
+            return;
         };
-        let reason = match fact.what {
-            _ if left_behind => "went into the background and was killed".to_owned(),
+
+        let inheritance = match fact.what {
+            What::DraggedAlong { .. } => Inheritance::Same,
+            What::StoppedByHand | What::ByApply { what: ByApply::Stopped } => Inheritance::Stopped,
+            What::StartedByHand | What::ByApply { what: ByApply::Started } => Inheritance::Started,
+            _ => Inheritance::Restarted,
+        };
+        self.get_or_insert(path).inheritance = Some((fact.incident, inheritance));
+        self.pass_failure_up(path, fact, &cause);
+        self.set_cause(path, Some(cause));
+    }
+
+    /// Returns the cause that a fact gives its child. A start or a requested exit has none of its own.
+    fn own_cause(&self, path: &str, fact: &Fact, known: &Circumstances<'_>) -> Option<Cause> {
+        let detail = || known.detail.map(str::to_owned);
+        let detail_or = |default: &str| known.detail.unwrap_or(default).to_owned();
+        let operator = || known.operator.cloned();
+
+        if let Some(dependency) = known.blamed {
+            return Some(Cause::DependencyDown { path: known.engine.path(dependency) });
+        }
+
+        Some(match fact.what {
             // The cause says more than the exit reason of a supervisor, which is always `shutdown`.
             What::Ended { asked: false, .. } | What::StartFailed { .. } | What::LimitExceeded { .. }
                 if self.gave_up(path).is_some() =>
             {
-                self.reason(path).unwrap_or_default().to_owned()
+                self.cause(path)?.clone()
             }
-            What::Ended { reason: Reason::NotReady, .. } => late(),
-            What::Ended { asked: false, .. } if error.is_some() => error.unwrap_or_default().to_owned(),
-            What::Ended { exit: Exit::Signal(number), asked: false, .. } => {
-                format!("killed by {}", signal(number))
-            }
-            What::Ended { exit: end, asked: false, .. } => exit(end),
-            What::StartFailed { why: FailedStart::Ended(end) } => {
-                crate::record::fact::exit_before_ready(end, error)
-            }
-            What::StartFailed { why: FailedStart::TooLate } => late(),
+            What::Ended { reason: Reason::NotReady, .. }
+            | What::StartFailed { why: FailedStart::TooLate } => Cause::NotReady { detail: detail() },
+            What::Ended { exit, asked: false, .. } => match detail() {
+                Some(detail) if known.is_out_of_memory => Cause::OutOfMemory { detail },
+                Some(detail) => Cause::Ended { detail },
+                None => Cause::of_exit(exit),
+            },
+            What::StartFailed { why: FailedStart::Ended(exit) } => Cause::of_early_exit(exit, known.detail),
             What::StartFailed { why: FailedStart::Error } => {
-                error.unwrap_or("could not be started").to_owned()
+                Cause::StartFailed { detail: detail_or("could not be started") }
             }
-            What::StartFailed { why: FailedStart::Child } => {
-                let cause = self.failure_below(path).map(|(_, cause)| cause.as_str());
-                format!("{GAVE_UP}{}", cause.unwrap_or("a child could not be started"))
-            }
-            What::Restart { count: 0, own_limit: false, .. } => by("restarted"),
-            // A requested stop or a start has no cause of its own, so it inherits the reason of an ancestor.
-            What::Ended { .. } | What::Starting => return self.inherit_reason(path, fact),
-            What::DraggedAlong { with } if fact.blamed_dependency().is_some() => {
-                format!("exited when {} went down", leaf(&engine.path(with)))
-            }
-            What::DraggedAlong { with } => format!("restarted with {}", leaf(&engine.path(with))),
-            What::ByApply { .. } => error.unwrap_or("by apply").to_owned(),
-            What::Sick => error.map_or("its health check failed".to_owned(), |why| format!("health: {why}")),
-            What::StoppedByHand => by("stopped"),
-            What::StartedByHand => by("started"),
+            What::StartFailed { why: FailedStart::Child } => match self.failure_below(path) {
+                Some((_, cause)) => cause.clone(),
+                None => gave_up_because("a child could not be started"),
+            },
+            What::Sick => Cause::Unhealthy { detail: detail() },
             What::LimitExceeded { .. } => {
-                let last = self
-                    .by_path
-                    .get(path)
-                    .and_then(|annotation| annotation.reason.as_deref())
-                    .unwrap_or("ended");
-                budget.map_or(last.to_owned(), |budget| {
-                    let period = span(Duration::from_secs(budget.period.into()));
-                    match budget.intensity {
-                        0 => format!("{last}, and the restart limit is 0"),
-                        allowed => format!("{last}, {} times in {period}", allowed.saturating_add(1)),
-                    }
-                })
+                let last =
+                    self.cause(path).cloned().unwrap_or_else(|| Cause::Ended { detail: "ended".to_owned() });
+                let Some(RestartBudget { intensity, period, .. }) = known.budget else { return Some(last) };
+
+                // Nothing but the failure is kept, so that causes cannot nest ever deeper.
+                Cause::LimitExceeded { intensity, period, last: Box::new(last.innermost().clone()) }
             }
+
+            What::DraggedAlong { with } => Cause::RestartedWith { path: known.engine.path(with) },
+            What::Restart { count: 0, own_limit: false, .. } => Cause::Restarted { operator: operator() },
+            What::ByApply { what: ByApply::Stopped } => Cause::Removed,
+            What::ByApply { .. } => Cause::Applied { detail: detail_or("by apply") },
+            What::StoppedByHand => Cause::Stopped { operator: operator(), saved: false },
+            What::StartedByHand => Cause::Started { operator: operator() },
+            _ => return None,
+        })
+    }
+
+    /// Begins, continues or ends the outage of `path`.
+    fn follow_outage(&mut self, path: &str, fact: &Fact, known: &Circumstances<'_>) {
+        let now = known.now;
+        let of = |path: &str| self.by_path.get(path)?.outage.as_deref().copied();
+
+        let outage = match fact.what {
+            _ if known.blamed.is_some() => None,
+            What::Ended { reason: Reason::NotReady, .. }
+            | What::StartFailed { why: FailedStart::TooLate } => {
+                // Only a longer timeout than the default says that a slow start is expected.
+                let waited = known.within.filter(|within| *within <= PROBLEM_AFTER).unwrap_or_default();
+                let began = Time(now.0.saturating_sub(waited.as_secs() * 1000));
+                Some(Outage::after_failure(of(path), began, now))
+            }
+            What::Ended { asked: false, .. }
+            | What::Ended { reason: Reason::Sick, .. }
+            | What::StartFailed { .. }
+            | What::Sick => Some(Outage::after_failure(of(path), now, now)),
+
+            What::Ready => of(path).map(|outage| outage.ready_at(now)),
+            What::Adopted => of(path).map(|outage| {
+                let up = known.engine.row(fact.path).filter(|row| row.state == State::Up);
+                up.map_or(outage, |row| outage.ready_at(row.since))
+            }),
+            What::Backoff { until, .. } | What::Parked { until: Some(until) } => {
+                of(path).map(|outage| outage.retried_at(until))
+            }
+            // A supervisor that gave up is retried together with its children.
+            What::Starting => of(path).filter(|own| {
+                own.expects_start(now) || ancestors(path).filter_map(of).any(|above| above.expects_start(now))
+            }),
+
+            // A child that was up when it was asked to stop is no longer failing.
+            What::Asked { .. } | What::Ended { .. } => of(path).filter(Outage::is_down),
+            What::Done
+            | What::Declined
+            | What::StoppedByHand
+            | What::StartedByHand
+            | What::ByApply { .. }
+            | What::Restart { count: 0, own_limit: false, .. } => None,
             _ => return,
         };
-        let below = match fact.what {
-            What::DraggedAlong { .. } => reason.clone(),
-            What::StoppedByHand | What::ByApply { what: ByApply::Stopped } => {
-                format!("stopped with {}", leaf(path))
+
+        let annotation =
+            if outage.is_some() { Some(self.get_or_insert(path)) } else { self.by_path.get_mut(path) };
+        match (annotation.map(|annotation| &mut annotation.outage), outage) {
+            (Some(Some(stored)), Some(outage)) if stored.since == outage.since => **stored = outage,
+            (None | Some(None), None) | (None, Some(_)) => {}
+            (Some(stored), outage) => {
+                *stored = outage.map(Box::new);
+                self.changed.push(path.into());
             }
-            What::StartedByHand | What::ByApply { what: ByApply::Started } => {
-                format!("started with {}", leaf(path))
-            }
-            _ => format!("restarted with {}", leaf(path)),
-        };
-        self.get_or_insert(path).inherited_reason = Some((fact.incident, below));
-        self.blame(path, fact, &reason);
-        self.set_reason(path, Some(reason));
+        }
     }
 
     /// Passes a failure of `path` up, so that a supervisor that gives up can name the service that caused it.
-    fn blame(&mut self, path: &str, fact: &Fact, reason: &str) {
+    fn pass_failure_up(&mut self, path: &str, fact: &Fact, cause: &Cause) {
         let gives_up = match fact.what {
             What::LimitExceeded { then, own_limit } => !(own_limit && then == spec::Exhausted::Park),
             What::Ended { .. } | What::StartFailed { .. } | What::Sick => false,
             _ => return,
         };
-        let cause = reason.strip_prefix(GAVE_UP).map_or_else(|| format!("{path}: {reason}"), str::to_owned);
-        for above in std::iter::successors(parent(path), |path| parent(path)) {
-            self.get_or_insert(above).failure_below = Some(Box::new((fact.incident, cause.clone())));
-        }
+        let cause = match cause {
+            Cause::GaveUp { .. } => cause.clone(),
+            _ => {
+                Cause::GaveUp { path: Some(path.to_owned()), essential: false, last: Box::new(cause.clone()) }
+            }
+        };
+
         if let Some(supervisor) = parent(path).filter(|_| gives_up) {
-            self.set_reason(supervisor, Some(format!("{GAVE_UP}{cause}")));
+            self.set_cause(supervisor, Some(cause.clone()));
+        }
+
+        let failure = Arc::new((fact.incident, cause));
+        for above in ancestors(path) {
+            self.get_or_insert(above).failure_below = Some(failure.clone());
         }
     }
 
-    /// Sets the reason of a root so that it shows whether its tree failed.
+    /// Sets the cause of a root so that it shows whether its tree failed.
     fn tree_ended(&mut self, path: &str, incident: Incident, how: TreeEnd) {
         let below = self.failure_below(path);
+
         let cause = match how {
-            TreeEnd::Stopped if self.gave_up(path).is_some() => return self.set_reason(path, None),
+            TreeEnd::Stopped if self.gave_up(path).is_some() => return self.set_cause(path, None),
             TreeEnd::Stopped | TreeEnd::Shutdown => return,
             TreeEnd::Essential(Exit::Code(0) | Exit::Reason(Reason::Normal)) => return,
             _ if self.gave_up(path).is_some() => return,
-            TreeEnd::Essential(end) => match below.filter(|(of, _)| *of == incident) {
-                Some((_, cause)) => format!("essential service {cause}"),
-                None => format!("an essential service failed: {}", exit(end)),
-            },
+            TreeEnd::Essential(exit) => {
+                let culprit = below.filter(|(of, _)| *of == incident).and_then(|(_, cause)| cause.culprit());
+                Cause::GaveUp {
+                    path: culprit.map(|(path, _)| path.to_owned()),
+                    essential: true,
+                    last: Box::new(culprit.map_or_else(|| Cause::of_exit(exit), |(_, last)| last.clone())),
+                }
+            }
             TreeEnd::GaveUp | TreeEnd::Failover | TreeEnd::Reboot => {
-                below.map_or("a service failed", |(_, cause)| cause).to_owned()
+                below.map_or_else(|| gave_up_because("a service failed"), |(_, cause)| cause.clone())
             }
         };
-        self.set_reason(path, Some(format!("{GAVE_UP}{cause}")));
+
+        self.set_cause(path, Some(cause));
     }
 
-    fn failure_below(&self, path: &str) -> Option<&(Incident, String)> {
+    fn failure_below(&self, path: &str) -> Option<&(Incident, Cause)> {
         self.by_path.get(path)?.failure_below.as_deref()
     }
 
     /// Returns the cause if `path` is a supervisor that gave up and has not been started since.
-    pub(super) fn gave_up(&self, path: &str) -> Option<&str> {
-        self.reason(path)?.strip_prefix(GAVE_UP)
+    pub(super) fn gave_up(&self, path: &str) -> Option<&Cause> {
+        self.cause(path).filter(|cause| matches!(cause, Cause::GaveUp { .. }))
     }
 
-    /// Gives a child that is started or stopped the reason of its nearest ancestor in the same incident.
-    /// Without one, a stop clears the reason, which came from an earlier incident.
-    fn inherit_reason(&mut self, path: &str, fact: &Fact) {
-        let of_now = |path: &str| {
-            let (incident, below) = self.by_path.get(path)?.inherited_reason.as_ref()?;
-            (*incident == fact.incident).then(|| below.clone())
+    /// Gives a child that is started or stopped the cause of its nearest ancestor in the same incident.
+    /// Without one, a stop clears the cause, which came from an earlier incident.
+    fn inherit_cause(&mut self, path: &str, fact: &Fact) {
+        let in_incident = |path: &str| {
+            let (incident, inheritance) = self.by_path.get(path)?.inheritance?;
+            (incident == fact.incident).then_some(inheritance)
         };
-        if of_now(path).is_some() || self.gave_up(path).is_some() {
+        if in_incident(path).is_some() || self.gave_up(path).is_some() {
             return;
         }
-        let above = std::iter::successors(parent(path), |path| parent(path)).find_map(of_now);
-        if above.is_some() || matches!(fact.what, What::Ended { .. }) {
-            self.get_or_insert(path).inherited_reason = above.clone().map(|below| (fact.incident, below));
-            self.set_reason(path, above);
+
+        let inherited = ancestors(path).find_map(|above| {
+            Some(match (in_incident(above)?, self.cause(above)) {
+                (Inheritance::Same, Some(cause)) if !cause.is_failure() => cause.clone(),
+                (Inheritance::Stopped, _) => Cause::StoppedWith { path: above.to_owned() },
+                (Inheritance::Started, _) => Cause::StartedWith { path: above.to_owned() },
+                (Inheritance::Restarted | Inheritance::Same, _) => {
+                    Cause::RestartedWith { path: above.to_owned() }
+                }
+            })
+        });
+
+        if inherited.is_some() || matches!(fact.what, What::Ended { .. }) {
+            self.get_or_insert(path).inheritance =
+                inherited.is_some().then_some((fact.incident, Inheritance::Same));
+            self.set_cause(path, inherited);
         }
     }
 
@@ -222,10 +333,10 @@ impl Annotations {
         self.get_or_insert(path).daemonized = true;
     }
 
-    fn set_reason(&mut self, path: &str, reason: Option<String>) {
+    fn set_cause(&mut self, path: &str, cause: Option<Cause>) {
         let annotation = self.get_or_insert(path);
-        if annotation.reason != reason {
-            annotation.reason = reason;
+        if annotation.cause.as_deref() != cause.as_ref() {
+            annotation.cause = cause.map(Box::new);
             self.changed.push(path.into());
         }
     }
@@ -250,7 +361,9 @@ impl Annotations {
             let annotation = self.by_path.get(&path)?;
             Some(SavedAnnotation {
                 path: path.into(),
-                reason: annotation.reason.clone(),
+                reason: annotation.cause.as_deref().map(Cause::to_string),
+                cause: annotation.cause.clone(),
+                failing_since: annotation.outage.as_ref().map(|outage| outage.since.0),
                 hand: annotation.operator.clone(),
             })
         };
@@ -259,14 +372,18 @@ impl Annotations {
 
     /// Restores an annotation from the state log.
     pub(super) fn restore(&mut self, annotation: SavedAnnotation) {
-        let SavedAnnotation { path, reason, hand } = annotation;
+        let SavedAnnotation { path, reason, cause, failing_since, hand } = annotation;
+        let cause = cause.filter(|cause| *cause.innermost() != Cause::Unknown);
+
         let restored = self.get_or_insert(&path);
-        (restored.reason, restored.operator) = (reason, hand);
+        restored.cause = cause.or_else(|| Some(Box::new(older::cause(&path, &reason?))));
+        restored.outage = failing_since.map(|since| Box::new(Outage::new(Time(since))));
+        restored.operator = hand;
     }
 
-    /// Returns the short description of a path's last change.
-    pub(super) fn reason(&self, path: &str) -> Option<&str> {
-        self.by_path.get(path)?.reason.as_deref()
+    /// Returns the cause of a path's last change.
+    pub(super) fn cause(&self, path: &str) -> Option<&Cause> {
+        self.by_path.get(path)?.cause.as_deref()
     }
 
     /// Returns and clears the backoff delay that preceded the current start.

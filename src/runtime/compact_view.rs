@@ -8,12 +8,13 @@ use std::collections::HashSet;
 use std::num::NonZero;
 use std::sync::{Arc, Mutex, Weak};
 
-use woodward_engine::Exit;
+use woodward_engine::{Exit, Time};
 
 use super::path_index::{PathIndex, Paths};
 use super::view::{Kind, Limit, Row, State, View};
 use crate::record::condition::{self, Count, Input};
 use crate::record::format::{exit, is_within, parent, rfc3339};
+use crate::record::state::ChildState;
 use crate::util::sync::Locked;
 
 /// The number of rows in each chunk except the last.
@@ -21,9 +22,9 @@ pub(super) const ROWS_PER_CHUNK: usize = 64;
 
 /// One published version of the view.
 #[derive(Default)]
-pub(super) struct CompactView {
+pub(crate) struct CompactView {
     /// The same as [`View::version`].
-    pub(super) version: u64,
+    pub(crate) version: u64,
     pub(super) started: Arc<str>,
     /// The rows, in chunks, so that a change copies only one chunk.
     pub(super) chunks: Vec<Arc<Vec<CompactRow>>>,
@@ -36,7 +37,7 @@ pub(super) struct CompactView {
 #[derive(Clone)]
 pub(super) enum CompactRow {
     Plain(PlainRow),
-    Full(Arc<Row>),
+    Full(Arc<ChildState>),
 }
 
 /// A row whose other fields all have their default values.
@@ -45,12 +46,33 @@ pub(super) struct PlainRow {
     pub(super) path: Arc<str>,
     /// The time of the last state change, in milliseconds since the Unix epoch.
     pub(super) since: u64,
+    /// The same time on the monotonic clock.
+    pub(super) entered: PackedTime,
     pub(super) generation: u64,
     pub(super) pid: Option<NonZero<i32>>,
     pub(super) restarts: u32,
     pub(super) exit: Option<Exit>,
     pub(super) kind: Kind,
     pub(super) state: State,
+}
+
+/// A monotonic time in the six bytes that a [`PlainRow`] has to spare. They last for 8900 years.
+#[derive(Clone, Copy)]
+pub(super) struct PackedTime([u8; 6]);
+
+impl From<Time> for PackedTime {
+    fn from(time: Time) -> PackedTime {
+        let [low @ .., _, _] = time.0.to_le_bytes();
+        PackedTime(low)
+    }
+}
+
+impl From<PackedTime> for Time {
+    fn from(packed: PackedTime) -> Time {
+        let mut bytes = [0; 8];
+        bytes[..6].copy_from_slice(&packed.0);
+        Time(u64::from_le_bytes(bytes))
+    }
 }
 
 impl CompactView {
@@ -77,13 +99,26 @@ impl CompactView {
     }
 
     /// Yields the full rows one at a time, which avoids allocating megabytes for ten thousand services.
-    pub(super) fn rows(&self) -> impl Iterator<Item = Cow<'_, Row>> {
+    pub(crate) fn rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::expand)
     }
 
     /// Returns the row with this path.
-    pub(super) fn row(&self, path: &str) -> Option<Cow<'_, Row>> {
+    pub(crate) fn row(&self, path: &str) -> Option<Cow<'_, ChildState>> {
         self.paths().position(path).map(|at| self.at(at).expand())
+    }
+
+    /// Yields the rows at and below `top`, in start order.
+    pub(crate) fn within<'a>(&'a self, top: &str) -> impl Iterator<Item = Cow<'a, ChildState>> + use<'a> {
+        self.paths().within(top).into_iter().map(|at| self.at(at).expand())
+    }
+
+    /// Like [`CompactView::rows`], without the services that are simply up.
+    #[cfg(feature = "full")]
+    pub(super) fn notable_rows(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
+        let is_notable = |row: &&CompactRow| !matches!(row, CompactRow::Plain(row) if row.state == State::Up);
+
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).filter(is_notable).map(CompactRow::expand)
     }
 
     /// Returns the path that equals `end`, or else all paths whose last components are `end`.
@@ -181,17 +216,36 @@ impl CompactRow {
         }
     }
 
-    fn expand(&self) -> Cow<'_, Row> {
+    fn expand(&self) -> Cow<'_, ChildState> {
         match self {
-            CompactRow::Plain(row) => Cow::Owned(row.to_row()),
+            CompactRow::Plain(row) => {
+                Cow::Owned(ChildState { entered: Some(row.entered.into()), ..ChildState::new(row.to_row()) })
+            }
             CompactRow::Full(row) => Cow::Borrowed(row),
         }
     }
 
-    pub(super) fn to_row(&self) -> Arc<Row> {
+    /// Changes the record, which is in its full form afterwards.
+    pub(super) fn change(&mut self, change: impl FnOnce(&mut ChildState)) {
+        if let CompactRow::Plain(_) = self {
+            *self = CompactRow::Full(Arc::new(self.expand().into_owned()));
+        }
+        if let CompactRow::Full(child) = self {
+            change(Arc::make_mut(child));
+        }
+    }
+
+    /// See [`ChildState::complete_text`].
+    pub(super) fn complete_text(&mut self) {
+        if let CompactRow::Full(child) = self {
+            Arc::make_mut(child).complete_text();
+        }
+    }
+
+    fn to_row(&self) -> Arc<Row> {
         match self {
             CompactRow::Plain(row) => Arc::new(row.to_row()),
-            CompactRow::Full(row) => row.clone(),
+            CompactRow::Full(child) => Arc::new(child.row.clone()),
         }
     }
 }
@@ -226,20 +280,31 @@ impl PlainRow {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::state::{Moment, older};
 
     fn plain(path: &str, state: State) -> PlainRow {
         let (pid, kind) = (NonZero::new(7), Kind::Service);
-        PlainRow { path: path.into(), since: 1000, generation: 3, pid, restarts: 0, exit: None, kind, state }
+        PlainRow {
+            path: path.into(),
+            since: 1000,
+            entered: Time(7).into(),
+            generation: 3,
+            pid,
+            restarts: 0,
+            exit: None,
+            kind,
+            state,
+        }
     }
 
     fn kept() -> CompactView {
         let supervisor = Row { kind: Kind::Supervisor, ..plain("t", State::Up).to_row() };
         let by_hand = Row { manual: true, ..plain("t/c", State::Stopped).to_row() };
         let rows = [
-            CompactRow::Full(Arc::new(supervisor)),
+            CompactRow::Full(Arc::new(older::read(supervisor))),
             CompactRow::Plain(plain("t/a", State::Up)),
             CompactRow::Plain(PlainRow { exit: Some(Exit::Signal(15)), ..plain("t/b", State::Stopped) }),
-            CompactRow::Full(Arc::new(by_hand)),
+            CompactRow::Full(Arc::new(older::read(by_hand))),
         ];
         view_of(rows.into())
     }
@@ -273,18 +338,18 @@ mod tests {
                 let other = |at: usize| PATHS.get(at).map(|path| (*path).to_owned());
                 let is_supervisor = ["t", "t/g", "t/g/h"].contains(&path);
                 let reasons = ["shutdown", "stopped by ana", "gave up: t/a: exit 1", "exit 1, 4 times in 10m"];
-                CompactRow::Full(Arc::new(Row {
+                CompactRow::Full(Arc::new(older::read(Row {
                     kind: if is_supervisor { Kind::Supervisor } else { Kind::Service },
                     reason: reasons.get(reason).map(|text| (*text).to_owned()),
                     waits_for: other(waits_for).filter(|other| parent(other) == parent(path)),
                     health: Some(Health { waits_for: other(checks_wait_for), ..Health::default() }.into()),
                     ..plain(path, state).to_row()
-                }))
+                })))
             };
             let view = view_of(PATHS.into_iter().zip(choices).map(row).collect());
-            let expected = Conditions::compute(view.rows(), 0);
+            let expected = Conditions::compute(view.rows(), Moment::at_wall(90_000));
             for top in PATHS {
-                let found = Conditions::compute(view.select(view.around(top)).rows(), 0);
+                let found = Conditions::compute(view.select(view.around(top)).rows(), Moment::at_wall(90_000));
                 for row in view.rows().filter(|row| is_within(&row.path, top)) {
                     proptest::prop_assert_eq!(found.get(&row), expected.get(&row), "{} around {}", row.path, top);
                 }
@@ -293,10 +358,16 @@ mod tests {
     }
 
     #[test]
+    fn a_plain_row_keeps_its_monotonic_time_in_56_bytes() {
+        assert!(size_of::<CompactRow>() <= 56);
+        assert_eq!(kept().row("t/a").unwrap().entered, Some(Time(7)));
+    }
+
+    #[test]
     fn compact_rows_expand_to_full_rows() {
         let kept = kept();
         let view = kept.view();
-        assert!(view.rows().eq(kept.rows().map(Cow::into_owned).collect::<Vec<_>>().iter()));
+        assert!(view.rows().eq(kept.rows().map(|child| child.row.clone()).collect::<Vec<_>>().iter()));
         assert_eq!((view.version, view.started.as_str(), view.rows().count()), (5, "then", 4));
         let row = view.row("t/b").expect("it is there");
         assert_eq!((row.since.as_str(), row.pid), ("1970-01-01T00:00:01.000Z", Some(7)));

@@ -4,13 +4,14 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::Handle;
 use super::runbooks::is_pool;
 use super::running_plan::{RunningPlan, WorkerRef};
 use super::view::{Kind, View};
+use super::{CompactView, Handle};
 use crate::plan::Plan;
 use crate::record::condition::{Encoding, ExternalStatus, Externals, json_array};
 use crate::record::format::{is_within, parent};
+use crate::record::state::ChildState;
 use crate::record::why::Why;
 
 impl Handle {
@@ -23,6 +24,45 @@ impl Handle {
     pub(crate) fn view_around(&self, top: &str) -> Arc<View> {
         let view = self.view.load();
         self.corrected(view.select(view.around(top)).view())
+    }
+
+    /// Returns the typed records of all children. Their wall-clock times can lag briefly when the clock is set.
+    pub(crate) fn states(&self) -> Arc<CompactView> {
+        self.view.load_full()
+    }
+
+    /// Like [`Handle::view_around`], with typed records.
+    pub(crate) fn states_around(&self, top: &str) -> Vec<ChildState> {
+        let view = self.view.load();
+        if top.is_empty() {
+            self.corrected_states(&view)
+        } else {
+            self.corrected_states(&view.select(view.around(top)))
+        }
+    }
+
+    /// Returns the records of a view, with their times corrected as in [`Handle::view`].
+    fn corrected_states(&self, view: &CompactView) -> Vec<ChildState> {
+        let mut children: Vec<ChildState> = view.rows().map(Cow::into_owned).collect();
+
+        if let Some(by) = self.clock_jump() {
+            self.inbox.request_turn();
+            children.iter_mut().for_each(|child| child.row.set_forward(by));
+        }
+
+        children
+    }
+
+    /// Returns whether a problem can begin or end without a new view being published.
+    #[cfg(feature = "full")]
+    pub(crate) fn needs_survey(&self) -> bool {
+        use super::view::State;
+        use crate::record::state::Wanted;
+
+        self.view.load().notable_rows().any(|child| {
+            child.health.is_some()
+                || child.wanted != Wanted::Down && !matches!(child.state, State::Up | State::Done)
+        })
     }
 
     /// Returns the rows, and then the planned workers, whose path equals `end` or ends with these components.
@@ -75,8 +115,8 @@ impl Handle {
         let dropped = self.record.dropped_within(top);
         let dropped = |path: &str| dropped.get(path).copied().unwrap_or(0);
         if self.clock_jump().is_some() {
-            let view = self.corrected(view.view());
-            return json_array(|| view.rows().map(Cow::Borrowed), top, &externals, dropped, encoding);
+            let children = self.corrected_states(&view);
+            return json_array(|| children.iter().map(Cow::Borrowed), top, &externals, dropped, encoding);
         }
         json_array(|| view.rows(), top, &externals, dropped, encoding)
     }

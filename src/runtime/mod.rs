@@ -9,6 +9,7 @@
 //! | `health` | Schedules health checks, and tells an unhealthy service from a starved one. |
 //! | `busy` | Defers planned operations while a service is busy. |
 //! | `publish`, `rows`, `compact_view` | Build the view that `status` reads without contacting the dispatcher. |
+//! | `annotations`, `outage` | Derive the cause of each child's state, and how long it has been failing. |
 //! | `lookup`, `path_index` | Answer queries about one path without visiting the rest of its tree. |
 //! | `table`, `running_plan` | Map the engine's keys to plans, and store those plans compactly. |
 //! | [`task`], `branch` | Run async tasks as children, and add children at run time. |
@@ -48,6 +49,7 @@ mod inbox;
 pub(crate) mod jobs;
 mod lookup;
 mod operator;
+mod outage;
 #[cfg(feature = "full")]
 pub(crate) mod own_unit;
 mod path_index;
@@ -90,7 +92,7 @@ use crate::record::Record;
 pub use crate::record::{Who, view};
 use applied::Applied;
 use branch::Branch;
-use compact_view::CompactView;
+pub(crate) use compact_view::CompactView;
 #[doc(hidden)]
 pub use compat::*;
 pub(crate) use console::{AttachMode, Attachment, ConsoleEvent, ShownOutput};
@@ -255,7 +257,10 @@ impl Handle {
     /// Returns the current conditions of all trees.
     #[cfg(feature = "full")]
     pub(crate) fn conditions(&self) -> crate::record::condition::Conditions {
-        crate::record::condition::Conditions::compute(self.view.load().rows(), clock::wall())
+        crate::record::condition::Conditions::compute(
+            self.view.load().rows(),
+            crate::record::state::Moment::now(),
+        )
     }
 
     /// Returns the current faults and the conditions of the `wanted` paths, or `None` before the first view.
@@ -271,7 +276,7 @@ impl Handle {
         let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
         let mut paths = Vec::new();
         let rows = view.rows().inspect(|row| paths.extend(wanted(&row.path).then(|| row.path.clone())));
-        let (conditions, faults) = Conditions::with_faults(rows, clock::wall());
+        let (conditions, faults) = Conditions::with_faults(rows, crate::record::state::Moment::now());
         let with_condition = |path: String| {
             let condition = conditions.at(&path).map_or(Condition::Healthy, |verdict| verdict.condition);
             (path, condition)

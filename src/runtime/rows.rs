@@ -1,10 +1,10 @@
-//! Builds the rows of the view from the engine's rows, the plan and the [`Annotations`].
+//! Builds the records of the view from the engine's rows, the plan and the [`Annotations`].
 
 use std::num::NonZero;
 use std::sync::Arc;
 
 use woodward_engine::view::{self, Hold};
-use woodward_engine::{Engine, Exit, Reason, Time, spec};
+use woodward_engine::{Engine, Exit, Reason, spec};
 
 use super::Who;
 use super::annotations::{Annotation, Annotations};
@@ -12,10 +12,9 @@ use super::compact_view::{CompactRow, PlainRow};
 use super::readiness::with_last_result;
 use super::table::WorkerTable;
 use super::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
-use crate::os::clock;
-use crate::record::condition::{NORMAL_EXIT, STOPPED_BY};
 use crate::record::fact::{probe, strategy};
 use crate::record::format::{exit, rfc3339};
+use crate::record::state::{Cause, ChildState, Moment, Wanted};
 
 /// The details of a running generation that the engine does not know.
 #[derive(Default)]
@@ -25,6 +24,8 @@ pub(super) struct RuntimeDetails {
     pub(super) health: Option<HealthRecord>,
     /// The number of output lines that were dropped.
     pub(super) dropped: u64,
+    /// Why the provider or device of an external child cannot be observed.
+    pub(super) unobserved: Option<Box<str>>,
     /// Why the last attempt of the readiness probe failed.
     pub(super) probe_failure: Option<String>,
 }
@@ -78,22 +79,28 @@ impl Annotations {
             view::State::Waiting => row.waits_for.map(|id| engine.path(id)),
             _ => None,
         };
-        let (moment, after) = (ClockPair::now(), table.after(&path));
+        let moment = Moment::now();
+        let after = table.after(&path);
+        let is_listening =
+            state == State::Up && running.pid.is_none() && worker.is_some_and(|it| it.plan.lazy);
+
         if let Some(worker) = worker
             && row.hold.is_none()
             && row.next.is_none()
             && !row.manual
+            && !is_listening
             && !row.stopped_by_hand
             && waits_for.is_none()
             && budget.is_none()
             && after.is_empty()
-            && annotation.is_none_or(|annotation| annotation.reason.is_none())
+            && annotation.is_none_or(|annotation| annotation.cause.is_none())
             && running.fits_plain_row()
         {
             let planned = &worker.plan.path;
             return CompactRow::Plain(PlainRow {
                 path: if **planned == *path { planned.clone() } else { path.into() },
-                since: moment.wall(row.since),
+                since: moment.to_wall(row.since),
+                entered: row.since.into(),
                 generation: row.generation.0,
                 pid: running.pid.and_then(NonZero::new),
                 restarts: row.restarts,
@@ -104,10 +111,43 @@ impl Annotations {
         }
         let held = row
             .hold
-            .map(|hold| held(hold, annotation.and_then(|annotation| annotation.operator.as_ref()), &moment));
-        // While an external child is up, where its provider runs matters more than why it last went down.
-        let reason =
-            shown_reason(row, state, annotation).filter(|_| external.is_none() || state != State::Up);
+            .map(|hold| held(hold, annotation.and_then(|annotation| annotation.operator.as_ref()), moment));
+        let change = last_change(row, state, annotation);
+        let is_success = state == State::Stopped
+            && table.has_completed(row)
+            && matches!(change, Some(Cause::Exited { .. } | Cause::Killed { .. } | Cause::Ended { .. }));
+        let wanted =
+            if row.manual || is_stopped_by_operator(row, state) || matches!(change, Some(Cause::Removed)) {
+                Wanted::Down
+            } else if is_success {
+                Wanted::Completed
+            } else if is_listening {
+                Wanted::Idle
+            } else {
+                Wanted::usual(kind, state)
+            };
+
+        let reason = match &change {
+            // While an external child is up, where its provider runs matters more than why it last went down.
+            _ if external.is_some() && state == State::Up => None,
+            Some(cause) if is_success && row.exit != Some(Exit::Code(0)) => {
+                Some(format!("{cause} (a normal exit)"))
+            }
+            change => change.as_ref().map(Cause::to_string),
+        };
+        let obstacle = match (state, external.map(|external| &external.device)) {
+            (State::Waiting, _) => waits_for.clone().map(|path| Cause::WaitingFor { path }),
+            (State::Starting, Some(Some(device))) => {
+                running.probe_failure.map(|_| Cause::DeviceMissing { device: hide(&path, device) })
+            }
+            (State::Starting, Some(None)) => Some(Cause::ExternalDown),
+            (State::Up, Some(_)) => {
+                running.unobserved.map(|why| Cause::ExternalUnknown { detail: why.into() })
+            }
+            _ => None,
+        };
+        let cause = obstacle.or(change).or(row.manual.then_some(Cause::Manual));
+
         let whole = Row {
             after: after.to_vec(),
             path,
@@ -116,10 +156,10 @@ impl Annotations {
             pid: running.pid,
             generation: row.generation.0,
             restarts: row.restarts,
-            since: moment.to_rfc3339(row.since),
+            since: rfc3339(moment.to_wall(row.since)),
             reason,
             held,
-            next: row.next.map(|at| moment.to_rfc3339(at)),
+            next: row.next.map(|at| rfc3339(moment.to_wall(at))),
             exit: row.exit.map(exit),
             strategy: budget.and_then(|budget| budget.strategy).map(|s| strategy(s).to_owned()),
             order: budget.filter(|budget| budget.by_dependencies).map(|_| "dependencies".to_owned()),
@@ -135,31 +175,35 @@ impl Annotations {
             manual: row.manual,
             health: running.health,
         };
-        CompactRow::Full(Arc::new(whole))
+
+        CompactRow::Full(Arc::new(ChildState {
+            wanted,
+            cause: cause.map(Box::new),
+            entered: Some(row.since),
+            is_temporary: worker.is_some_and(|worker| worker.restart == spec::Restart::Temporary),
+            failing_since: annotation.and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
+            ..ChildState::new(whole)
+        }))
     }
 }
 
-/// Returns the reason of a row. For a child that is down, the reason must distinguish a requested stop or a
-/// success from a failure, because the condition is computed from it.
-fn shown_reason(row: &view::Row, state: State, annotation: Option<&Annotation>) -> Option<String> {
-    let reason = annotation.and_then(|annotation| annotation.reason.clone());
-    let is_down = matches!(state, State::Stopping | State::Stopped) && !row.manual;
-    if is_down && row.stopped_by_hand && !reason.as_ref().is_some_and(|text| text.starts_with(STOPPED_BY)) {
-        let who = annotation.and_then(|annotation| annotation.operator.as_ref());
-        return Some(format!("{STOPPED_BY}{}", who.map_or("an operator".to_owned(), Who::to_string)));
+fn is_stopped_by_operator(row: &view::Row, state: State) -> bool {
+    matches!(state, State::Stopping | State::Stopped) && row.stopped_by_hand && !row.manual
+}
+
+/// Returns the cause of a child's last change. A requested stop takes precedence over a failure.
+fn last_change(row: &view::Row, state: State, annotation: Option<&Annotation>) -> Option<Cause> {
+    match annotation.and_then(|annotation| annotation.cause.as_deref()) {
+        Some(stop @ Cause::Stopped { .. }) => Some(stop.clone()),
+        _ if is_stopped_by_operator(row, state) => {
+            let operator = annotation.and_then(|annotation| annotation.operator.clone());
+            Some(Cause::Stopped { operator, saved: false })
+        }
+        Some(Cause::RestartedWith { path }) if state == State::Parked => {
+            Some(Cause::DroppedWith { path: path.clone() })
+        }
+        cause => cause.cloned(),
     }
-    // A temporary service goes down with its restart group, but does not come back with it.
-    if let (State::Parked, Some(sibling)) =
-        (state, reason.as_ref().and_then(|text| text.strip_prefix("restarted with ")))
-    {
-        return Some(format!("stopped with its sibling {sibling} and not restarted"));
-    }
-    let is_declared_success = state == State::Stopped
-        && row.key.is_some()
-        && !row.stopped_by_hand
-        && row.reason == Some(Reason::Normal)
-        && row.exit != Some(Exit::Code(0));
-    reason.map(|reason| if is_declared_success { reason + NORMAL_EXIT } else { reason })
 }
 
 /// Returns whether a task has returned successfully without being stopped or held.
@@ -167,30 +211,9 @@ fn has_completed(row: &view::Row) -> bool {
     row.reason == Some(Reason::Normal) && row.hold.is_none() && !row.stopped_by_hand
 }
 
-fn held(hold: Hold, hand: Option<&Who>, moment: &ClockPair) -> Held {
+fn held(hold: Hold, hand: Option<&Who>, moment: Moment) -> Held {
     let who = hand.cloned().unwrap_or_default();
-    Held { by: who.by, text: who.text, until: hold.until.map(|at| moment.to_rfc3339(at)) }
-}
-
-/// One instant on both the monotonic clock and the wall clock, for converting between them.
-struct ClockPair {
-    now: Time,
-    wall: u64,
-}
-
-impl ClockPair {
-    fn now() -> ClockPair {
-        ClockPair { now: clock::now(), wall: clock::wall() }
-    }
-
-    /// Converts a monotonic time to milliseconds since the Unix epoch.
-    fn wall(&self, at: Time) -> u64 {
-        (self.wall + at.0).saturating_sub(self.now.0)
-    }
-
-    fn to_rfc3339(&self, at: Time) -> String {
-        rfc3339(self.wall(at))
-    }
+    Held { by: who.by, text: who.text, until: hold.until.map(|at| rfc3339(moment.to_wall(at))) }
 }
 
 fn exhausted(then: spec::Exhausted) -> Exhausted {

@@ -79,7 +79,7 @@ pub(super) struct WorkerPolicy {
     pub(super) within: Option<Duration>,
     /// How long the worker must stay ready before it counts as up.
     pub(super) settle: Duration,
-    restart: spec::Restart,
+    pub(super) restart: spec::Restart,
 }
 
 impl Default for WorkerPolicy {

@@ -4,7 +4,7 @@ use super::page;
 use super::style::{Style, blanks, wrap};
 use crate::control::message::{Run, Shown};
 use crate::record::Line;
-use crate::record::condition::{Condition, Status, Verdict};
+use crate::record::condition::{Condition, Status};
 use crate::record::format::{self, leaf};
 use crate::runtime::view::{Kind, Row, State};
 use crate::util::values::durations::compact;
@@ -27,8 +27,13 @@ pub struct RenderContext {
 const VALUE_COLUMN: usize = 14;
 
 /// Formats the details of a child. `subtree` is the status page of a supervisor, and is empty for a service.
-pub fn format_detail(shown: &Shown, verdict: &Verdict, subtree: &str, looks: RenderContext) -> String {
-    let Some(row) = shown.rows.first() else {
+pub fn format_detail(
+    shown: &Shown,
+    status: Option<Status<'_>>,
+    subtree: &str,
+    looks: RenderContext,
+) -> String {
+    let Some(Status { row, verdict }) = status else {
         return format!("{}: not present; a temporary service is removed once it has finished\n", shown.path);
     };
     let mut out = if subtree.is_empty() {
@@ -245,7 +250,10 @@ mod tests {
     #[test]
     fn the_details_show_state_settings_runs_and_output() {
         let looks = RenderContext { columns: WIDTH, now: NOW, zone: |_| 0, style: Style::plain(true) };
-        insta::assert_snapshot!(format_detail(&manager_details(), &Verdict::new(Condition::Starting, "It is starting."), "", looks), @r#"
+        let shown = manager_details();
+        let row = &crate::record::state::older::read(shown.rows[0].clone());
+        let verdict = &crate::record::condition::Verdict::new(Condition::Starting, "It is starting.");
+        insta::assert_snapshot!(format_detail(&shown, Some(Status { row, verdict }), "", looks), @r#"
     ~ acs/manager: starting, 2 of 50s: "Manager Application initialized"; for 2s
 
       condition   starting: it is starting

@@ -15,10 +15,11 @@ use tokio::time::Instant;
 use super::history::Histories;
 use crate::control::offline::LastKnown;
 use crate::os::clock;
-use crate::record::condition::{self, Condition, GAVE_UP, Report};
+use crate::record::condition::{self, Condition, Report};
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, rfc3339};
 use crate::record::kinds::FactKind;
+use crate::record::state::ChildState;
 use crate::record::view::{Kind, Row, State, blank};
 use crate::util::sync::Locked;
 
@@ -41,7 +42,7 @@ struct Memory {
 #[derive(Default)]
 struct Tree {
     /// The tree's rows when a page last showed them. It is empty if no page has been open.
-    rows: Vec<Row>,
+    rows: Vec<ChildState>,
     /// The tree's `tree_ended` event, unless it has been started since.
     end: Option<FactLine>,
 }
@@ -72,7 +73,8 @@ impl AbsentTrees {
     pub(super) fn note_rows(&self, report: &Report) {
         let mut memory = self.memory();
         for (id, tree) in &mut memory.trees {
-            let rows: Vec<Row> = report.rows.iter().filter(|row| is_within(&row.path, id)).cloned().collect();
+            let rows: Vec<ChildState> =
+                report.rows.iter().filter(|row| is_within(&row.path, id)).cloned().collect();
             if !rows.is_empty() {
                 tree.rows = rows;
             }
@@ -139,14 +141,15 @@ impl Tree {
         let now = clock::wall();
         let mut rows = self.rows.clone();
         if rows.is_empty() {
-            rows.push(Row { kind: Kind::Supervisor, since: rfc3339(now), ..blank(id) });
+            rows.push(ChildState::new(Row { kind: Kind::Supervisor, since: rfc3339(now), ..blank(id) }));
         }
-        let Some(end) = &self.end else { return Report::assess(rows, now).into_unknown() };
+        let Some(end) = &self.end else { return Report::of(rows, now).into_unknown() };
         for row in rows.iter_mut().filter(|row| !matches!(row.state, State::Stopped | State::Parked)) {
             (row.state, row.since) = (State::Stopped, rfc3339(end.at));
-            (row.pid, row.next, row.reason, row.health) = (None, None, None, None);
+            (row.pid, row.next, row.health) = (None, None, None);
+            *row = ChildState::new(Row { reason: None, ..row.row.clone() });
         }
-        rows[0].reason = condition::tree_failure_cause(end).map(|cause| format!("{GAVE_UP}{cause}"));
-        Report::assess(rows, now)
+        rows[0].set_cause(condition::tree_failure(end));
+        Report::of(rows, now)
     }
 }

@@ -9,11 +9,10 @@ use super::logs::paths::{ResolvedScope, Scope};
 use crate::cli::control::selection::is_pattern;
 use crate::cli::deploy::cluster;
 use crate::control::client::{Client, Endpoint};
-use crate::control::message::Shown;
 use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
 use crate::control::target::{self, Target};
 use crate::os::clock;
-use crate::record::condition::{Condition, Report, Verdict};
+use crate::record::condition::{Condition, Report};
 use crate::record::format::{parent, printable};
 use crate::ui::detail;
 use crate::ui::page::{Page, clause, columns, page};
@@ -256,7 +255,7 @@ fn details(
     path: &str,
     report: &Report,
 ) -> Result<String, Failure> {
-    let shown = Shown { rows: report.rows.clone(), ..client.show_briefly(endpoint, path)? };
+    let shown = client.show_briefly(endpoint, path)?;
     let looks = detail::RenderContext {
         now: clock::wall(),
         zone: clock::zone,
@@ -267,12 +266,11 @@ fn details(
         0 | 1 => String::new(),
         _ => draw(args, endpoint, report, client.endpoints().len() > 1),
     };
-    let verdict = report.iter().next().map_or_else(Verdict::unknown, |top| top.verdict.clone());
     let away = cluster::locate_remote(client, endpoint, path);
     let away = away.map_or(String::new(), |(_, line)| wrap_hanging(&line).join("\n") + "\n\n");
     let revision = super::revisions::in_effect(client, endpoint, Some(path));
     let warnings = storage_warnings(client, endpoint).map_or(String::new(), |text| format!("\n{text}"));
-    Ok(away + &detail::format_detail(&shown, &verdict, &subtree, looks) + &revision + &warnings)
+    Ok(away + &detail::format_detail(&shown, report.iter().next(), &subtree, looks) + &revision + &warnings)
 }
 
 /// Returns a line for each runbook of the failed and degraded services. A link that several of them share is shown once.

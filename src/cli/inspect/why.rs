@@ -1,6 +1,5 @@
 //! `woodward why`: explains the state of a service from its latest incident.
 
-use std::borrow::Cow;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -9,10 +8,11 @@ use crate::control::client::{Client, Endpoint, encode};
 use crate::control::offline;
 use crate::control::target::{Target, query_each, warn_if_silent};
 use crate::os::clock;
-use crate::record::condition::{Condition, Conditions};
+use crate::record::condition::{Condition, Report};
 use crate::record::fact::FactLine;
 use crate::record::format;
 use crate::record::kinds::FactKind;
+use crate::record::state::ChildState;
 use crate::record::steady::steady;
 use crate::record::why::{Known, Why, explain};
 use crate::runtime::view::{Kind, Row, State};
@@ -126,9 +126,9 @@ fn most_urgent_path(client: &Client) -> Result<(&Endpoint, String), Failure> {
     const MISSING: &str = "that daemon's trees were not checked and may have more urgent problems";
     warn_if_silent(client, MISSING);
     let responses = query_each(client.endpoints(), MISSING, |endpoint| {
-        let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
+        let report = client.status(endpoint, "")?;
         let facts: Vec<FactLine> = client.get(endpoint, "/v1/events?n=2000")?;
-        Ok(choose_subject(&rows, &steady(facts)).map(|subject| (endpoint, subject)))
+        Ok(choose_subject(&report, &steady(facts)).map(|subject| (endpoint, subject)))
     })?;
     // Prefer the most urgent problem, then the most recent event, then the first daemon.
     let rank = |(_, subject): &(&Endpoint, Subject)| (subject.urgency, subject.at);
@@ -149,8 +149,8 @@ struct Subject {
 
 /// Chooses the child to explain. In order of preference, this is the most urgent problem, the latest failure,
 /// restart or manual stop, or the tree itself.
-fn choose_subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
-    let conditions = Conditions::compute(rows.iter().map(Cow::Borrowed), clock::wall());
+fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
+    let Report { rows, conditions, .. } = report;
     let urgent = |row: &Row| match (conditions.get(row).condition, row.state) {
         // The cause is the service, not the running supervisor above it or the sibling that waits for it.
         (_, State::Up | State::Starting) if row.kind == Kind::Supervisor => 0,
@@ -161,7 +161,7 @@ fn choose_subject(rows: &[Row], facts: &[FactLine]) -> Option<Subject> {
         (Condition::Degraded, _) => 2,
         _ => 0,
     };
-    let needs = |row: &Row| Subject {
+    let needs = |row: &ChildState| Subject {
         urgency: urgent(row),
         at: format::from_rfc3339(&row.since).unwrap_or(0),
         path: row.path.clone(),
@@ -253,8 +253,12 @@ fn explain_from_history(
         // Choose among the trees that ran most recently.
         None => {
             let latest = known.iter().filter(|last| last.last_seen == seen);
-            let all =
-                latest.filter_map(|last| Some((last, choose_subject(&last.rows, last.last_run_events())?)));
+            let all = latest.filter_map(|last| {
+                Some((
+                    last,
+                    choose_subject(&Report::of(last.rows.clone(), clock::wall()), last.last_run_events())?,
+                ))
+            });
             match all.max_by_key(|(_, subject)| (subject.urgency, subject.at)) {
                 Some((last, subject)) => (last, subject.path),
                 None => return Err(failure),
@@ -287,8 +291,9 @@ mod tests {
         let row = |path: &str, state| Row { state, restarts: 1, ..offline::blank(path) };
         let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
         let facts = [fact(1, "t/a", "ended"), fact(2, "t/b", "ended"), fact(3, "t", "ready")];
-        let about =
-            |rows: &[Row], facts: &[FactLine]| choose_subject(rows, facts).map(|subject| subject.path);
+        let about = |rows: &[Row], facts: &[FactLine]| {
+            choose_subject(&Report::assess(rows.to_vec(), 0), facts).map(|subject| subject.path)
+        };
         let mut rows = vec![row("t", State::Up), row("t/a", State::Up), row("t/b", State::Up)];
         assert_eq!(about(&rows, &[]).as_deref(), Some("t"), "nothing has happened");
         assert_eq!(about(&rows, &facts).as_deref(), Some("t/b"), "what happened last");

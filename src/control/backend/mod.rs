@@ -14,6 +14,7 @@ use super::message::Problem;
 use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::condition::Encoding;
+use crate::record::state::{ChildState, older};
 use crate::runtime::Handle;
 use crate::runtime::busy::{Deferral, Interruption};
 use crate::runtime::view::View;
@@ -72,6 +73,14 @@ impl<H: DaemonApi> Backend<H> {
     /// Returns a view with at least the rows at and below `top`, and those that their conditions depend on.
     pub(super) fn view_around(&self, top: &str) -> Arc<View> {
         self.runtime.as_ref().map_or_else(|| self.view(), |runtime| runtime.view_around(top))
+    }
+
+    /// Returns at least the children at and below `top`, and those that their conditions depend on.
+    pub(super) fn states_around(&self, top: &str) -> Vec<ChildState> {
+        match &self.runtime {
+            Some(runtime) => runtime.states_around(top),
+            None => self.view().rows().cloned().map(older::read).collect(),
+        }
     }
 
     /// Returns a plan that has at least the child at `path` and the supervisors above it.

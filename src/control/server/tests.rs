@@ -298,7 +298,7 @@ fn a_status_row_always_has_all_its_keys() {
     let mut keys: Vec<&str> = rows[1].as_object().unwrap().keys().map(String::as_str).collect();
     keys.sort_unstable();
     let promised = "condition condition_reason dropped_lines exit generation health held kind limit next path pid reason restarts since state \
-                    status_text strategy waits_for";
+                    status_text strategy waits_for wanted";
     assert_eq!(keys.join(" "), promised);
     assert_eq!(rows[1]["pid"], Value::Null);
 }

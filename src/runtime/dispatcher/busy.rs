@@ -15,7 +15,8 @@ use crate::os::clock;
 use crate::plan::Busy;
 use crate::record::fact::FactLine;
 use crate::record::format::{self, about, is_within, span};
-use crate::record::view::{BUSY, DELAYING};
+use crate::record::state::Delayed;
+use crate::record::view;
 use crate::runtime::Who;
 use crate::runtime::busy::wait::{Service, Wait};
 use crate::runtime::busy::{
@@ -49,8 +50,9 @@ struct Watched {
     answer: (bool, Time),
     /// Whether an apply with `--now` has released it for a rolling restart.
     rolls_now: bool,
-    /// What its row shows.
-    shown: Option<String>,
+    /// What its published record has.
+    is_busy: bool,
+    delayed: Option<Delayed>,
 }
 
 struct Waiting {
@@ -91,13 +93,17 @@ impl BusyServices {
     }
 
     /// Adds to the reason of a row that its service is busy.
-    pub(super) fn annotate(&self, compact: CompactRow, generation: Gen) -> CompactRow {
-        let Some(shown) = self.services.get(&generation).and_then(|watched| watched.shown.as_ref()) else {
-            return compact;
-        };
-        let mut row = Arc::unwrap_or_clone(compact.to_row());
-        row.reason = Some(row.reason.map_or_else(|| shown.clone(), |reason| format!("{reason}; {shown}")));
-        CompactRow::Full(Arc::new(row))
+    pub(super) fn annotate(&self, row: &mut CompactRow, generation: Gen) {
+        let Some(watched) = self.services.get(&generation) else { return };
+
+        if watched.is_busy || watched.delayed.is_some() {
+            row.change(|child| {
+                if matches!(child.state, view::State::Up | view::State::Starting) {
+                    child.is_busy = watched.is_busy;
+                    child.delayed = watched.delayed.clone().map(Box::new);
+                }
+            });
+        }
     }
 
     fn is_waiting(&self, operation: &Operation) -> bool {
@@ -151,7 +157,10 @@ impl Dispatcher {
             (Task(spawn(probe::run(worker.clone(), busy.clone(), ask.clone())).abort_handle()), ask)
         });
         let (path, answer) = (worker.child.path.clone(), (false, Time(0)));
-        self.busy.services.insert(generation, Watched { path, busy, prober, answer, rolls_now, shown: None });
+        self.busy.services.insert(
+            generation,
+            Watched { path, busy, prober, answer, rolls_now, is_busy: false, delayed: None },
+        );
     }
 
     pub(super) fn handle_busy_request(&mut self, request: Request) {
@@ -332,7 +341,7 @@ impl Dispatcher {
     }
 
     /// Runs one step of a wait, and adds a description of each delay to `delays`. Returns whether it still has to wait.
-    fn step_wait(&mut self, waiting: &mut Waiting, now: Time, delays: &mut BTreeMap<Gen, String>) -> bool {
+    fn step_wait(&mut self, waiting: &mut Waiting, now: Time, delays: &mut BTreeMap<Gen, Delayed>) -> bool {
         let interrupted = self.interrupted_by(&waiting.interruption);
         let services: Vec<Service<'_>> = interrupted.iter().filter_map(|it| self.busy_service(*it)).collect();
         let mut step = waiting.wait.step(now, &services);
@@ -369,23 +378,22 @@ impl Dispatcher {
                 format::clock(wall.saturating_add(deadline.0.saturating_sub(now.0)), clock::zone(wall));
             delays
                 .entry(Gen(service.generation))
-                .or_insert_with(|| format!("{what} until {until} at the latest"));
+                .or_insert_with(|| Delayed { operation: what.to_string(), until });
         }
         self.busy.deadline = next;
         !step.awaited.is_empty()
     }
 
-    fn show_busy(&mut self, delays: &BTreeMap<Gen, String>) {
+    fn show_busy(&mut self, delays: &BTreeMap<Gen, Delayed>) {
         for generation in self.busy.generations().collect::<Vec<_>>() {
             let is_busy = self.busy_service(generation).is_some_and(|service| service.is_busy);
-            let shown = match delays.get(&generation) {
-                Some(delay) => {
-                    Some(format!("{}{DELAYING}{delay}", if is_busy { BUSY } else { "being probed" }))
-                }
-                None => is_busy.then(|| BUSY.to_owned()),
-            };
-            if let Some(watched) = self.busy.services.get_mut(&generation).filter(|it| it.shown != shown) {
-                watched.shown = shown;
+            let delayed = delays.get(&generation);
+
+            if let Some(watched) = self.busy.services.get_mut(&generation)
+                && (watched.is_busy != is_busy || watched.delayed.as_ref() != delayed)
+            {
+                watched.is_busy = is_busy;
+                watched.delayed = delayed.cloned();
                 self.publisher.touch(self.engine.path_of(generation));
             }
         }

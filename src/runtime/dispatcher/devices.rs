@@ -39,11 +39,13 @@ impl Dispatcher {
             }
             DeviceEvent::Unwatched(why) => {
                 details.notified.status = Some(format!("{STATE_UNKNOWN}{why}"));
+                details.notified.unobserved = Some(why.into());
                 return self.notification_changed(generation);
             }
             DeviceEvent::Present(identity) => {
                 // The state log gets the identity in this turn, before the engine can start a dependent.
                 (details.notified.device, details.notified.status) = (Some(identity), None);
+                details.notified.unobserved = None;
                 if is_waiting {
                     worker.mark_ready();
                 }

@@ -349,7 +349,10 @@ impl Dispatcher {
             None => format!("external: {} on {}", follower.provider, used.node),
         });
         let (notified, used) = (&mut live.details_mut().notified, Some(used));
-        if (&notified.provider, &notified.status) != (&used, &status) {
+        if (&notified.provider, &notified.status) != (&used, &status)
+            || notified.unobserved.as_deref() != lost.as_deref()
+        {
+            notified.unobserved = lost.as_deref().map(Box::from);
             (notified.provider, notified.status) = (used, status);
             self.notification_changed(worker.generation);
         }

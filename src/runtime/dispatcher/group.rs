@@ -181,7 +181,7 @@ impl Dispatcher {
             }
             What::Stuck => self.groups.report(root(path), group_run.epoch, Happening::Stuck),
             What::LimitExceeded { .. } | What::StartFailed { .. } | What::Ended { asked: false, .. } => {
-                if let Some(reason) = self.annotations.reason(path).filter(|_| root(path) != path) {
+                if let Some(reason) = self.annotations.cause(path).filter(|_| root(path) != path) {
                     group_run.last_failure = format!("{}: {reason}", leaf(path));
                 }
             }

@@ -8,7 +8,7 @@ use woodward_engine::adopt::{SavedPath, SavedState};
 
 use super::Dispatcher;
 use super::reporting::secrets;
-use crate::record::view::{RESTART_PENDING, State};
+use crate::record::view::State;
 use crate::runtime::applied::Applied;
 use crate::runtime::apply::{Forecast, What};
 use crate::runtime::compact_view::CompactRow;
@@ -66,17 +66,11 @@ impl Dispatcher {
     }
 }
 
-/// Adds `restart pending` to the reason of a running service that is outdated. A job is never restarted.
-pub(super) fn annotate(compact: CompactRow, generation: Gen, applied: &Applied) -> CompactRow {
+/// Marks a running service that is outdated. A job is never restarted.
+pub(super) fn annotate(row: &mut CompactRow, generation: Gen, applied: &Applied) {
     let outdated = applied.outdated();
-    if outdated.is_empty() || !outdated.contains(&(compact.path().to_owned(), generation.0)) {
-        return compact;
+
+    if !outdated.is_empty() && outdated.contains(&(row.path().to_owned(), generation.0)) {
+        row.change(|child| child.is_outdated = child.state == State::Up && child.job.is_none());
     }
-    let mut row = Arc::unwrap_or_clone(compact.to_row());
-    if row.state != State::Up || row.schedule().is_some() {
-        return compact;
-    }
-    row.reason =
-        Some(row.reason.map_or(RESTART_PENDING.to_owned(), |why| format!("{why}; {RESTART_PENDING}")));
-    CompactRow::Full(Arc::new(row))
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use woodward_engine::{Exit, Fact, FailedStart, Reason, Time, What};
 
+use super::super::annotations::Circumstances;
 use super::super::rows::RuntimeDetails;
 use super::super::sockets;
 use super::super::worker::StartError;
@@ -171,9 +172,27 @@ impl Dispatcher {
             What::ByApply { .. } => Some(&*line.text),
             _ => error.as_ref().map(|error| &*error.short),
         };
-        self.annotations.update(&line.path, fact, engine, budget, short, self.requests.requester.as_ref());
-        if let (What::TreeEnded { .. }, Some(cause)) = (fact.what, self.annotations.gave_up(&line.path)) {
-            line = line.with("cause", cause);
+        let is_out_of_memory =
+            live.and_then(|live| live.details.as_ref()).is_some_and(|it| it.is_out_of_memory);
+        let circumstances = Circumstances {
+            engine,
+            now: *now,
+            budget,
+            within: extras.within,
+            detail: short,
+            is_out_of_memory,
+            blamed: fact.blamed_dependency(),
+            operator: self.requests.requester.as_ref(),
+        };
+        self.annotations.update(&line.path, fact, &circumstances);
+
+        if is_out_of_memory && is_unexpected_exit(fact.what) {
+            line = line.with("out_of_memory", true);
+        }
+        if let What::TreeEnded { .. } = fact.what
+            && let Some(cause) = self.annotations.gave_up(&line.path)
+        {
+            line = line.with("cause", cause.give_up_text()).with("failure", serde_json::json!(cause));
         }
         if fact.what == What::Ready && self.trees.not_ready.contains(&fact.path) {
             self.trees.not_ready.retain(|tree| *tree != fact.path);
@@ -183,7 +202,7 @@ impl Dispatcher {
             true => None,
             false => self
                 .jobs
-                .observe(fact.what, &line, self.annotations.reason(&line.path))
+                .observe(fact.what, &line, self.annotations.cause(&line.path))
                 .or_else(|| self.report_run_cut_short(fact.what, &line)),
         };
         self.record.fact(line);
@@ -215,6 +234,7 @@ impl Dispatcher {
                 let running = RuntimeDetails {
                     pid: live.and_then(|live| live.worker.pid()),
                     status: live.and_then(|live| live.notified()?.text()),
+                    unobserved: live.and_then(|live| live.notified()?.unobserved.clone()),
                     probe_failure: live.and_then(|live| live.worker.readiness_failure()),
                     health: live.and_then(LiveGeneration::health_record).cloned(),
                     dropped: children
@@ -223,9 +243,15 @@ impl Dispatcher {
                         .map_or(0, |s| s.dropped()),
                 };
                 let hide = |path: &str, text: &str| hide(secrets(&plans, path), text);
-                let built = jobs.annotate(annotations.build_row(engine, row, table, running, hide));
-                let built = busy.annotate(built, row.generation);
-                outdated::annotate(saved.annotate(built, applied.sources(), hide), row.generation, &applied)
+                let mut built = annotations.build_row(engine, row, table, running, hide);
+
+                jobs.annotate(&mut built);
+                busy.annotate(&mut built, row.generation);
+                saved.annotate(&mut built, applied.sources(), hide);
+                outdated::annotate(&mut built, row.generation, &applied);
+
+                built.complete_text();
+                built
             },
             |path| vanished.push(path.to_owned()),
         );

@@ -39,6 +39,8 @@ pub(super) struct LiveGeneration {
 pub(super) struct Details {
     /// The reason why its start failed or it exited.
     pub(super) error: Option<StartError>,
+    /// Whether `error` describes a kill by the OOM killer.
+    pub(super) is_out_of_memory: bool,
     /// The state that it has reported with sd_notify.
     pub(super) notified: NotifiedState,
     /// The reason why its health check failed.
@@ -189,6 +191,11 @@ impl Dispatcher {
                 self.collect_effects();
             }
             WorkerEvent::ExitCause(text) => live.details_mut().error = Some(text.into()),
+            WorkerEvent::OutOfMemory(text) => {
+                let details = live.details_mut();
+                details.error = Some(text.into());
+                details.is_out_of_memory = true;
+            }
             WorkerEvent::Note(kind, text) => {
                 let (incident, path) = (live.incident.0, &live.worker.child.path);
                 self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, kind, text));

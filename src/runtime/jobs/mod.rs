@@ -7,6 +7,7 @@ pub(crate) mod claims;
 mod saved;
 
 use std::collections::{BTreeMap, HashSet};
+use std::iter::successors;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -18,12 +19,13 @@ use super::compact_view::CompactRow;
 use super::groups::{Groups, root};
 use super::inbox::Inbox;
 use super::running_plan::RunningPlan;
-use super::view::{JOB_FAILED, JOB_MISSED, JOB_SCHEDULE, JOB_SKIPPED, State};
+use super::view::State;
 use crate::plan::schedule::Schedule;
 use crate::plan::schedule::ledger::{Availability, Decision, Ledger};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
+use crate::record::state::{Cause, JobState, LastRun};
 use claims::SharedProgress;
 use saved::{JobFiles, SavedJob};
 
@@ -76,6 +78,8 @@ struct Job {
     next: Option<i64>,
     /// The explanation for due times that turn out to have passed unnoticed.
     absence: &'static str,
+    /// Whether an operator's decision kept the job from running at its open due time.
+    is_blocked_on_purpose: bool,
     /// The progress that the nodes share, if the job is in a failover group.
     shared: Option<SharedProgress>,
 }
@@ -150,7 +154,11 @@ impl Jobs {
             job.is_unsaved |= job.saved.ledger != before;
             for decision in &decisions {
                 match decision {
-                    Decision::Missed { .. } => job.saved.miss = Some(job.describe(path, decision, now).text),
+                    Decision::Missed { .. } => {
+                        let was_planned = job.saved.miss.is_none() || job.saved.is_miss_planned;
+                        job.saved.is_miss_planned = was_planned && job.is_blocked_on_purpose;
+                        job.saved.miss = Some(job.describe(path, decision, now).text);
+                    }
                     Decision::Run(_) => job.saved.miss = None,
                     Decision::Skipped { .. } => {
                         (job.saved.skip, job.saved.is_overrunning) =
@@ -194,53 +202,87 @@ impl Jobs {
 
     /// Notes the result of a run, given an event of the engine and the `cause` that its row would show. Returns an
     /// additional event if the run has failed.
-    pub(super) fn observe(&mut self, what: What, line: &FactLine, cause: Option<&str>) -> Option<FactLine> {
+    pub(super) fn observe(&mut self, what: What, line: &FactLine, cause: Option<&Cause>) -> Option<FactLine> {
         if !line.path.contains('/') {
             // A failover group may have started or stopped.
             self.quiet = 0..0;
         }
         let job = self.by_path.get_mut(&*line.path)?;
         let result = match what {
-            What::Done => "last run succeeded".to_owned(),
-            What::Ended { reason: Reason::NotReady, .. } => format!("{JOB_FAILED}it exceeded `runtime_max`"),
-            What::Ended { asked: true, .. } => "last run was stopped before it finished".to_owned(),
+            What::Done => LastRun::Succeeded,
+            What::Ended { reason: Reason::NotReady, .. } => LastRun::Failed { cause: Cause::RuntimeExceeded },
+            What::Ended { asked: true, .. } => LastRun::Stopped,
             What::Ended { reason, .. } if reason.is_normal() => return None,
             What::Ended { .. } | What::StartFailed { .. } => {
-                format!("{JOB_FAILED}{}", cause.unwrap_or_else(|| line.outcome()))
+                LastRun::Failed { cause: cause.cloned().unwrap_or(Cause::Unknown) }
             }
             _ => return None,
         };
-        let failure = result.strip_prefix(JOB_FAILED).map(|cause| {
-            let text = format!("the run failed: {cause}");
-            FactLine::note(line.at, line.incident, &line.path, line.generation, "job_failed", text)
-        });
+
+        let mut failure = None;
+        match &result {
+            LastRun::Succeeded => job.saved.last_success = Some(line.at),
+            LastRun::Failed { cause } => {
+                let text = format!("the run failed: {cause}");
+                failure = Some(FactLine::note(
+                    line.at,
+                    line.incident,
+                    &line.path,
+                    line.generation,
+                    "job_failed",
+                    text,
+                ));
+            }
+            LastRun::Stopped => {}
+        }
+
         job.saved.miss = None;
         if !std::mem::take(&mut job.saved.is_overrunning) {
             job.saved.skip = None;
         }
-        (job.saved.result, job.is_unsaved, self.quiet) = (Some(result), true, 0..0);
+        job.saved.result = Some(result.to_string());
+        job.saved.last_run = Some(result);
+        job.is_unsaved = true;
+        self.quiet = 0..0;
+
         failure
     }
 
     /// Adds the schedule, the last result or miss, and the next due time to the row of a job that is idle or running.
-    pub(super) fn annotate(&self, compact: CompactRow) -> CompactRow {
-        let Some(job) = self.by_path.get(compact.path()) else { return compact };
-        let mut row = Arc::unwrap_or_clone(compact.to_row());
-        let has_failed = job.saved.result.as_ref().is_some_and(|result| result.starts_with(JOB_FAILED));
-        row.reason = match row.state {
-            State::Done if job.saved.miss.is_some() && !has_failed => job.saved.miss.clone(),
-            State::Done | State::Up if job.saved.skip.is_some() && !has_failed => job.saved.skip.clone(),
-            State::Done => Some(job.saved.result.clone().unwrap_or_else(|| "has not run yet".to_owned())),
+    pub(super) fn annotate(&self, row: &mut CompactRow) {
+        let Some(job) = self.by_path.get(row.path()) else { return };
+        let saved = &job.saved;
+
+        row.change(|child| {
+            if !matches!(child.state, State::Done | State::Up) {
+                return;
+            }
+
             // A job that keeps failing stays failed until a run has succeeded.
-            State::Up => job.saved.result.clone(),
-            _ => return compact,
-        };
-        row.waits_for = Some(format!("{JOB_SCHEDULE}{}", job.schedule));
-        row.next = job.next.map(|next| rfc3339(next.unsigned_abs().saturating_mul(1000)));
-        // An idle job is not restarted with its restart group, although the engine counts it.
-        row.restarts = 0;
-        CompactRow::Full(Arc::new(row))
+            let has_failed = matches!(saved.last_run, Some(LastRun::Failed { .. }));
+            let missed = saved.miss.clone().filter(|_| !has_failed && child.state == State::Done);
+            child.set_job(JobState {
+                schedule: job.schedule.to_string(),
+                last_run: saved.last_run.clone(),
+                last_success: saved.last_success.map(rfc3339),
+                skipped: saved.skip.clone().filter(|_| !has_failed && missed.is_none()),
+                miss_planned: saved.is_miss_planned && missed.is_some(),
+                missed,
+            });
+
+            child.next = job.next.map(|next| rfc3339(next.unsigned_abs().saturating_mul(1000)));
+            // An idle job is not restarted with its restart group, although the engine counts it.
+            child.restarts = 0;
+        });
     }
+}
+
+/// Returns whether a child is down because an operator has stopped or held it, a supervisor above it, or a
+/// sibling that it waits for.
+fn is_down_on_purpose(engine: &Engine, id: PathId) -> bool {
+    let mut chain = successors(engine.row(id), |row| engine.row(row.waits_for.or(row.parent)?));
+
+    chain.any(|row| row.stopped_by_hand || row.hold.is_some())
 }
 
 impl Job {
@@ -258,6 +300,7 @@ impl Job {
             is_unsaved,
             next: None,
             absence: DAEMON_WAS_DOWN,
+            is_blocked_on_purpose: false,
             shared: None,
         }
     }
@@ -302,6 +345,14 @@ impl Job {
         // Asking the engine can take as long as the list of siblings, so it is done only when it matters.
         let ask = |id| context.engine.job_status(id);
         let status = if is_due || self.shared.is_some() { id.map(ask) } else { Some(JobStatus::Idle) };
+        self.is_blocked_on_purpose = match &status {
+            _ if !is_due => false,
+            Some(JobStatus::Held) => true,
+            Some(JobStatus::WaitsFor(other)) => is_down_on_purpose(context.engine, *other),
+            Some(JobStatus::Unsupervised) => id.is_some_and(|id| is_down_on_purpose(context.engine, id)),
+            _ => self.is_blocked_on_purpose,
+        };
+
         let mut availability = match status.unwrap_or(JobStatus::Unsupervised) {
             JobStatus::Idle => Availability::Ready,
             JobStatus::Running => Availability::Running,
@@ -356,14 +407,17 @@ impl Job {
             Decision::Skipped { first, last } => (
                 "job_skipped",
                 last,
-                format!("{JOB_SKIPPED}{}: the previous run was still going", runs(*first, *last)),
+                format!("skipped {}: the previous run was still going", runs(*first, *last)),
             ),
             Decision::Missed { first, last, why } => {
-                ("job_missed", last, format!("{JOB_MISSED}{}: {why}", runs(*first, *last)))
+                ("job_missed", last, format!("missed {}: {why}", runs(*first, *last)))
             }
         };
-        FactLine::note(now, 0, path, 0, kind, text)
-            .with("due", rfc3339(due.unsigned_abs().saturating_mul(1000)))
+        let event = FactLine::note(now, 0, path, 0, kind, text)
+            .with("due", rfc3339(due.unsigned_abs().saturating_mul(1000)));
+
+        let is_planned = self.is_blocked_on_purpose && matches!(decision, Decision::Missed { .. });
+        if is_planned { event.with("planned", true) } else { event }
     }
 }
 

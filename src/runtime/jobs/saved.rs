@@ -16,6 +16,7 @@ use crate::os::clock;
 use crate::plan::schedule::ledger::Ledger;
 use crate::plan::schedule::stable_hash;
 use crate::record::fact::FactLine;
+use crate::record::state::{LastRun, older};
 use crate::record::{Record, other_histories};
 use crate::util::atomic_file;
 use crate::util::input;
@@ -31,10 +32,15 @@ pub(super) struct SavedJob {
     /// The description of the schedule that `ledger` belongs to.
     pub(super) schedule: String,
     pub(super) ledger: Ledger,
-    /// The result of the last run, as `status` shows it.
+    pub(super) last_run: Option<LastRun>,
+    /// When a run last succeeded, in milliseconds since 1970.
+    pub(super) last_success: Option<u64>,
+    /// `last_run` as text, which is all that earlier releases read and write.
     pub(super) result: Option<String>,
     /// The latest miss since the last run, as `status` shows it.
     pub(super) miss: Option<String>,
+    /// Whether an operator's decision has caused all misses since the last run.
+    pub(super) is_miss_planned: bool,
     /// The latest skip, as `status` shows it. It stays until a run has finished without causing another one.
     pub(super) skip: Option<String>,
     /// Whether the current run has caused a skip.
@@ -165,7 +171,12 @@ fn file(directory: &Path, path: &str) -> PathBuf {
 }
 
 fn read_file(file: &Path) -> io::Result<SavedJob> {
-    Ok(serde_json::from_slice(&input::read(file)?)?)
+    let mut job: SavedJob = serde_json::from_slice(&input::read(file)?)?;
+    if job.last_run.is_none() {
+        job.last_run = job.result.as_deref().and_then(older::last_run);
+    }
+
+    Ok(job)
 }
 
 /// Records an event when writing to the directory of `file` begins to fail, or works again.

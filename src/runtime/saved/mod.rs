@@ -27,9 +27,9 @@ use super::inbox::Input;
 use super::view::State;
 use super::{Closed, Handle, Who};
 use crate::os::clock;
-use crate::record::condition::{SAVED, STOPPED_BY};
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
+use crate::record::state::{self, Cause};
 use crate::util::atomic_file;
 use crate::util::report::{Code, Failure};
 use crate::util::secrets::hide_value;
@@ -122,7 +122,7 @@ impl Known {
             match saved.get(name) {
                 None => now,
                 Some((value, who)) if running.get(name) == Some(value) => {
-                    format!("{now} set by {who}{SAVED}")
+                    format!("{now} set by {who} (saved)")
                 }
                 Some((value, who)) => format!("{now} (saved value: {}, set by {who})", shown(value)),
             }
@@ -224,24 +224,24 @@ impl Saved {
     /// Adds a saved stop, or the variables of a tree, to the reason of a row. `hide` masks secrets.
     pub(super) fn annotate(
         &self,
-        mut row: CompactRow,
+        row: &mut CompactRow,
         sources: &[Source],
         hide: impl Fn(&str, &str) -> String,
-    ) -> CompactRow {
-        let CompactRow::Full(full) = &mut row else { return row };
+    ) {
+        let CompactRow::Full(full) = row else { return };
         let known = self.known.load();
+
         if let Some(stop) = known.stop(&full.path).filter(|_| full.state == State::Stopped) {
-            Arc::make_mut(full).reason = Some(format!("{STOPPED_BY}{}{SAVED}", stop.who));
+            let child = Arc::make_mut(full);
+            child.wanted = state::Wanted::Down;
+            child.set_cause(Some(Cause::Stopped { operator: Some(stop.who.clone()), saved: true }));
         } else if full.state == State::Up
             && let Some(source) = sources.iter().find(|source| source.id == full.path)
         {
-            let variables = known.describe_variables(source, |value| hide(&source.id, value));
-            if !variables.is_empty() {
-                let parts: Vec<String> = full.reason.iter().cloned().chain(variables).collect();
-                Arc::make_mut(full).reason = Some(parts.join("; "));
+            for variable in known.describe_variables(source, |value| hide(&source.id, value)) {
+                Arc::make_mut(full).add_to_reason(&variable);
             }
         }
-        row
     }
 
     /// Changes what this daemon knows, and the copy for the next daemon.
@@ -362,7 +362,7 @@ impl Handle {
             let failure = Failure::usage("it is an instance of a template, which does not survive a reboot");
             return Err(failure.hint("stop it without --save"));
         }
-        if self.view().row(path).is_some_and(|row| row.schedule().is_some()) {
+        if self.states().row(path).is_some_and(|row| row.schedule().is_some()) {
             let failure = Failure::usage("it is a scheduled job");
             return Err(failure
                 .hint("put the job under a supervisor of its own, and stop that supervisor with --save"));

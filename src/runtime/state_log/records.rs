@@ -13,6 +13,7 @@ use woodward_engine::view::Hold;
 use woodward_engine::{Exit, Gen, Incident, Key, Reason, Time};
 
 use crate::record::Who;
+use crate::record::state::Cause;
 use crate::runtime::busy::SavedWait;
 
 /// One record of the state log: the changes since the previous record.
@@ -138,6 +139,9 @@ pub(in crate::runtime) struct NotifiedState {
     /// For an external child, the appearance of its device that this generation stands for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) device: Option<String>,
+    /// For an external child, why its provider or device cannot be observed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) unobserved: Option<Box<str>>,
     /// The failure of a health check that only reports, until the check succeeds again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reported_failure: Option<String>,
@@ -195,7 +199,13 @@ impl NotifiedState {
 pub(in crate::runtime) struct SavedAnnotation {
     /// The full path of the child.
     pub(in crate::runtime) path: String,
-    /// A short description of the last change.
+    /// The cause of the last change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) cause: Option<Box<Cause>>,
+    /// The start of its outage, on the monotonic clock.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) failing_since: Option<u64>,
+    /// The cause as text, which is all that earlier releases read and write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reason: Option<String>,
     /// The operator who held or stopped the child.

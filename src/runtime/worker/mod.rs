@@ -82,6 +82,8 @@ pub(super) enum WorkerEvent {
     Crashed { pid: i32, signal: i32 },
     /// A short explanation of the exit that is about to be reported.
     ExitCause(String),
+    /// Like `ExitCause`, after the OOM killer has killed one of its processes.
+    OutOfMemory(String),
     /// An event to record, with its kind and text.
     Note(&'static str, String),
     /// A description of how a `MAINPID=` message was handled.

@@ -121,12 +121,13 @@ impl Progress {
             row.state == State::Parked && is_due(&row.next)
                 || row.held.as_ref().is_some_and(|held| is_due(&held.until))
         };
-        let returning: Vec<&Row> = found.report.rows.iter().filter(comes_back).collect();
+        let returning: Vec<&Row> =
+            found.report.rows.iter().map(|child| &child.row).filter(comes_back).collect();
         let stays_down = |Status { row, verdict }: &Status<'_>| match row.state {
             // A stopping service may be started again once it has stopped.
             State::Stopping => false,
             State::Waiting if !returning.is_empty() => false,
-            State::Backoff => row.held.is_some() && !comes_back(row),
+            State::Backoff => row.held.is_some() && !comes_back(&&row.row),
             _ => {
                 verdict.condition.stays_down()
                     && !returning.iter().any(|above| is_within(&row.path, &above.path))

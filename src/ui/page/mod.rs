@@ -9,9 +9,10 @@ use std::collections::HashMap;
 use std::io::IsTerminal;
 
 use super::style::{Colour, Style, WIDTH, blanks, width, wrap};
-use crate::record::condition::{Condition, Conditions, Count, STOPPED_BY, Status};
+use crate::record::condition::{Condition, Conditions, Count, Status};
 use crate::record::format::{self, is_within, leaf, span};
-use crate::runtime::view::{Held, Kind, Row, State};
+use crate::record::state::ChildState;
+use crate::runtime::view::{Held, Kind, State};
 use crate::util::values::durations::{compact, remaining};
 
 /// The position at which the `pid` column ends.
@@ -34,7 +35,7 @@ const UNLIMITED: usize = usize::MAX / 2;
 #[derive(Clone, Copy, Debug)]
 pub struct Page<'a> {
     /// The rows of whole trees or of one subtree. Each supervisor precedes its children.
-    pub rows: &'a [Row],
+    pub rows: &'a [ChildState],
     /// The conditions of those rows.
     pub conditions: &'a Conditions,
     /// The host name, or empty to omit it.
@@ -125,7 +126,7 @@ pub fn clause(sentence: &str) -> String {
 }
 
 /// Describes a row's last change and what it is waiting for, in one clause.
-pub fn reason(row: &Row, now: u64, zone: i32) -> String {
+pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
     let left = || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
     let told = row.reason.as_deref().unwrap_or_default();
     let mut parts: Vec<String> = Vec::new();
@@ -165,7 +166,7 @@ pub fn reason(row: &Row, now: u64, zone: i32) -> String {
             Some(path) => format!("waiting for {}", leaf(path)),
             None => join_with_colon("waiting for its turn", told),
         }),
-        State::Stopped if row.manual && !told.starts_with(STOPPED_BY) => {
+        State::Stopped if row.manual && !row.is_stopped_by_operator() => {
             parts.push("manual start only".to_owned())
         }
         State::Up | State::Done | State::Stopped if !told.is_empty() => parts.push(told.to_owned()),
@@ -261,11 +262,11 @@ struct TableRow {
 }
 
 impl Page<'_> {
-    fn status<'r>(&'r self, row: &'r Row) -> Status<'r> {
+    fn status<'r>(&'r self, row: &'r ChildState) -> Status<'r> {
         Status { row, verdict: self.conditions.get(row) }
     }
 
-    fn write_tree(&self, rows: &[Row], out: &mut String) {
+    fn write_tree(&self, rows: &[ChildState], out: &mut String) {
         let top = &rows[0];
         let verdict = self.conditions.get(top);
         let (word, count) = (verdict.condition.name(), Count::for_rows(rows));
@@ -351,7 +352,7 @@ impl Page<'_> {
 
     /// Appends table rows for all descendants of `rows[0]`. In a large group, the healthy children share one
     /// row.
-    fn add_child_rows(&self, rows: &[Row], depth: usize, entries: &mut Vec<TableRow>) {
+    fn add_child_rows(&self, rows: &[ChildState], depth: usize, entries: &mut Vec<TableRow>) {
         let mut subtrees = Vec::new();
         let mut rest = &rows[1..];
         while let Some(top) = rest.first() {
@@ -361,10 +362,10 @@ impl Page<'_> {
             rest = others;
         }
         let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all && self.columns != UNLIMITED;
-        let quiet = |subtree: &[Row]| {
+        let quiet = |subtree: &[ChildState]| {
             subtree.iter().all(|row| {
                 row.held.is_none()
-                    && !row.is_restart_pending()
+                    && !row.is_outdated
                     && (row.manual || self.conditions.get(row).condition == Condition::Healthy)
             })
         };
@@ -389,7 +390,7 @@ impl Page<'_> {
         }
     }
 
-    fn table_row(&self, row: &Row, depth: usize) -> TableRow {
+    fn table_row(&self, row: &ChildState, depth: usize) -> TableRow {
         let supervisor = row.kind == Kind::Supervisor;
         let since = format::from_rfc3339(&row.since);
         let name = leaf(&row.path).to_owned();
@@ -468,7 +469,7 @@ impl Page<'_> {
     fn footer(&self) -> Option<String> {
         // A running supervisor is not the cause, and neither is a child that is only waiting or was stopped
         // with its tree.
-        let rank = |row: &&Row| {
+        let rank = |row: &&ChildState| {
             let is_cause = match row.state {
                 State::Up | State::Starting | State::Stopping => row.kind != Kind::Supervisor,
                 State::Waiting => false,
@@ -476,7 +477,7 @@ impl Page<'_> {
             };
             (is_cause, self.conditions.get(row).condition.urgency())
         };
-        let needs_attention = |row: &&Row| match self.conditions.get(row).condition {
+        let needs_attention = |row: &&ChildState| match self.conditions.get(row).condition {
             Condition::Healthy | Condition::Unknown => false,
             Condition::Stopped => row.state == State::Stopping,
             Condition::Starting | Condition::Degraded | Condition::Failed => {
@@ -485,7 +486,7 @@ impl Page<'_> {
         };
         let worst = self.rows.iter().rev().filter(needs_attention).max_by_key(rank)?;
         let short = PathShortener::new(self.rows);
-        let name = |row: &'_ Row| {
+        let name = |row: &'_ ChildState| {
             if self.has_other_trees { row.path.clone() } else { short.shorten(&row.path).to_owned() }
         };
         let why = format!("why: woodward why {}", name(worst));
@@ -521,7 +522,7 @@ struct PathShortener<'a> {
 }
 
 impl<'a> PathShortener<'a> {
-    fn new(rows: &'a [Row]) -> PathShortener<'a> {
+    fn new(rows: &'a [ChildState]) -> PathShortener<'a> {
         let mut leaves = HashMap::new();
         for row in rows {
             *leaves.entry(leaf(&row.path)).or_insert(0) += 1;

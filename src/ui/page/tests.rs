@@ -1,5 +1,7 @@
 use super::*;
-use crate::runtime::view::Limit;
+use crate::record::condition::Report;
+use crate::record::state::older;
+use crate::runtime::view::{Limit, Row};
 
 /// 2026-11-21T03:13:20Z.
 const NOW: u64 = 1_795_230_800_000;
@@ -93,7 +95,7 @@ fn example_rows() -> Vec<Row> {
 
 fn render(rows: &[Row], show_all: bool, style: Style) -> String {
     let text = page(&Page {
-        rows,
+        rows: &typed(rows),
         conditions: &conditions(rows),
         host: "gas01",
         daemon: "woodward 0.1",
@@ -177,14 +179,18 @@ fn colours_do_not_change_the_layout() {
 }
 
 fn conditions(rows: &[Row]) -> Conditions {
-    Conditions::compute(rows.iter().map(std::borrow::Cow::Borrowed), NOW)
+    Report::assess(rows.to_vec(), NOW).conditions
+}
+
+fn typed(rows: &[Row]) -> Vec<ChildState> {
+    rows.iter().cloned().map(older::read).collect()
 }
 
 fn render_coloured() -> String {
     let style = Style { unicode: true, colour: true };
     let rows = example_rows();
     page(&Page {
-        rows: &rows,
+        rows: &typed(&rows),
         conditions: &conditions(&rows),
         host: "gas01",
         daemon: "woodward 0.1",
@@ -258,7 +264,7 @@ fn the_heading_shows_the_condition_of_the_tree() {
 
 #[test]
 fn each_state_has_a_one_clause_reason() {
-    let check = |row: Row, expected: &str| assert_eq!(reason(&row, NOW, 3600), expected);
+    let check = |row: Row, expected: &str| assert_eq!(reason(&older::read(row), NOW, 3600), expected);
     let told = |row: Row, text: &str| Row { reason: Some(text.to_owned()), ..row };
     let next = |row: Row, ms: u64| Row { next: Some(format::rfc3339(NOW + ms)), ..row };
     check(service("t/a", State::Up, 1, 1), "");
@@ -296,7 +302,7 @@ fn in_a_narrow_terminal_reasons_go_below_their_rows() {
         },
     ];
     let text = page(&Page {
-        rows: &rows,
+        rows: &typed(&rows),
         conditions: &conditions(&rows),
         host: "gas01",
         daemon: "woodward 0.1",
@@ -331,7 +337,7 @@ fn the_page_adapts_to_the_width_of_the_terminal() {
     ];
     let line = |columns, name: &str| {
         let text = page(&Page {
-            rows: &rows,
+            rows: &typed(&rows),
             conditions: &conditions(&rows),
             host: "gas01",
             daemon: "woodward 0.1",

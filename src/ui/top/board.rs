@@ -9,7 +9,8 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use crate::record::Line;
 use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{is_within, leaf, parent};
-use crate::runtime::view::{Kind, Row};
+use crate::record::state::ChildState;
+use crate::runtime::view::Kind;
 
 /// The number of rows or lines that Page Up and Page Down move by.
 const PAGE: usize = 20;
@@ -39,7 +40,7 @@ q             quit";
 /// A child with its condition and resource usage.
 #[derive(Clone, Debug)]
 pub struct ChildRow {
-    pub row: Row,
+    pub row: ChildState,
     pub verdict: Verdict,
     /// The CPU usage in percent of one CPU, or `None` if it is not known yet.
     pub cpu: Option<f64>,
@@ -385,7 +386,7 @@ mod tests {
 
     fn board() -> Board {
         let child = |path: &str, kind, cpu| ChildRow {
-            row: Row { kind, ..blank(path) },
+            row: ChildState::new(crate::record::view::Row { kind, ..blank(path) }),
             verdict: Verdict::unknown(),
             cpu: Some(cpu),
             memory: None,
@@ -422,7 +423,12 @@ mod tests {
     #[test]
     fn trees_of_a_hung_daemon_stay_visible() {
         let mut board = board();
-        let other = ChildRow { row: blank("other/a"), verdict: Verdict::unknown(), cpu: None, memory: None };
+        let other = ChildRow {
+            row: ChildState::new(blank("other/a")),
+            verdict: Verdict::unknown(),
+            cpu: None,
+            memory: None,
+        };
         board.update(vec![other.clone()], Some("silent".to_owned()));
         assert_eq!(paths(&board), ["other/a", "t", "t/g", "t/g/a", "t/b"]);
         board.update(vec![other], None);

@@ -274,12 +274,18 @@ mod tests {
     use super::*;
     use crate::control::offline::blank;
     use crate::record::condition::Verdict;
+    use crate::record::state::ChildState;
 
     #[test]
     fn unknown_cpu_usage_sums_to_zero() {
         let mut board = Board::new(true);
         board.update(
-            vec![ChildRow { row: blank("t/a"), verdict: Verdict::unknown(), cpu: None, memory: None }],
+            vec![ChildRow {
+                row: ChildState::new(blank("t/a")),
+                verdict: Verdict::unknown(),
+                cpu: None,
+                memory: None,
+            }],
             None,
         );
         assert!(summary(&board, 0).to_string().contains(" 0% CPU"), "{}", summary(&board, 0));
@@ -293,7 +299,7 @@ mod tests {
 
     fn child(path: &str, condition: Condition) -> ChildRow {
         ChildRow {
-            row: blank(path),
+            row: ChildState::new(blank(path)),
             verdict: Verdict { condition, ..Verdict::unknown() },
             cpu: None,
             memory: None,
@@ -329,7 +335,7 @@ mod tests {
             let mut board = Board::new(true);
             board.update(
                 vec![ChildRow {
-                    row: blank("größe/mount"),
+                    row: ChildState::new(blank("größe/mount")),
                     verdict: Verdict::unknown(),
                     cpu: None,
                     memory: None,

@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Condition, Count, ExternalStatus, Verdict, plain_verdict};
+use crate::record::state::{Cause, ChildState, Delayed, JobState, RootCause, Wanted, older};
 use crate::record::view::{HealthRecord, Held, Kind, Limit, Row, State};
 
 /// A row as a daemon of any release sends it, and as it is written for `GET /v1/status?compact`.
@@ -62,6 +63,21 @@ pub(super) struct FlatRow {
     revision: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     revision_digest: Option<String>,
+    /// Releases before 0.4 have no typed fields. Later ones leave this out only if the row has no text.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    wanted: Option<Wanted>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cause: Option<Box<Cause>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    root_cause: Option<Box<RootCause>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    job: Option<Box<JobState>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    busy: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    delayed: Option<Box<Delayed>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    restart_pending: bool,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -69,11 +85,23 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl FlatRow {
-    pub(super) fn new(row: Row, verdict: &Verdict, extra: ExternalStatus) -> FlatRow {
+    pub(super) fn new(child: ChildState, verdict: &Verdict, extra: ExternalStatus) -> FlatRow {
+        let row = child.row;
+        let has_text = row.reason.is_some() || row.waits_for.is_some() || row.status_text.is_some();
+        let is_plain =
+            !has_text && child.cause.is_none() && child.wanted == Wanted::usual(row.kind, row.state);
+
         let condition_reason = (verdict != plain_verdict(row.state)).then(|| verdict.reason.to_string());
         FlatRow {
             condition: Some(verdict.condition),
             condition_reason,
+            wanted: (!is_plain).then_some(child.wanted),
+            cause: child.cause,
+            root_cause: verdict.root.clone(),
+            job: child.job,
+            busy: child.is_busy,
+            delayed: child.delayed,
+            restart_pending: child.is_outdated,
             services: verdict.services,
             path: row.path,
             kind: row.kind,
@@ -104,12 +132,15 @@ impl FlatRow {
     }
 
     /// Returns the row, its verdict if the daemon has reported one, and the fields that come from its plan.
-    pub(super) fn into_parts(self) -> (Row, Option<Verdict>, ExternalStatus) {
+    pub(super) fn into_parts(self) -> (ChildState, Option<Verdict>, ExternalStatus) {
         let verdict = self.condition.map(|condition| match self.condition_reason {
             None if condition == Condition::Healthy => plain_verdict(self.state).clone(),
-            reason => {
-                Verdict { condition, reason: reason.unwrap_or_default().into(), services: self.services }
-            }
+            reason => Verdict {
+                condition,
+                reason: reason.unwrap_or_default().into(),
+                services: self.services,
+                root: self.root_cause,
+            },
         });
         let row = Row {
             path: self.path,
@@ -140,6 +171,19 @@ impl FlatRow {
             revision: self.revision,
             revision_digest: self.revision_digest,
         };
-        (row, verdict, extra)
+
+        let child = match self.wanted {
+            Some(wanted) => ChildState {
+                wanted,
+                cause: self.cause,
+                job: self.job,
+                is_busy: self.busy,
+                delayed: self.delayed,
+                is_outdated: self.restart_pending,
+                ..ChildState::new(row)
+            },
+            None => older::read(row),
+        };
+        (child, verdict, extra)
     }
 }

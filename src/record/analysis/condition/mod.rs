@@ -10,8 +10,11 @@
 #![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports))]
 
 mod fault;
+#[cfg(test)]
+mod fault_tests;
 mod flat_row;
 mod report;
+mod roots;
 mod rules;
 #[cfg(test)]
 mod tests;
@@ -22,19 +25,17 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 use crate::record::fact::FactLine;
+use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
 use crate::record::view::{Kind, Row, State};
-pub(crate) use fault::{CRASH_LOOP, Fault};
+pub(crate) use fault::{CRASH_LOOP, Fault, PROBLEM_AFTER};
 pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
+use rules::Forest;
 pub(crate) use rules::{Input, inputs};
 
-/// Starts the `reason` of a supervisor that gave up. The cause follows it.
-pub(crate) const GAVE_UP: &str = "gave up: ";
 /// Starts the `reason` of a row that was stopped on request. The requester follows it.
 pub(crate) const STOPPED_BY: &str = "stopped by ";
 /// The end of a reason that describes a saved decision.
 pub(crate) const SAVED: &str = " (saved)";
-/// Ends the `reason` of a stopped service whose non-zero exit status is declared to be a success.
-pub(crate) const NORMAL_EXIT: &str = " (a normal exit)";
 
 /// Whether a service or supervisor is doing its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +102,7 @@ impl Count {
     }
 
     /// Counts the services among `rows`.
-    pub(crate) fn for_rows<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Count {
+    pub(crate) fn for_rows<'a>(rows: impl IntoIterator<Item = &'a ChildState>) -> Count {
         rows.into_iter().map(|row| Count::for_row(row.kind, row.state, row.manual)).sum()
     }
 }
@@ -137,11 +138,14 @@ pub(crate) struct Verdict {
     /// The count of the services below a supervisor. It is `None` for a service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub services: Option<Count>,
+    /// The root cause of any condition but a healthy one. [`Status`] writes it.
+    #[serde(skip)]
+    pub root: Option<Box<RootCause>>,
 }
 
 impl Verdict {
     pub(crate) fn new(condition: Condition, reason: impl Into<Cow<'static, str>>) -> Verdict {
-        Verdict { condition, reason: reason.into(), services: None }
+        Verdict { condition, reason: reason.into(), services: None, root: None }
     }
 
     /// Returns the verdict for a row whose daemon does not answer.
@@ -150,10 +154,18 @@ impl Verdict {
     }
 }
 
-static RUNNING: Verdict =
-    Verdict { condition: Condition::Healthy, reason: Cow::Borrowed("It is running."), services: None };
-static COMPLETED: Verdict =
-    Verdict { condition: Condition::Healthy, reason: Cow::Borrowed("It has completed."), services: None };
+static RUNNING: Verdict = Verdict {
+    condition: Condition::Healthy,
+    reason: Cow::Borrowed("It is running."),
+    services: None,
+    root: None,
+};
+static COMPLETED: Verdict = Verdict {
+    condition: Condition::Healthy,
+    reason: Cow::Borrowed("It has completed."),
+    services: None,
+    root: None,
+};
 
 /// Returns the verdict for a service about which there is nothing to report.
 fn plain_verdict(state: State) -> &'static Verdict {
@@ -165,18 +177,23 @@ fn plain_verdict(state: State) -> &'static Verdict {
 pub(crate) struct Conditions(HashMap<String, Verdict>);
 
 impl Conditions {
-    /// Computes the verdicts. Each supervisor must precede its children. `now` is in milliseconds since 1970.
-    pub(crate) fn compute<'a>(rows: impl IntoIterator<Item = Cow<'a, Row>>, now: u64) -> Conditions {
-        Conditions(rules::assess(rows, now, None))
+    /// Computes the verdicts. Each supervisor must precede its children.
+    pub(crate) fn compute<'a>(
+        rows: impl IntoIterator<Item = Cow<'a, ChildState>>,
+        now: Moment,
+    ) -> Conditions {
+        Conditions(Forest::new(rows, now).into_verdicts())
     }
 
     /// Like [`Conditions::compute`], and also returns the faults that cause the bad conditions.
     pub(crate) fn with_faults<'a>(
-        rows: impl IntoIterator<Item = Cow<'a, Row>>,
-        now: u64,
+        rows: impl IntoIterator<Item = Cow<'a, ChildState>>,
+        now: Moment,
     ) -> (Conditions, Vec<Fault>) {
-        let mut faults = Vec::new();
-        (Conditions(rules::assess(rows, now, Some(&mut faults))), faults)
+        let forest = Forest::new(rows, now);
+        let faults = forest.faults(&fault::SPECIFIC_RULES);
+
+        (Conditions(forest.into_verdicts()), faults)
     }
 
     /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does not exist.
@@ -190,15 +207,17 @@ impl Conditions {
     }
 }
 
-/// Returns the cause if `row` is a supervisor that gave up and has not been started since.
-fn give_up_cause(row: &Row) -> Option<&str> {
-    row.reason.as_deref()?.strip_prefix(GAVE_UP)
-}
-
 /// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped or finished its work.
 pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
     let is_orderly = matches!(end.word("how"), Some("stopped" | "shutdown"))
         || end.number("exit_code") == Some(0)
         || end.word("exit") == Some("normal");
     end.word("cause").or_else(|| (!is_orderly).then(|| end.outcome()))
+}
+
+/// Like [`tree_failure_cause`], with a typed cause.
+pub(crate) fn tree_failure(end: &FactLine) -> Option<Cause> {
+    let recorded = end.fields.get("failure").and_then(|failure| Cause::deserialize(failure).ok());
+
+    recorded.or_else(|| Some(older::gave_up(&end.path, tree_failure_cause(end)?)))
 }

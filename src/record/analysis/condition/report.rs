@@ -7,27 +7,66 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::flat_row::FlatRow;
-use super::{Condition, Conditions, Verdict, plain_verdict};
+use super::{Condition, Conditions, Fault, Verdict, plain_verdict};
 use crate::os::clock;
 use crate::record::format::is_within;
+use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted, older};
 use crate::record::view::Row;
 
-/// One row as `status --json` prints it. [`Row`] is public and cannot gain fields, so the verdict is added here.
-#[derive(Clone, Copy, Serialize)]
+/// A child with its verdict.
+#[derive(Clone, Copy)]
 pub(crate) struct Status<'a> {
-    #[serde(flatten)]
-    pub row: &'a Row,
-    #[serde(flatten)]
+    pub row: &'a ChildState,
     pub verdict: &'a Verdict,
 }
 
-/// A row with the fields that come from its plan.
+/// One row as `status --json` prints it.
 #[derive(Serialize)]
-struct WithExternal<'a> {
+struct JsonRow<'a> {
     #[serde(flatten)]
-    status: Status<'a>,
+    row: &'a Row,
+    #[serde(flatten)]
+    verdict: &'a Verdict,
+    wanted: Wanted,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'a Cause>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    root_cause: Option<&'a RootCause>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    job: Option<&'a JobState>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    busy: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delayed: Option<&'a Delayed>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    restart_pending: bool,
     #[serde(flatten)]
     external: Option<&'a ExternalStatus>,
+}
+
+impl<'a> Status<'a> {
+    fn to_json(self, external: Option<&'a ExternalStatus>) -> JsonRow<'a> {
+        let Status { row: child, verdict } = self;
+
+        JsonRow {
+            row: &child.row,
+            verdict,
+            wanted: child.wanted,
+            cause: child.cause(),
+            root_cause: verdict.root.as_deref(),
+            job: child.job.as_deref(),
+            busy: child.is_busy,
+            delayed: child.delayed.as_deref(),
+            restart_pending: child.is_outdated,
+            external,
+        }
+    }
+}
+
+impl Serialize for Status<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json(None).serialize(serializer)
+    }
 }
 
 /// The additional fields in the row of a root, of a service with a runbook, or of an external child. The `kind` of an
@@ -71,9 +110,9 @@ pub(crate) fn json_array<'a, I>(
     encoding: Encoding,
 ) -> Vec<u8>
 where
-    I: Iterator<Item = Cow<'a, Row>>,
+    I: Iterator<Item = Cow<'a, ChildState>>,
 {
-    let conditions = Conditions::compute(rows(), clock::wall());
+    let conditions = Conditions::compute(rows(), Moment::now());
     let mut text = vec![b'['];
     for mut row in rows().filter(|row| is_within(&row.path, top)) {
         let dropped = dropped(&row.path);
@@ -86,10 +125,9 @@ where
         let (verdict, external) = (conditions.get(&row), externals.get(&row.path));
         // Writing plain data into memory cannot fail.
         let _ = match encoding {
-            Encoding::Full => serde_json::to_writer(
-                &mut text,
-                &WithExternal { status: Status { row: &row, verdict }, external },
-            ),
+            Encoding::Full => {
+                serde_json::to_writer(&mut text, &Status { row: &row, verdict }.to_json(external))
+            }
             Encoding::Compact => {
                 let row = FlatRow::new(row.into_owned(), verdict, external.cloned().unwrap_or_default());
                 serde_json::to_writer(&mut text, &row)
@@ -103,7 +141,7 @@ where
 /// Rows with their conditions. This is what a client reads `/v1/status` into.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Report {
-    pub rows: Vec<Row>,
+    pub rows: Vec<ChildState>,
     pub conditions: Conditions,
     pub externals: Externals,
 }
@@ -134,26 +172,60 @@ impl<'de> Visitor<'de> for RowReader {
             has_conditions &= verdict.is_some();
             report.push(row, verdict.unwrap_or_else(Verdict::unknown));
         }
-        Ok(if has_conditions { report } else { Report::assess(report.rows, clock::wall()) })
+        if !has_conditions {
+            return Ok(Report::of(report.rows, clock::wall()));
+        }
+
+        report.add_missing_roots();
+        Ok(report)
     }
 }
 
 impl Serialize for Report {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(
-            self.iter().map(|status| WithExternal { status, external: self.externals.get(&status.row.path) }),
-        )
+        serializer.collect_seq(self.iter().map(|status| status.to_json(self.externals.get(&status.row.path))))
     }
 }
 
 impl Report {
-    /// Computes the conditions of `rows`.
+    /// Like [`Report::of`], for rows without typed records.
     pub(crate) fn assess(rows: Vec<Row>, now: u64) -> Report {
+        Report::of(rows.into_iter().map(older::read).collect(), now)
+    }
+
+    /// Computes the conditions of `rows`. `now` is in milliseconds since 1970.
+    pub(crate) fn of(rows: Vec<ChildState>, now: u64) -> Report {
         Report {
-            conditions: Conditions::compute(rows.iter().map(Cow::Borrowed), now),
+            conditions: Conditions::compute(rows.iter().map(Cow::Borrowed), Moment::at_wall(now)),
             rows,
             externals: Externals::new(),
         }
+    }
+
+    /// Computes the root causes for a daemon that reports only conditions.
+    fn add_missing_roots(&mut self) {
+        let lacks_root = |verdict: &Verdict| {
+            verdict.root.is_none() && !matches!(verdict.condition, Condition::Healthy | Condition::Unknown)
+        };
+        if !self.conditions.0.values().any(lacks_root) {
+            return;
+        }
+
+        let mut computed = Conditions::compute(self.rows.iter().map(Cow::Borrowed), Moment::now());
+        for (path, verdict) in self.conditions.0.iter_mut().filter(|(_, verdict)| lacks_root(verdict)) {
+            verdict.root = computed.0.remove(path).and_then(|computed| computed.root);
+        }
+    }
+
+    /// Applies the rules for problems to trees whose daemon is gone, or keeps no list of problems.
+    pub(crate) fn faults(&self, now: u64) -> Vec<Fault> {
+        let is_unknown = |status: &Status<'_>| status.verdict.condition == Condition::Unknown;
+
+        let known = self.iter().filter(|status| !is_unknown(status)).map(|status| Cow::Borrowed(status.row));
+        let (_, mut faults) = Conditions::with_faults(known, Moment::at_wall(now));
+        faults.extend(self.roots().filter(is_unknown).map(|root| Fault::unsupervised(&root.row.path)));
+
+        faults
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Status<'_>> {
@@ -177,7 +249,7 @@ impl Report {
         })
     }
 
-    fn push(&mut self, row: Row, verdict: Verdict) {
+    fn push(&mut self, row: ChildState, verdict: Verdict) {
         if *plain_verdict(row.state) != verdict {
             self.conditions.0.insert(row.path.clone(), verdict);
         }

@@ -7,60 +7,53 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::time::Duration;
 
+use woodward_engine::Exit;
+
 use super::Condition::{Degraded, Failed, Healthy, Starting, Stopped};
-use super::{COMPLETED, Count, Fault, NORMAL_EXIT, RUNNING, STOPPED_BY, Verdict, give_up_cause};
-use crate::record::external::STATE_UNKNOWN;
-use crate::record::format::{from_rfc3339, parent, span};
+use super::{COMPLETED, Count, PROBLEM_AFTER, RUNNING, Verdict};
+use crate::record::format::{self, parent, span};
+use crate::record::state::{Cause, ChildState, Moment, older};
 use crate::record::view::{Held, Kind, Row, State};
 
 /// A service restarts often when its restart limit has counted this many restarts, or all that it allows.
 const MANY_RESTARTS: u32 = 3;
 /// A single restart is never reported as frequent, however low the limit is.
 const MIN_RESTARTS: u32 = 2;
-/// A service that has been up for this long (in milliseconds) no longer counts as restarting often.
-const STABLE_AFTER: u64 = 60_000;
+/// A service that has been up for this long no longer counts as restarting often.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// A supervisor, or a service that may not be healthy.
-struct Node<'a> {
-    row: Cow<'a, Row>,
-    parent: Option<usize>,
+pub(super) struct Node<'a> {
+    pub(super) row: Cow<'a, ChildState>,
+    pub(super) parent: Option<usize>,
     services: Count,
     /// The nearest earlier sibling that is parked.
     parked_before: Option<usize>,
+    /// The nearest earlier sibling that is starting, stopping or backing off.
+    pub(super) active_before: Option<usize>,
     /// The latest child that is parked.
-    parked_child: Option<usize>,
-    /// Whether a child is starting, stopping or backing off, so that waiting children may still get their turn.
-    has_active_child: bool,
+    pub(super) parked_child: Option<usize>,
+    /// The latest child that is starting, stopping or backing off, so that waiting children may get their turn.
+    pub(super) active_child: Option<usize>,
+    /// The first child that is waiting.
+    pub(super) waiting_child: Option<usize>,
+    /// The first child that is down because of an operator's stop or hold.
+    pub(super) stopped_child: Option<usize>,
     /// A stopped child that exceeded the restart limit.
     exhausted_child: Option<usize>,
+    /// The time since any of its children, except for jobs, last changed its state.
+    pub(super) quiet_for: Duration,
 }
 
-struct Forest<'a> {
-    nodes: Vec<Node<'a>>,
-    by_path: HashMap<String, usize>,
-    /// The verdicts that the first pass has computed so far, by node index.
-    verdicts: Vec<Verdict>,
-    now: u64,
-}
-
-/// Returns the verdicts by path. Services that are plainly healthy are left out. `faults` gets the causes.
-pub(super) fn assess<'a>(
-    rows: impl IntoIterator<Item = Cow<'a, Row>>,
-    now: u64,
-    faults: Option<&mut Vec<Fault>>,
-) -> HashMap<String, Verdict> {
-    let mut forest = Forest { nodes: Vec::new(), by_path: HashMap::new(), verdicts: Vec::new(), now };
-    rows.into_iter().for_each(|row| forest.add(row));
-    for at in 0..forest.nodes.len() {
-        let verdict = forest.own_verdict(at);
-        forest.verdicts.push(verdict);
-    }
-    if let Some(faults) = faults {
-        faults.extend((0..forest.nodes.len()).filter_map(|at| forest.fault(at)));
-    }
-    forest.degrade_unchecked();
-    forest.roll_up();
-    forest.nodes.iter().map(|node| node.row.path.clone()).zip(forest.verdicts).collect()
+/// The children of whole trees, except for the services that are plainly healthy.
+pub(super) struct Forest<'a> {
+    pub(super) nodes: Vec<Node<'a>>,
+    pub(super) by_path: HashMap<String, usize>,
+    /// The verdicts of the first pass, by node index.
+    pub(super) verdicts: Vec<Verdict>,
+    /// For each node, the node that explains its state.
+    pub(super) roots: Vec<usize>,
+    pub(super) now: Moment,
 }
 
 /// Rows that the verdict for another row depends on.
@@ -73,29 +66,81 @@ pub(crate) enum Input {
 
 /// Returns the rows that the rules below read for the verdict of `row`, apart from its supervisor and the descendants that
 /// it reports on. A verdict is the same in every part of a tree that has these rows and their own inputs.
-pub(crate) fn inputs(row: &Row) -> impl Iterator<Item = Input> + use<> {
-    let for_state = match (row.state, &row.waits_for) {
-        (State::Waiting, Some(sibling)) => Some(Input::Row(sibling.clone())),
-        (State::Waiting, None) => parent(&row.path).map(|above| Input::Children(above.to_owned())),
-        (State::Stopped, _) if row.kind == Kind::Supervisor && reason(row) == "shutdown" => {
+pub(crate) fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
+    let for_state = match (row.state, row.cause()) {
+        (State::Waiting, Some(Cause::WaitingFor { path })) => Some(Input::Row(path.clone())),
+        (State::Waiting, _) => parent(&row.path).map(|above| Input::Children(above.to_owned())),
+        (State::Starting | State::Stopping, _) if row.kind == Kind::Supervisor => {
             Some(Input::Children(row.path.clone()))
         }
+        (State::Stopped, _) if older::may_have_given_up(row) => Some(Input::Children(row.path.clone())),
         _ => None,
     };
     for_state.into_iter().chain(checks_wait_for(row).map(Input::Row))
 }
 
 impl<'a> Forest<'a> {
-    fn add(&mut self, row: Cow<'a, Row>) {
+    /// Makes the first pass. Each supervisor must precede its children.
+    pub(super) fn new(rows: impl IntoIterator<Item = Cow<'a, ChildState>>, now: Moment) -> Forest<'a> {
+        let mut forest = Forest {
+            nodes: Vec::new(),
+            by_path: HashMap::new(),
+            verdicts: Vec::new(),
+            roots: Vec::new(),
+            now,
+        };
+
+        let mut last_parent = None;
+        for row in rows {
+            // Siblings follow each other, which saves most lookups.
+            last_parent = parent(&row.path).and_then(|path| {
+                let same = last_parent.filter(|&at: &usize| forest.nodes[at].row.path == path);
+                same.or_else(|| forest.by_path.get(path).copied())
+            });
+            forest.add(row, last_parent);
+        }
+
+        for at in 0..forest.nodes.len() {
+            let verdict = forest.own_verdict(at);
+            forest.verdicts.push(forest.overdue(at, &verdict).unwrap_or(verdict));
+        }
+        forest.roots = forest.find_roots();
+
+        forest
+    }
+
+    /// Makes the second pass, and returns the verdicts by path.
+    pub(super) fn into_verdicts(mut self) -> HashMap<String, Verdict> {
+        for at in 0..self.nodes.len() {
+            if self.verdicts[at].condition != Healthy {
+                self.verdicts[at].root = Some(Box::new(self.root_cause(self.roots[at])));
+            }
+        }
+        self.degrade_unchecked();
+        self.roll_up();
+
+        self.nodes.iter().map(|node| node.row.path.clone()).zip(self.verdicts).collect()
+    }
+
+    fn add(&mut self, row: Cow<'a, ChildState>, parent: Option<usize>) {
         let at = self.nodes.len();
-        let parent = parent(&row.path).and_then(|path| self.by_path.get(path)).copied();
+        let mut active_before = None;
         let mut parked_before = None;
         if let Some(above) = parent.map(|parent| &mut self.nodes[parent]) {
             above.services += Count::for_row(row.kind, row.state, row.manual);
             parked_before = above.parked_child;
+            active_before = above.active_child;
+            if row.job.is_none() {
+                above.quiet_for = above.quiet_for.min(row.age(self.now));
+            }
+
             match row.state {
                 State::Parked => above.parked_child = Some(at),
-                State::Starting | State::Stopping | State::Backoff => above.has_active_child = true,
+                State::Starting | State::Stopping | State::Backoff => above.active_child = Some(at),
+                State::Waiting => above.waiting_child = above.waiting_child.or(Some(at)),
+                State::Stopped if row.is_stopped_by_operator() || row.held.is_some() => {
+                    above.stopped_child = above.stopped_child.or(Some(at))
+                }
                 State::Stopped if has_exceeded_limit(&row) => above.exhausted_child = Some(at),
                 _ => {}
             }
@@ -103,6 +148,7 @@ impl<'a> Forest<'a> {
         let is_plainly_healthy = row.kind != Kind::Supervisor
             && matches!(row.state, State::Up | State::Done)
             && row.restarts < MIN_RESTARTS
+            && row.failing_since.is_none()
             && row.schedule().is_none()
             && failing_checks(&row).is_none()
             && lost_provider(&row).is_none()
@@ -115,7 +161,11 @@ impl<'a> Forest<'a> {
                 services: Count::default(),
                 parked_before,
                 parked_child: None,
-                has_active_child: false,
+                active_before,
+                active_child: None,
+                waiting_child: None,
+                stopped_child: None,
+                quiet_for: Duration::MAX,
                 exhausted_child: None,
             });
         }
@@ -129,7 +179,7 @@ impl<'a> Forest<'a> {
                 Verdict::new(Degraded, format!("It {}.", reason(row)))
             }
             State::Done | State::Up if row.schedule().is_some() => match row.job_failure() {
-                Some(cause) => Verdict::new(Failed, sentence("Its last run failed", cause)),
+                Some(cause) => Verdict::new(Failed, format!("Its last run failed: {cause}.")),
                 None if row.state == State::Up => RUNNING.clone(),
                 None if row.next.is_some() => Verdict::new(Healthy, "It is waiting for its next run."),
                 None => Verdict::new(Healthy, "Its schedule has no future runs."),
@@ -156,13 +206,13 @@ impl<'a> Forest<'a> {
         }
     }
 
-    fn frequent_restarts(&self, at: usize) -> Option<Verdict> {
+    pub(super) fn frequent_restarts(&self, at: usize) -> Option<Verdict> {
         let Node { row, parent, .. } = &self.nodes[at];
         // The `limit` of a supervisor counts the restarts of its children, not its own.
         let own = row.limit.filter(|_| row.kind != Kind::Supervisor);
         let limit = own.or_else(|| self.nodes[(*parent)?].row.limit)?;
         let many = limit.intensity.clamp(MIN_RESTARTS, MANY_RESTARTS);
-        let is_recent = self.now.saturating_sub(from_rfc3339(&row.since)?) < STABLE_AFTER;
+        let is_recent = row.age(self.now) < STABLE_AFTER;
         (limit.used >= many && row.restarts >= many && is_recent).then(|| {
             let period = span(Duration::from_secs(limit.period.into()));
             let (used, allowed) = (limit.used, limit.intensity);
@@ -201,13 +251,13 @@ impl<'a> Forest<'a> {
     }
 
     /// Returns the sibling that keeps a waiting child from starting.
-    fn blocking_sibling(&self, at: usize) -> Option<usize> {
+    pub(super) fn blocking_sibling(&self, at: usize) -> Option<usize> {
         let node = &self.nodes[at];
-        match &node.row.waits_for {
-            Some(path) => self.by_path.get(path).copied(),
-            None => {
+        match node.row.cause() {
+            Some(Cause::WaitingFor { path }) => self.by_path.get(path).copied(),
+            _ => {
                 let above = &self.nodes[node.parent?];
-                node.parked_before.filter(|_| above.row.order.is_none() && !above.has_active_child)
+                node.parked_before.filter(|_| above.row.order.is_none() && above.active_child.is_none())
             }
         }
     }
@@ -217,26 +267,30 @@ impl<'a> Forest<'a> {
         let node = &self.nodes[at];
         let row = &*node.row;
         let why = reason(row);
-        if why.starts_with(STOPPED_BY) {
+        if matches!(row.cause(), Some(Cause::Stopped { .. } | Cause::Removed)) {
             let verb = if row.state == State::Stopping { "is being" } else { "was" };
             return Verdict::new(Stopped, format!("It {verb} {why}."));
         }
         if row.manual {
             return Verdict::new(Stopped, "It only runs when an operator starts it.");
         }
-        if let Some(verdict) = node.parent.and_then(|above| self.down_with_supervisor(row, above)) {
+        if let Some(verdict) = self.down_with_supervisor(at) {
             return verdict;
         }
         if let Some(cause) = give_up_cause(row) {
             // While a nested supervisor stops its children, its parent has not yet decided whether to restart it.
             let is_final = row.state == State::Stopped || node.parent.is_none();
-            return Verdict::new(if is_final { Failed } else { Degraded }, sentence("It gave up", cause));
+            return Verdict::new(if is_final { Failed } else { Degraded }, sentence("It gave up", &cause));
         }
         if row.state == State::Stopping {
-            return match node.parent.is_some() || why.starts_with("restarted") {
-                true => Verdict::new(Starting, sentence("It is being restarted", why)),
-                false => Verdict::new(Stopped, "It is shutting down."),
-            };
+            let is_restart = matches!(
+                row.cause(),
+                Some(Cause::Restarted { .. } | Cause::RestartedAfter { .. } | Cause::Applied { .. })
+            );
+            if node.parent.is_none() && !is_restart {
+                return Verdict::new(Stopped, "It is shutting down.");
+            }
+            return Verdict::new(Starting, sentence("It is being restarted", why));
         }
         if let Some(held) = self.nearest_hold(at) {
             let text = format!("It is not restarted because {} ran `woodward hold`", held.by);
@@ -246,42 +300,45 @@ impl<'a> Forest<'a> {
             // Older daemons only note on the child that the restart limit was exceeded.
             return match node
                 .exhausted_child
-                .filter(|_| why == "shutdown")
+                .filter(|_| older::may_have_given_up(row))
                 .map(|child| &self.nodes[child].row)
             {
                 Some(child) => {
                     Verdict::new(Failed, format!("It gave up: {}: {}.", child.path, reason(child)))
                 }
-                None if why == "a child of it could not be started" => {
-                    Verdict::new(Failed, "It gave up because a child could not be started.")
-                }
                 None => Verdict::new(Stopped, "It has shut down."),
             };
         }
-        match cause(row) {
-            "" => Verdict::new(Stopped, "It has not been started."),
-            why if why.starts_with("stopped with ") => Verdict::new(Stopped, format!("It was {why}.")),
-            why if why == "exit 0" || why.ends_with(NORMAL_EXIT) => {
-                Verdict::new(Stopped, "It exited normally and is not restarted.")
+        match row.cause() {
+            _ if has_finished(row) => Verdict::new(Stopped, "It exited normally and is not restarted."),
+            None if row.exit.is_none() => Verdict::new(Stopped, "It has not been started."),
+            Some(Cause::StoppedWith { .. } | Cause::DroppedWith { .. }) => {
+                Verdict::new(Stopped, format!("It was {why}."))
             }
-            why => Verdict::new(Failed, sentence("It is down and is not restarted", why)),
+            _ => Verdict::new(Failed, sentence("It is down and is not restarted", cause(row))),
+        }
+    }
+
+    /// Returns the supervisor of a node, if the node is down because that supervisor is not running.
+    pub(super) fn absent_supervisor(&self, at: usize) -> Option<usize> {
+        let node = &self.nodes[at];
+        let supervisor = &self.nodes[node.parent?].row;
+
+        match supervisor.state {
+            State::Up => None,
+            State::Starting if node.row.generation > supervisor.generation => None,
+            _ => node.parent,
         }
     }
 
     /// Returns the verdict for a child that is down because its supervisor is not running.
-    fn down_with_supervisor(&self, row: &Row, above: usize) -> Option<Verdict> {
+    fn down_with_supervisor(&self, at: usize) -> Option<Verdict> {
+        let row = &*self.nodes[at].row;
+        let above = self.absent_supervisor(at)?;
         let supervisor = &self.nodes[above].row;
-        let has_run_under_it = match supervisor.state {
-            State::Up => true,
-            State::Starting => row.generation > supervisor.generation,
-            _ => false,
-        };
-        if has_run_under_it {
-            return None;
-        }
         let path = &supervisor.path;
-        let is_blamed =
-            give_up_cause(supervisor).is_some_and(|cause| cause.contains(&format!("{}: ", row.path)));
+        let is_blamed = supervisor.cause().and_then(Cause::culprit).is_some_and(|(path, _)| path == row.path);
+
         Some(match self.verdicts[above].condition {
             Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => Verdict::new(
                 Failed,
@@ -293,18 +350,28 @@ impl<'a> Forest<'a> {
         })
     }
 
-    /// Returns the fault of a node after the first pass, unless a supervisor above it has failed.
-    fn fault(&self, at: usize) -> Option<Fault> {
-        let mut above = std::iter::successors(self.nodes[at].parent, |&at| self.nodes[at].parent);
-        let verdict = &self.verdicts[at];
-        if above.any(|above| self.verdicts[above].condition == Failed) {
+    /// Degrades a service that seems to be starting or running, but has not been steadily up for too long.
+    fn overdue(&self, at: usize, verdict: &Verdict) -> Option<Verdict> {
+        let row = &*self.nodes[at].row;
+        let is_candidate = row.kind != Kind::Supervisor
+            && matches!(row.state, State::Up | State::Starting | State::Stopping)
+            && matches!(verdict.condition, Healthy | Starting);
+        if !is_candidate || self.time_down(at)? < PROBLEM_AFTER {
             return None;
         }
-        Fault::of(&self.nodes[at].row, verdict, self.frequent_restarts(at).as_ref() == Some(verdict))
+
+        let text = match (row.state, &row.waits_for) {
+            (State::Stopping, _) => sentence("It is still stopping", reason(row)),
+            (State::Starting, Some(probe)) => format!("It is still waiting for {probe}."),
+            _ if row.failing_since.is_some() => sentence("It keeps failing", cause(row)),
+            _ if row.kind == Kind::Oneshot => "It has still not finished.".to_owned(),
+            _ => "It is still not ready.".to_owned(),
+        };
+        Some(Verdict::new(Degraded, text))
     }
 
     /// Returns the nearest hold on a node or above it.
-    fn nearest_hold(&self, at: usize) -> Option<&Held> {
+    pub(super) fn nearest_hold(&self, at: usize) -> Option<&Held> {
         std::iter::successors(Some(at), |&at| self.nodes[at].parent)
             .find_map(|at| self.nodes[at].row.held.as_ref())
     }
@@ -315,13 +382,17 @@ impl<'a> Forest<'a> {
         for (at, node) in self.nodes.iter().enumerate() {
             let is_candidate = node.row.state == State::Up && self.verdicts[at].condition == Healthy;
             let Some(path) = checks_wait_for(&node.row).filter(|_| is_candidate) else { continue };
-            let state = match self.by_path.get(&path).map(|&other| self.verdicts[other].condition) {
-                Some(Failed) => "has failed",
-                Some(Stopped) => "is stopped",
+            let Some(dependency) = self.by_path.get(&path).map(|&other| &self.verdicts[other]) else {
+                continue;
+            };
+            let state = match dependency.condition {
+                Failed => "has failed",
+                Stopped => "is stopped",
                 _ => continue,
             };
-            self.verdicts[at] =
-                Verdict::new(Degraded, format!("Its health checks are suspended because {path} {state}."));
+
+            let text = format!("Its health checks are suspended because {path} {state}.");
+            self.verdicts[at] = Verdict { root: dependency.root.clone(), ..Verdict::new(Degraded, text) };
         }
     }
 
@@ -344,7 +415,8 @@ impl<'a> Forest<'a> {
                         Failed => format!("{path} has failed. {why}"),
                         _ => format!("{path} is {}. {why}", found.name()),
                     };
-                    self.verdicts[at] = Verdict::new(condition, text);
+                    self.verdicts[at] =
+                        Verdict { root: self.verdicts[below].root.clone(), ..Verdict::new(condition, text) };
                     worst = below;
                 }
             }
@@ -371,20 +443,30 @@ fn checks_wait_for(row: &Row) -> Option<String> {
     row.health.as_ref()?.now().waits_for
 }
 
-/// A device is awaited without a time limit, so its absence would otherwise never become a problem. The probe's last
-/// result follows in parentheses once it has failed.
-fn missing_device(row: &Row) -> Option<Verdict> {
-    let probe = row.waits_for.as_deref()?;
-    let is_missing = probe.starts_with("device ") && probe.ends_with(')');
-    is_missing.then(|| Verdict::new(Degraded, format!("It is waiting for the {probe}.")))
+/// Returns whether a service is down because it has exited normally.
+pub(super) fn has_finished(row: &ChildState) -> bool {
+    match row.cause() {
+        _ if row.state != State::Stopped => false,
+        Some(cause) => row.has_exited_normally() || *cause == Cause::Exited { code: 0 },
+        None => row.exit == Some(format::exit(Exit::Code(0))),
+    }
 }
 
-fn lost_provider(row: &Row) -> Option<Verdict> {
-    let why = row.status_text.as_deref().filter(|_| row.pid.is_none())?.strip_prefix(STATE_UNKNOWN)?;
-    Some(Verdict::new(Degraded, sentence("The state of the remote service that it follows is unknown", why)))
+fn missing_device(row: &ChildState) -> Option<Verdict> {
+    let probe =
+        row.waits_for.as_deref().filter(|_| matches!(row.cause(), Some(Cause::DeviceMissing { .. })))?;
+    Some(Verdict::new(Degraded, format!("It is waiting for the {probe}.")))
 }
 
-fn failing_checks(row: &Row) -> Option<Verdict> {
+fn lost_provider(row: &ChildState) -> Option<Verdict> {
+    let Cause::ExternalUnknown { detail } = row.cause()? else { return None };
+    Some(Verdict::new(
+        Degraded,
+        sentence("The state of the remote service that it follows is unknown", detail),
+    ))
+}
+
+pub(super) fn failing_checks(row: &Row) -> Option<Verdict> {
     let health = row.health.as_ref()?;
     if let Some(reading) = health.above_memory_mark() {
         return Some(Verdict::new(Degraded, format!("Its {reading}.")));
@@ -401,10 +483,13 @@ fn failing_checks(row: &Row) -> Option<Verdict> {
     Some(Verdict::new(Degraded, sentence(&text, health.why().trim_start_matches("not checked: "))))
 }
 
-/// Returns whether the reason ends like `4 times in 10m`, as opposed to `3 times in a row`.
-fn has_exceeded_limit(row: &Row) -> bool {
-    let period = reason(row).rsplit_once(" times in ");
-    period.is_some_and(|(_, period)| period.starts_with(|first: char| first.is_ascii_digit()))
+fn has_exceeded_limit(row: &ChildState) -> bool {
+    matches!(row.cause(), Some(Cause::LimitExceeded { .. }))
+}
+
+/// Describes the cause if `row` is a supervisor that gave up and has not been started since.
+fn give_up_cause(row: &ChildState) -> Option<String> {
+    row.cause()?.give_up_text()
 }
 
 fn reason(row: &Row) -> &str {

@@ -96,7 +96,7 @@ fn counts_cover_nested_services_and_leave_out_manual_ones() {
     ];
     let report = Report::assess(rows.clone(), NOW);
     assert_eq!(report.conditions.get(&rows[0]).services, Some(Count { up: 2, total: 3 }));
-    assert_eq!(Count::for_rows(&rows), Count { up: 2, total: 3 });
+    assert_eq!(Count::for_rows(&report.rows), Count { up: 2, total: 3 });
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn suspended_checks_degrade_only_while_the_dependency_stays_down() {
 #[test]
 fn one_cause_with_many_consequences_is_one_fault() {
     let faults = |rows: &[Row]| -> Vec<String> {
-        let (_, faults) = Conditions::with_faults(rows.iter().map(Cow::Borrowed), NOW);
+        let faults = Report::assess(rows.to_vec(), NOW).faults(NOW);
         faults.iter().map(|fault| format!("{} {} {}", fault.path, fault.kind, fault.culprit)).collect()
     };
     let waits = Row { waits_for: Some("t/db".to_owned()), ..row("t/web", State::Waiting, "") };
@@ -149,7 +149,7 @@ fn a_failing_check_and_a_skipped_run_are_faults() {
     let checked = Row { health: Some(health), ..row("t/a", State::Up, "") };
     let job =
         Row { waits_for: Some("schedule: every 1s".to_owned()), ..row("t/b", State::Up, "skipped a run") };
-    let (_, faults) = Conditions::with_faults([row("t/", State::Up, ""), checked, job].map(Cow::Owned), NOW);
+    let faults = Report::assess(vec![row("t/", State::Up, ""), checked, job], NOW).faults(NOW);
     let kinds: Vec<_> = faults.iter().map(|fault| (fault.kind.as_str(), fault.is_failure)).collect();
     assert_eq!(kinds, [("sick", false), ("job_skipped", false)]);
 }

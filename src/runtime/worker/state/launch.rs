@@ -385,7 +385,7 @@ impl WorkerState {
             None => ("running out of memory in its container".to_owned(), "in its container".to_owned()),
         };
         self.report(WorkerEvent::Note("out_of_memory", format!("killed for {text}")));
-        self.report(WorkerEvent::ExitCause(match exit {
+        self.report(WorkerEvent::OutOfMemory(match exit {
             Exit::Signal(libc::SIGKILL) => {
                 format!("killed by the kernel: out of memory, {limit}")
             }

@@ -1,0 +1,232 @@
+//! The rules for problems, on a virtual clock. Every child enters its state at second 0 unless stated.
+
+use std::borrow::Cow;
+
+use woodward_engine::Time;
+
+use super::fault::{DOWN, Rule, SPECIFIC_RULES, UNSUPERVISED};
+use super::rules::Forest;
+use super::{Condition, Conditions, Fault, Report};
+use crate::record::state::{Cause, ChildState, JobState, Moment, RootCause, Wanted};
+use crate::record::view::State::{self, Backoff, Done, Parked, Starting, Stopped, Stopping, Up, Waiting};
+use crate::record::view::{Held, Kind, Row, blank};
+
+const CRASH: Cause = Cause::Exited { code: 1 };
+const DAY: u64 = 86_400;
+
+/// Paths that end with a slash are supervisors.
+fn child(path: &str, state: State) -> ChildState {
+    let kind = if path.ends_with('/') { Kind::Supervisor } else { Kind::Service };
+    let row = Row { kind, state, generation: 1, ..blank(path.trim_end_matches('/')) };
+
+    ChildState { entered: Some(Time(0)), ..ChildState::new(row) }
+}
+
+fn because(path: &str, state: State, cause: Cause) -> ChildState {
+    let mut child = child(path, state);
+    child.failing_since = cause.is_failure().then_some(Time(0));
+    child.set_cause(Some(cause));
+    child
+}
+
+fn waits(path: &str, other: &str) -> ChildState {
+    because(path, Waiting, Cause::WaitingFor { path: other.to_owned() })
+}
+
+fn stopped(path: &str, state: State) -> ChildState {
+    ChildState {
+        wanted: Wanted::Down,
+        ..because(path, state, Cause::Stopped { operator: None, saved: false })
+    }
+}
+
+fn gave_up(path: &str, state: State, culprit: &str) -> ChildState {
+    because(
+        path,
+        state,
+        Cause::GaveUp { path: Some(culprit.to_owned()), essential: false, last: Box::new(CRASH) },
+    )
+}
+
+fn with(mut child: ChildState, change: fn(&mut ChildState)) -> ChildState {
+    change(&mut child);
+    child
+}
+
+fn with_timeout(child: ChildState) -> ChildState {
+    with(child, |child| child.next = Some("2100-01-01T00:00:00.000Z".to_owned()))
+}
+
+fn entered(second: u64, child: ChildState) -> ChildState {
+    ChildState { entered: Some(Time(second * 1000)), ..child }
+}
+
+/// Returns a running tree in which `t/app` waits for `t/db`.
+fn behind(db: ChildState) -> Vec<ChildState> {
+    vec![child("t/", Up), db, waits("t/app", "t/db")]
+}
+
+/// The wall clock is far off, which must not matter.
+fn at(second: u64) -> Moment {
+    Moment { monotonic: Time(second * 1000), wall: 1_795_230_800_000 }
+}
+
+fn faults_by(rules: &[Rule], tree: &[ChildState], second: u64) -> Vec<Fault> {
+    Forest::new(tree.iter().map(Cow::Borrowed), at(second)).faults(rules)
+}
+
+fn faults(tree: &[ChildState], second: u64) -> Vec<Fault> {
+    faults_by(&SPECIFIC_RULES, tree, second)
+}
+
+fn root_of_last(tree: &[ChildState], second: u64) -> RootCause {
+    let conditions = Conditions::compute(tree.iter().map(Cow::Borrowed), at(second));
+    *conditions.get(tree.last().unwrap()).root.clone().expect("it is not healthy")
+}
+
+/// Returns trees in which a service with the ID `db` keeps `t/app` down, each with its specific rule.
+fn outages() -> Vec<(Option<&'static str>, Vec<ChildState>)> {
+    let device = Cause::DeviceMissing { device: "/dev/x".to_owned() };
+    let nested = |group, db| vec![child("t/", Up), group, db, waits("t/app", "t/g")];
+
+    vec![
+        (Some("parked"), behind(because("t/db", Parked, CRASH))),
+        (Some("ended"), behind(because("t/db", Stopped, CRASH))),
+        (Some("ended"), behind(with(because("t/db", Parked, CRASH), |db| db.is_temporary = true))),
+        (Some("restart"), behind(because("t/db", Backoff, CRASH))),
+        (
+            Some("sick"),
+            behind(with(because("t/db", Starting, device), |db| db.waits_for = Some("device".into()))),
+        ),
+        (
+            Some("tree_ended"),
+            vec![gave_up("t/", Stopped, "t/db"), because("t/db", Stopped, CRASH), child("t/app", Stopped)],
+        ),
+        (Some("parked"), nested(gave_up("t/g/", Parked, "t/g/db"), because("t/g/db", Stopped, CRASH))),
+        (Some("restart"), nested(gave_up("t/g/", Backoff, "t/g/db"), because("t/g/db", Stopped, CRASH))),
+        (None, nested(child("t/g/", Starting), child("t/g/db", Starting))),
+        (None, behind(because("t/db", Starting, Cause::ExternalDown))),
+        (None, behind(with(child("t/db", Starting), |db| db.kind = Kind::Oneshot))),
+        (None, behind(with_timeout(because("t/db", Starting, CRASH)))),
+        (None, behind(because("t/db", Stopping, Cause::Unkillable))),
+        (None, behind(because("t/db", Stopped, Cause::Exited { code: 0 }))),
+        (None, behind(child("t/db", Waiting))),
+        (None, behind(child("t/db", Stopped))),
+        (None, vec![child("t/", Starting), child("t/db", Starting), child("t/app", Waiting)]),
+    ]
+}
+
+#[test]
+fn every_outage_is_one_problem_after_a_minute_and_critical_after_five() {
+    for (specific, tree) in outages() {
+        assert_eq!(faults(&tree, 59).first().map(|fault| fault.kind.as_str()), specific, "{tree:#?}");
+
+        for second in [60, 299, 300, DAY] {
+            let [fault] = &faults(&tree, second)[..] else { panic!("at {second}: {tree:#?}") };
+            assert!(fault.culprit.ends_with("/db"), "{fault:?}");
+            assert_eq!(fault.affected, ["t/app"]);
+            assert_eq!(fault.lasted, second * 1000);
+            assert!(fault.is_failure || second < 300, "{fault:?}");
+            assert_eq!(root_of_last(&tree, second).path, fault.culprit);
+        }
+    }
+}
+
+#[test]
+fn the_general_rule_reports_each_outage_without_its_specific_rule() {
+    for (specific, tree) in outages() {
+        let others: Vec<Rule> =
+            SPECIFIC_RULES.into_iter().filter(|(kind, _)| Some(*kind) != specific).collect();
+
+        for rules in [&others[..], &[]] {
+            assert_eq!(faults_by(rules, &tree, 59), []);
+
+            for (second, is_critical) in [(60, false), (299, false), (300, true)] {
+                let [fault] = &faults_by(rules, &tree, second)[..] else { panic!("at {second}: {tree:#?}") };
+                assert_eq!((fault.kind.as_str(), fault.is_failure), (DOWN, is_critical), "{fault:?}");
+                assert!(fault.culprit.ends_with("/db"), "{fault:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn planned_work_is_never_a_problem() {
+    let hold: fn(&mut ChildState) =
+        |it| it.held = Some(Held { by: "ana".to_owned(), text: None, until: None });
+    let miss: fn(&mut ChildState) = |job| {
+        job.set_job(JobState {
+            missed: Some("missed a run".to_owned()),
+            miss_planned: true,
+            ..JobState::default()
+        });
+    };
+
+    for tree in [
+        behind(stopped("t/db", Stopped)),
+        behind(stopped("t/db", Stopping)),
+        behind(ChildState::new(Row { manual: true, ..blank("t/db") })),
+        behind(with(because("t/db", Stopped, CRASH), hold)),
+        behind(with_timeout(child("t/db", Starting))),
+        behind(with_timeout(because("t/db", Stopping, Cause::Restarted { operator: None }))),
+        vec![with(child("t/", Up), hold), because("t/db", Stopped, CRASH)],
+        vec![stopped("t/", Stopped), because("t/db", Stopped, CRASH)],
+        vec![child("t/", Up), stopped("t/g/", Stopped), child("t/g/db", Stopped), waits("t/app", "t/g")],
+        vec![child("t/", Starting), stopped("t/db", Stopped), waits("t/app", "t/db")],
+        vec![child("t/", Stopping), child("t/db", Stopping), child("t/app", Stopped)],
+        vec![child("t/", Stopped), child("t/standby", Stopped)],
+        vec![child("t/", Up), because("t/batch", Stopped, Cause::Exited { code: 0 })],
+        vec![child("t/", Up), with(child("t/job", Done), miss)],
+        // A start has taken a day so far, and has just made progress.
+        vec![child("t/", Starting), entered(DAY - 59, child("t/a", Starting)), child("t/b", Waiting)],
+        vec![child("t/", Starting), entered(DAY, child("t/a", Up)), child("t/b", Waiting)],
+    ] {
+        assert_eq!(faults(&tree, DAY), [], "{tree:#?}");
+        assert!(root_of_last(&tree, DAY).planned, "{tree:#?}");
+    }
+}
+
+#[test]
+fn a_service_that_never_stays_up_is_critical_in_every_phase_of_its_loop() {
+    let group = |state| ChildState { failing_since: Some(Time(299_000)), ..gave_up("t/g/", state, "t/g/db") };
+    let db = |state| entered(299, because("t/g/db", state, CRASH));
+
+    for (group, db) in [
+        (child("t/g/", Up), db(Up)),
+        (child("t/g/", Up), db(Backoff)),
+        (child("t/g/", Starting), with_timeout(db(Starting))),
+        (group(Stopping), db(Stopped)),
+        (group(Backoff), db(Stopped)),
+    ] {
+        let tree = [child("t/", Up), entered(299, group), db];
+        let [fault] = &faults(&tree, 300)[..] else { panic!("{tree:#?}") };
+        assert_eq!((fault.path.as_str(), fault.kind.as_str(), fault.is_failure), ("t/g/db", DOWN, true));
+    }
+
+    assert_eq!(faults(&[child("t/", Up), child("t/g/", Up), db(Up)], 309), []);
+}
+
+#[test]
+fn a_busy_neighbour_does_not_hide_a_service_that_waits_for_no_reason() {
+    let job = with(entered(DAY, child("t/job", Done)), |job| job.set_job(JobState::default()));
+
+    assert_eq!(faults(&[child("t/", Up), job, child("t/a", Waiting)], DAY).len(), 1);
+}
+
+#[test]
+fn a_tree_is_degraded_once_a_hung_start_is_a_problem() {
+    let tree = behind(because("t/db", Starting, Cause::ExternalDown));
+    let condition =
+        |second| Conditions::compute(tree.iter().map(Cow::Borrowed), at(second)).get(&tree[0]).condition;
+
+    assert_eq!([condition(59), condition(60)], [Condition::Starting, Condition::Degraded]);
+    assert!(!root_of_last(&tree, 60).planned);
+}
+
+#[test]
+fn a_tree_without_its_woodward_is_one_critical_problem() {
+    let report = Report::of(behind(because("t/db", Parked, CRASH)), 0).into_unknown();
+
+    let [fault] = &report.faults(0)[..] else { panic!("{report:?}") };
+    assert_eq!((fault.path.as_str(), fault.kind.as_str(), fault.is_failure), ("t", UNSUPERVISED, true));
+}

@@ -1,0 +1,92 @@
+//! Follows each child that is not up to its root cause: through the siblings that it waits for, up to a
+//! supervisor that is not running, and down to the child that keeps a supervisor starting or stopping.
+
+use super::Condition;
+use super::rules::{Forest, failing_checks};
+use crate::record::Who;
+use crate::record::state::{Cause, RootCause};
+use crate::record::view::{Kind, State};
+
+impl Forest<'_> {
+    /// Returns the root of each node. Every link is followed once, however long the chains are.
+    pub(super) fn find_roots(&self) -> Vec<usize> {
+        let mut roots: Vec<Option<usize>> = vec![None; self.nodes.len()];
+        let mut chain = Vec::new();
+
+        for start in 0..self.nodes.len() {
+            let mut at = start;
+            while roots[at].is_none() {
+                roots[at] = Some(at);
+                chain.push(at);
+                at = self.explained_by(at).unwrap_or(at);
+            }
+
+            // The chain ends at an earlier chain, at a root, or in a cycle of rows that contradict each other.
+            let end = chain.iter().copied().skip_while(|&link| link != at);
+            let root = end.min().or(roots[at]);
+            chain.drain(..).for_each(|link| roots[link] = root);
+        }
+
+        roots.into_iter().flatten().collect()
+    }
+
+    /// Returns the node that directly explains the state of a node, unless it is its own explanation.
+    fn explained_by(&self, at: usize) -> Option<usize> {
+        let node = &self.nodes[at];
+        let stays_down = |at: &usize| self.verdicts[*at].condition.stays_down();
+        let final_supervisor = self.absent_supervisor(at).filter(stays_down);
+
+        match (node.row.state, node.row.cause()) {
+            (State::Up | State::Done, _) => None,
+            _ if node.row.is_stopped_by_operator() => None,
+            (State::Stopped, _) => {
+                self.absent_supervisor(at).filter(|&above| !node.row.manual || self.nodes[above].row.manual)
+            }
+            _ if final_supervisor.is_some() => final_supervisor,
+            (State::Backoff | State::Parked, _) => None,
+            (State::Waiting, Some(Cause::WaitingFor { .. })) => self.blocking_sibling(at),
+            (State::Waiting, _) => {
+                let above = &self.nodes[node.parent?];
+                let stopped = above.stopped_child.filter(|&sibling| sibling < at);
+                self.blocking_sibling(at).or(node.active_before).or(above.active_child).or(stopped)
+            }
+            (State::Stopping, _) => node.active_child.filter(|_| !stays_down(&at)),
+            (State::Starting, _) => {
+                node.active_child.or(node.waiting_child).or(node.parked_child).or(node.stopped_child)
+            }
+        }
+    }
+
+    /// Describes a node that is a root.
+    pub(super) fn root_cause(&self, at: usize) -> RootCause {
+        let row = &*self.nodes[at].row;
+        let condition = self.verdicts[at].condition;
+        let own = |cause, planned| RootCause { path: row.path.clone(), cause, planned };
+
+        let is_left_down = row.state == State::Waiting || condition == Condition::Stopped;
+        if let Some(held) =
+            self.nearest_hold(at).filter(|_| is_left_down && !row.manual && !row.is_stopped_by_operator())
+        {
+            let operator = Some(Who { by: held.by.clone(), text: held.text.clone() });
+            return own(Some(Cause::Held { operator }), true);
+        }
+        if condition == Condition::Stopped {
+            // A tree that shuts down may still have the cause of an earlier change.
+            let is_current = row.kind != Kind::Supervisor || row.manual || row.is_stopped_by_operator();
+            return own(row.cause().filter(|_| is_current).cloned(), true);
+        }
+        if let Some((path, last)) = row.cause().and_then(Cause::culprit) {
+            return RootCause { path: path.to_owned(), cause: Some(last.clone()), planned: false };
+        }
+        if let Some(health) =
+            row.health.as_ref().filter(|_| row.state == State::Up && failing_checks(row).is_some())
+        {
+            let detail = health.above_memory_mark().unwrap_or_else(|| health.why());
+            return own(Some(Cause::Unhealthy { detail: Some(detail) }), false);
+        }
+
+        let has_failed = row.failing_since.is_some() || row.cause().is_some_and(Cause::is_failure);
+        let is_orderly = condition == Condition::Starting && !has_failed;
+        own(row.cause().cloned(), is_orderly || row.job.as_ref().is_some_and(|job| job.miss_planned))
+    }
+}

@@ -1,0 +1,224 @@
+//! The typed record of a child: what is wanted, what is actual, and why.
+//!
+//! [`Row`] is released and cannot gain fields, so [`ChildState`] contains it. The sentences of the row are
+//! rendered from the record (`text`), and are only for display. `older` alone reads them, for daemons and
+//! files of earlier releases.
+
+// The small build serves the records, but has few commands that read them.
+#![cfg_attr(not(feature = "full"), allow(dead_code))]
+
+mod cause;
+pub(crate) mod older;
+mod text;
+
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use woodward_engine::Time;
+
+use super::format::from_rfc3339;
+use super::view::{Kind, Row, State};
+use crate::os::clock;
+pub(crate) use cause::{Cause, RootCause};
+
+/// A child that fails sooner than this after it came up has not recovered from its previous failure.
+pub(crate) const STEADY_AFTER: Duration = Duration::from_secs(10);
+
+/// One supervisor or service. It dereferences to its row, which has the state, generation and health.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ChildState {
+    pub row: Row,
+    pub wanted: Wanted,
+    /// What the child is waiting for, or else its last change. A child that is up again still has the cause
+    /// of its restart.
+    pub cause: Option<Box<Cause>>,
+    /// When the child entered its state, on the monotonic clock. Only its own daemon knows this.
+    pub entered: Option<Time>,
+    /// The first of its failures in a row, on the monotonic clock. It no longer applies once the child has
+    /// been up for [`STEADY_AFTER`]. Only its own daemon knows this.
+    pub failing_since: Option<Time>,
+    /// Set for a scheduled job that is idle or running.
+    pub job: Option<Box<JobState>>,
+    /// The planned operation that waits until the service is no longer busy.
+    pub delayed: Option<Box<Delayed>>,
+    pub is_busy: bool,
+    /// Whether its restart type is `temporary`. Only its own daemon knows this.
+    pub is_temporary: bool,
+    /// Whether the running process belongs to an earlier revision, so that a restart is pending.
+    pub is_outdated: bool,
+}
+
+/// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its [`RootCause`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Wanted {
+    /// A one-shot, or a service that has exited normally and whose restart type leaves it down.
+    Completed,
+    /// A job between runs, or a lazy service without a process.
+    Idle,
+    /// An operator has stopped it, which its cause names, or it waits for a manual start.
+    Down,
+    #[serde(other)]
+    Running,
+}
+
+impl Wanted {
+    /// Returns what is wanted of a child about which nothing else is known.
+    pub(crate) fn usual(kind: Kind, state: State) -> Wanted {
+        if kind == Kind::Oneshot || state == State::Done { Wanted::Completed } else { Wanted::Running }
+    }
+}
+
+/// The progress of a scheduled job.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct JobState {
+    /// The description of its schedule.
+    pub schedule: String,
+    pub last_run: Option<LastRun>,
+    /// When a run last succeeded, as an RFC 3339 timestamp.
+    pub last_success: Option<String>,
+    /// The clause that says which runs it has missed since its last run, and why. A failure takes precedence.
+    pub missed: Option<String>,
+    /// The clause that says which runs it has skipped. A failure or a miss takes precedence.
+    pub skipped: Option<String>,
+    /// Whether a stop or a hold by an operator has caused the miss.
+    pub miss_planned: bool,
+}
+
+/// How the last run of a job ended.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "result", rename_all = "snake_case")]
+pub(crate) enum LastRun {
+    Succeeded,
+    Failed {
+        cause: Cause,
+    },
+    /// It was stopped before it finished.
+    #[serde(other)]
+    Stopped,
+}
+
+/// An operation that waits for a busy service.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Delayed {
+    /// The description of the operation.
+    pub operation: String,
+    /// The local time of day at which it stops waiting.
+    pub until: String,
+}
+
+/// One instant on both the monotonic clock and the wall clock.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Moment {
+    pub monotonic: Time,
+    /// Milliseconds since 1970.
+    pub wall: u64,
+}
+
+impl Moment {
+    pub(crate) fn now() -> Moment {
+        Moment { monotonic: clock::now(), wall: clock::wall() }
+    }
+
+    /// Returns a moment for records that have no monotonic times, because they come from another process.
+    pub(crate) fn at_wall(wall: u64) -> Moment {
+        Moment { monotonic: Time(0), wall }
+    }
+
+    /// Converts a monotonic time to milliseconds since 1970.
+    pub(crate) fn to_wall(self, at: Time) -> u64 {
+        self.wall.saturating_add(at.0).saturating_sub(self.monotonic.0)
+    }
+}
+
+impl ChildState {
+    /// Creates a record without a cause. It reads none of the row's sentences.
+    pub(crate) fn new(row: Row) -> ChildState {
+        ChildState {
+            wanted: if row.manual { Wanted::Down } else { Wanted::usual(row.kind, row.state) },
+            row,
+            cause: None,
+            entered: None,
+            failing_since: None,
+            job: None,
+            delayed: None,
+            is_busy: false,
+            is_temporary: false,
+            is_outdated: false,
+        }
+    }
+
+    pub(crate) fn cause(&self) -> Option<&Cause> {
+        self.cause.as_deref()
+    }
+
+    /// Replaces the cause, and the reason that is rendered from it.
+    pub(crate) fn set_cause(&mut self, cause: Option<Cause>) {
+        self.row.reason = cause.as_ref().map(Cause::to_string);
+        self.cause = cause.map(Box::new);
+    }
+
+    /// Makes this the record of a job, whose cause is the failure of its last run.
+    pub(crate) fn set_job(&mut self, job: JobState) {
+        self.job = Some(Box::new(job));
+        self.wanted = if self.state == State::Done { Wanted::Idle } else { Wanted::Completed };
+        self.cause = self.job_failure().cloned().map(Box::new);
+    }
+
+    /// Returns how long the child has been in its state, by the monotonic clock where that is known.
+    pub(crate) fn age(&self, now: Moment) -> Duration {
+        Duration::from_millis(match self.entered {
+            Some(entered) => now.monotonic.0.saturating_sub(entered.0),
+            None => from_rfc3339(&self.since).map_or(0, |since| now.wall.saturating_sub(since)),
+        })
+    }
+
+    /// Returns whether the child itself is down, or going down, because an operator has stopped it.
+    pub(crate) fn is_stopped_by_operator(&self) -> bool {
+        self.wanted == Wanted::Down && matches!(self.cause(), Some(Cause::Stopped { .. }))
+    }
+
+    /// Returns whether the child has exited normally, and its restart type leaves it down.
+    pub(crate) fn has_exited_normally(&self) -> bool {
+        self.state == State::Stopped && self.wanted == Wanted::Completed && self.kind != Kind::Oneshot
+    }
+
+    /// Returns the schedule of a job that is idle or running.
+    pub(crate) fn schedule(&self) -> Option<&str> {
+        Some(&self.job.as_ref()?.schedule)
+    }
+
+    /// Returns why the last run of a job failed, if it did.
+    pub(crate) fn job_failure(&self) -> Option<&Cause> {
+        match self.job.as_ref()?.last_run.as_ref()? {
+            LastRun::Failed { cause } => Some(cause),
+            LastRun::Succeeded | LastRun::Stopped => None,
+        }
+    }
+
+    /// Returns which runs a job has missed since its last run, and why.
+    pub(crate) fn job_miss(&self) -> Option<&str> {
+        self.job.as_ref()?.missed.as_deref()
+    }
+
+    /// Returns which runs a job has skipped because its previous run was still going.
+    pub(crate) fn job_skip(&self) -> Option<&str> {
+        self.job.as_ref()?.skipped.as_deref()
+    }
+}
+
+impl Deref for ChildState {
+    type Target = Row;
+
+    fn deref(&self) -> &Row {
+        &self.row
+    }
+}
+
+impl DerefMut for ChildState {
+    fn deref_mut(&mut self) -> &mut Row {
+        &mut self.row
+    }
+}
