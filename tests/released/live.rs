@@ -1,14 +1,37 @@
-//! Upgrades a live tree from the real program of a release in the middle of an apply, and takes it back to that release.
+//! Upgrades live trees from the real program of each release, and takes them back to that release.
 //!
-//! The program is built from the Git history, so only the release check runs these tests.
+//! The programs are built from the Git history, so only the release check runs these tests.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::LazyLock;
+use std::sync::{Mutex, PoisonError};
 
-use crate::support::bed::{Bed, program, repository};
+use super::{failsafe, name, releases, releases_with};
+use crate::support::bed::{Bed, kill, program, repository};
+use crate::support::etcd::Etcd;
+use crate::support::wait::outlast_lease;
 
-const COMMIT: &str = "7fa6a7b4";
+/// The last release without revisions, and the first with `apply_first`.
+const BEFORE_REVISIONS: &str = "7fa6a7b4";
+
+/// A tree that every release can run.
+const BASIC_TREE: &str = r#"
+id = "t"
+intensity = 100
+vars.release = "v1"
+
+[[child]]
+id = "web"
+command = ["sh", "-c", "echo ${release} >>served; exec sleep 1000"]
+
+[[child]]
+id = "stopped"
+command = "sleep 1000"
+
+[[child]]
+id = "held"
+command = "sleep 1000"
+"#;
 
 /// The test holds a release in its migration with the file `RELEASE.slow`, and in its start with `RELEASE.unready`.
 const TREE: &str = r#"
@@ -36,29 +59,33 @@ command = ["sh", "-c", "echo ${release} >>served; exec sleep 1000"]
 ready = { exec = "test ! -e ${release}.unready", within = "1h" }
 "#;
 
-static RELEASED: LazyLock<PathBuf> = LazyLock::new(|| {
-    let directory = repository("target/released").join(COMMIT);
+/// Returns the program of a release, and builds it unless `target/released/COMMIT/woodward` exists.
+fn released(commit: &str) -> PathBuf {
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _one_at_a_time = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
+
+    let directory = repository("target/released").join(commit);
     let file = directory.join("woodward");
     if !file.exists() {
         let script = r#"mkdir -p "$1/source" && git archive "$0" | tar -x -C "$1/source" && cd "$1/source" &&
             CARGO_PROFILE_DEV_DEBUG=0 cargo build --locked --bin woodward --target-dir target &&
             mv target/debug/woodward .. && cd .. && rm -r source"#;
         let mut build = Command::new("sh");
-        build.args(["-c", script, COMMIT]).arg(&directory).current_dir(repository(""));
+        build.args(["-c", script, commit]).arg(&directory).current_dir(repository(""));
         let output = build.output().expect("sh runs");
         assert!(
             output.status.success(),
-            "cannot build {COMMIT}: {}",
+            "cannot build {commit}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
     }
     file
-});
+}
 
-fn start_released() -> Bed {
+fn start_released(commit: &str, tree: &str) -> Bed {
     let mut bed = Bed::new();
-    bed.set_program(&RELEASED);
-    bed.write("tree.toml", TREE);
+    bed.set_program(&released(commit));
+    bed.write("tree.toml", tree);
     bed.run(&["tree.toml"]);
     bed.wait_until_up();
     bed
@@ -102,7 +129,7 @@ fn lines(bed: &Bed, file: &str) -> String {
 
 #[test]
 fn an_apply_survives_the_upgrade_from_a_release_and_the_way_back() {
-    let mut bed = start_released();
+    let mut bed = start_released(BEFORE_REVISIONS, TREE);
     let db = bed.pid("t/db");
     bed.client_ok(&["apply", "--var", "release=v2"]);
 
@@ -115,7 +142,7 @@ fn an_apply_survives_the_upgrade_from_a_release_and_the_way_back() {
     assert_eq!(lines(&bed, "served"), "v1 v2 v3 v4 v3");
 
     let apply = begin_apply(&bed, "v5", "unready");
-    switch_to(&mut bed, &RELEASED);
+    switch_to(&mut bed, &released(BEFORE_REVISIONS));
     let_finish(&bed, "v5.unready", apply);
     bed.client_ok(&["apply", "--undo"]);
     bed.client_ok(&["apply", "--var", "release=v6"]);
@@ -133,8 +160,8 @@ fn an_apply_survives_the_upgrade_from_a_release_and_the_way_back() {
 
 #[test]
 fn a_migration_that_an_upgrade_interrupts_is_not_skipped() {
-    let mut bed = start_released();
-    for (release, file) in [("v2", program()), ("v3", RELEASED.clone())] {
+    let mut bed = start_released(BEFORE_REVISIONS, TREE);
+    for (release, file) in [("v2", program()), ("v3", released(BEFORE_REVISIONS))] {
         let apply = begin_apply(&bed, release, "slow");
         let web = bed.pid("t/web");
         switch_to(&mut bed, &file);
@@ -144,4 +171,75 @@ fn a_migration_that_an_upgrade_interrupts_is_not_skipped() {
     }
     assert_eq!([lines(&bed, "migrated"), lines(&bed, "served")], ["v1 v2 v3"; 2]);
     bed.stop();
+}
+
+fn crash_web(bed: &Bed) {
+    let pid = bed.pid("t/web");
+    kill(pid, libc::SIGKILL);
+    bed.wait("the restart", |bed| bed.row("t/web")["pid"] != pid && bed.is_sleeping("t/web"));
+}
+
+#[test]
+fn a_live_tree_is_upgraded_from_every_release_and_taken_back() {
+    for commit in releases().iter().map(|release| name(release)) {
+        let mut bed = start_released(&commit, BASIC_TREE);
+        crash_web(&bed);
+        bed.client_ok(&["stop", "stopped", "-m", "hands inside"]);
+        bed.client_ok(&["hold", "held", "-m", "measuring"]);
+
+        // Today's command line reads the release's daemon.
+        bed.set_program(&program());
+        assert!(bed.client_ok(&["status"]).contains("hands inside"), "{commit}");
+        assert!(bed.client_ok(&["why", "web"]).contains("SIGKILL"), "{commit}");
+        assert!(bed.client_ok(&["metrics"]).contains("woodward_up 1"), "{commit}");
+
+        for (release, file) in [("v2", program()), ("v3", released(&commit))] {
+            let pids = [bed.pid("t/web"), bed.pid("t/held")];
+            switch_to(&mut bed, &file);
+            bed.wait("the takeover", |bed| bed.client(&["is-up", "web", "held"]).status.success());
+            assert_eq!([bed.pid("t/web"), bed.pid("t/held")], pids, "{commit}");
+            let status = bed.client_ok(&["status"]);
+            assert!(status.contains("hands inside") && status.contains("measuring"), "{commit}: {status}");
+
+            crash_web(&bed);
+            bed.client_ok(&["apply", "--var", &format!("release={release}")]);
+            bed.wait(release, |bed| bed.read("served").lines().last() == Some(release));
+            assert_eq!(bed.state("t/stopped"), "stopped", "{commit}");
+        }
+        bed.stop();
+    }
+}
+
+#[test]
+fn a_revision_in_progress_survives_the_upgrade_and_the_way_back() {
+    for commit in releases_with("changes-stopped").iter().map(|release| name(release)) {
+        let mut bed = start_released(&commit, TREE);
+        wait_until_live(&bed);
+        for (release, file) in [("v2", program()), ("v3", released(&commit))] {
+            let apply = begin_apply(&bed, release, "unready");
+            switch_to(&mut bed, &file);
+            let_finish(&bed, &format!("{release}.unready"), apply);
+            wait_until_live(&bed);
+            bed.client_ok(&["rollback", "t"]);
+        }
+        assert_eq!(lines(&bed, "served"), "v1 v2 v1 v3 v1", "{commit}");
+        bed.stop();
+    }
+}
+
+#[test]
+fn an_owner_that_is_upgraded_in_failsafe_mode_runs_on_the_promises_of_a_release() {
+    for commit in releases_with("failsafe").iter().map(|release| name(release)) {
+        let file = released(&commit);
+        let mut etcd = Etcd::with_members(1);
+        let addresses = [failsafe::free_address(), failsafe::free_address()];
+        let [mut owner, _standby] = failsafe::start_pair(&file, &etcd, &addresses);
+        let pid = owner.pid("g/a");
+        etcd.kill(0);
+        failsafe::wait_for_state(&owner, "active");
+
+        switch_to(&mut owner, &program());
+        outlast_lease(failsafe::GROUP);
+        assert_eq!(owner.pid("g/a"), pid, "{commit}");
+    }
 }

@@ -4,6 +4,8 @@
 //! explains how to add one, and what to do when a stored format changes. Additions never fail these tests.
 //! Anything that is removed or changed does, and is named in the failure.
 
+mod changes;
+mod failsafe;
 mod live;
 mod offered;
 mod python;

@@ -63,10 +63,17 @@ fn record_state(release: &Path, left: &str) {
     end_and_pack(&mut bed, left == "killed", &release.join(left));
 }
 
-/// Runs a tree as `t.toml` with an almost empty environment, because the environment becomes part of the state.
+/// Runs a tree as `t.toml`, and waits until it is up.
 pub(super) fn run_for_recording(tree: &str) -> Bed {
     let mut bed = Bed::new();
     let file = bed.write("t.toml", tree);
+    run_without_environment(&mut bed, &file);
+    bed.wait_until_up();
+    bed
+}
+
+/// Runs a tree file with an almost empty environment, because the environment becomes part of the state.
+pub(super) fn run_without_environment(bed: &mut Bed, file: &Path) {
     let marked = bed.command();
     let marks: Vec<_> =
         marked.get_envs().map(|(name, value)| (name.to_owned(), value.map(ToOwned::to_owned))).collect();
@@ -77,8 +84,10 @@ pub(super) fn run_for_recording(tree: &str) -> Bed {
             .env("PATH", "/usr/bin:/bin")
             .envs(mark.filter_map(|(name, value)| Some((name, value.as_ref()?))))
     });
-    bed.wait_until_up();
-    bed
+}
+
+fn is_json(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "json")
 }
 
 /// Kills or stops woodward, and copies its state directory to `into`.
@@ -94,7 +103,7 @@ pub(super) fn end_and_pack(bed: &mut Bed, is_killed: bool, into: &Path) {
     for (name, file) in files(&state) {
         let mut bytes = fs::read(&file).expect("what was left can be read");
         let target = into.join(&name);
-        if name.ends_with("applied.json") {
+        if is_json(&name) {
             let text = String::from_utf8(bytes).expect("it is text");
             let host = format!("\"host\":\"{}\"", woodward::tree::Options::of_this_process().host);
             let text = text
@@ -119,7 +128,7 @@ pub(super) fn unpack(bed: &Bed, left: &Path) {
         let target = bed.path().join("state").join(&name);
         fs::create_dir_all(target.parent().expect("it is in a folder")).expect("a folder can be made");
         let mut bytes = fs::read(&file).expect("what was left can be read");
-        if name.ends_with("applied.json") || name.ends_with("facts.boot") {
+        if is_json(&name) || name.ends_with("facts.boot") {
             let text = String::from_utf8(bytes).expect("it is text");
             let text = text.replace(PLACEHOLDER_DIRECTORY, &bed.path().display().to_string());
             bytes = text.replace(old.trim(), boot.trim()).into_bytes();

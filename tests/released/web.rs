@@ -21,7 +21,7 @@ reload  = { signal = "SIGCONT" }
 /// cluster routes respond with an error.
 const REQUESTS: &str = "GET /, GET /session, GET /metrics, GET /changes, GET /v1/status, GET /v1/status/t/a, GET /v1/show/t/a, \
     GET /v1/why?path=a, GET /v1/up, GET /v1/events?n=1, GET /v1/logs?n=1, GET /v1/availability, GET /v1/stretches, GET /v1/usage, \
-    GET /logs?path=t/a, GET /v1/stretches?path=a, GET /v1/strips, GET /v1/incidents, GET /v1/impact?path=a, \
+    GET /logs?path=t/a, GET /v1/stretches?path=a, GET /v1/strips, GET /v1/incidents, GET /v1/impact?path=a, GET /v1/actions?path=a, \
     POST /v1/signal?path=a&signal=SIGCONT, POST /v1/apply?dry_run=true, \
     GET /v1/cluster, GET /v1/cluster/foresee?dead=n, POST /v1/stop?path=a&text=x, POST /v1/start?path=a, \
     POST /v1/restart?path=a&only=true, POST /v1/hold?path=a&for=1h, POST /v1/release?path=a, POST /v1/reload?path=a, POST /v1/set?path=a, \
