@@ -79,6 +79,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         lazy,
         calm_ends,
         stop,
+        stop_wait,
         health: _,
         probe_options: _,
         reload,
@@ -127,6 +128,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     keys.push(*lazy != new.lazy, "lazy", Effect::Restart);
     keys.push(*calm_ends != new.calm_ends && *lazy, "success_exit_status", Effect::Restart);
     keys.service(stop.command != new.stop.command, "stop.command");
+    keys.service(*stop_wait != new.stop_wait, "stop.wait");
     keys.service(stop.signal != new.stop.signal, "stop.signal");
     keys.service(stop.kill != new.stop.kill, "stop.kill");
     keys.health(old, new);

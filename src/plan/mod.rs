@@ -200,6 +200,8 @@ pub struct WorkerPlan {
     pub calm_ends: Vec<spec::Status>,
     /// How the service is stopped.
     pub stop: Stop,
+    /// How long the service may take to exit after a successful stop command, before it gets the stop signal.
+    pub stop_wait: Option<Duration>,
     /// The health check.
     pub health: Option<Health>,
     /// Further settings of `ready` and `health`, if any is set.

@@ -328,10 +328,10 @@ fn add_health_check(
         Shutdown::Time(time) => (plan.stop.signal, Some(time)),
         Shutdown::Infinity => (plan.stop.signal, None),
     };
-    let stop_command = plan.stop.command.as_ref().filter(|_| when_unhealthy != Shutdown::BrutalKill);
+    let stop_command = service::waiting_stop_command(plan).filter(|_| when_unhealthy != Shutdown::BrutalKill);
     // The helper does not notice when systemd's own watchdog fires, and it can signal only the main process.
     let helper_can_stop = polled_health_check(plan).is_some() && plan.stop.kill != KillMode::Group;
-    if let Some(command) = stop_command.filter(|_| helper_can_stop) {
+    if let Some(command) = stop_command.as_ref().filter(|_| helper_can_stop) {
         let script = format!("({}); kill -{signal} $MAINPID", service::exec_statement(plan, command));
         let rule =
             "the `woodward ready` helper stops an unhealthy service, because systemd skips ExecStop= then";

@@ -52,6 +52,53 @@ fn the_stop_command_runs_before_the_stop_signal() {
     bed.stop();
 }
 
+/// A service that logs its stop signal, and exits by itself a moment after the file `quit` appears.
+const QUITS_ON_REQUEST: &str = "trap 'echo term >> log; exit 0' TERM; touch up; \
+                                until [ -e quit ]; do sleep 0.05; done; sleep 0.3; echo cleaned >> log";
+
+#[test]
+fn an_asynchronous_stop_command_is_followed_by_a_signal_only_if_it_fails_or_has_no_effect() {
+    for (command, wait, log) in
+        [("touch quit", "1h", "cleaned\n"), ("false", "1h", "term\n"), ("true", "100ms", "term\n")]
+    {
+        let keys = format!("shutdown = '2h'\nstop = {{ command = '{command}', wait = '{wait}' }}");
+        let bed = Bed::up(&service(QUITS_ON_REQUEST, &keys));
+
+        bed.client_ok(&["stop", "t/s"]);
+        assert_eq!(bed.read("log"), log, "{command}");
+        bed.stop();
+    }
+}
+
+#[test]
+fn a_new_daemon_continues_to_wait_after_an_asynchronous_stop_command() {
+    let keys = "shutdown = '2h'\nstop = { command = ['sh', '-c', 'echo command >> log'], wait = '1h' }";
+    let bed = Bed::up(&service(QUITS_ON_REQUEST, keys));
+    bed.client_ok(&["stop", "--no-wait", "t/s"]);
+    bed.wait("the stop command", |bed| bed.path().join("log").exists() && bed.state("t/s") == "stopping");
+
+    bed.client_ok(&["upgrade"]);
+    bed.write("quit", "");
+
+    bed.wait("the exit", |bed| bed.state("t/s") == "stopped");
+    assert_eq!(bed.read("log"), "command\ncleaned\n");
+    bed.stop();
+}
+
+#[test]
+fn check_reports_a_stop_wait_that_cannot_take_effect() {
+    let bed = Bed::new();
+    for (keys, message) in [
+        ("stop.wait = '1s'", "`stop.wait` requires `stop.command`"),
+        ("stop = { command = 'true', wait = '1m' }", "after 5s, before `stop.wait` is over"),
+    ] {
+        let file = bed.write("checked.toml", &service("sleep 1", keys));
+        let output = bed.client(&["check", &file.to_string_lossy()]);
+        let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+        assert!(text.contains(message), "{text}");
+    }
+}
+
 #[test]
 fn a_stop_command_is_not_killed_with_the_process_it_stops() {
     let command =

@@ -542,8 +542,9 @@ impl FactWriter<'_> {
         if worker.stop_input().is_some() {
             return format!("asked to stop: console input, then {signal}, timeout {time}");
         }
+        let wait = worker.stop_wait.map(|wait| format!(" after {}", span(wait))).unwrap_or_default();
         match worker.stop.command.as_ref().and_then(|command| command.first()) {
-            Some(program) => format!("asked to stop: command {program}, then {signal}, timeout {time}"),
+            Some(program) => format!("asked to stop: command {program}, then {signal}{wait}, timeout {time}"),
             None => format!("asked to stop: {signal}, timeout {time}"),
         }
     }

@@ -12,7 +12,7 @@
 //! | `AfterReadyHook(n)` | each `after_ready` hook in turn |
 //! | `Serving` | an exit or a stop request |
 //! | `StopCommand` | the stop command, if there is one |
-//! | `Signalled` | the main process to exit after the stop signal |
+//! | `Signalled` | the main process to exit; `stop.wait` and `stop.input` delay its stop signal |
 //! | `AwaitingCleanup` | the main process to be reaped and its cgroup to be empty |
 //! | `AfterStopHook(n)` | each `after_stop` hook in turn |
 //! | `KillingLeftovers` | the processes that the hooks left behind to be killed |

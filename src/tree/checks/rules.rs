@@ -185,6 +185,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
     unit::check(vars, own, settings, path);
     contained::check(vars, own, settings, path);
     crate::tree::service::console::check(vars, own, settings, path);
+    crate::tree::service::stop_wait::check(vars, own, settings, path);
     crate::tree::service::before_kill::check(vars, own, settings, path);
 }
 

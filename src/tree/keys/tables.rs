@@ -273,6 +273,15 @@ pub const STOP: &[Key] = &[
     )
     .sample("'true'"),
     key(
+        "wait",
+        Kind::Duration,
+        "0ms",
+        "For an asynchronous stop command: how long to wait for the service's exit after the command has \
+         succeeded, before the signal is sent.",
+    )
+    .sample("'2s'")
+    .beside("command = 'true'"),
+    key(
         "input",
         Kind::Text,
         "",

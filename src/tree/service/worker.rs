@@ -152,7 +152,7 @@ fn specification(
         id: id.into(),
         restart,
         significant: settings.boolean("significant") && !job,
-        shutdown: supervisor::shutdown(settings.get("shutdown"), Shutdown::Time(Duration::from_secs(5))),
+        shutdown: shutdown(settings),
         after: Vec::new(),
         backoff: match settings.get("backoff") {
             Some(TypedValue::Table(table)) => Some(supervisor::backoff(table)),
@@ -235,6 +235,11 @@ fn passes(settings: &DecodedTable) -> Passes {
     }
 }
 
+/// Returns the stop timeout of a service.
+pub(super) fn shutdown(settings: &DecodedTable) -> Shutdown {
+    supervisor::shutdown(settings.get("shutdown"), Shutdown::Time(Duration::from_secs(5)))
+}
+
 fn build_plan(
     reader: &mut Reader,
     settings: &DecodedTable,
@@ -313,6 +318,7 @@ fn build_plan(
         resources: Resources::of(settings),
         listen: sockets::listen(settings, &id, at),
         stop: stop(settings.table("stop")),
+        stop_wait: super::stop_wait::read(settings),
         probe_options: health::read_options(settings, ready.as_ref(), health.as_ref(), at),
         health,
         reload: health::reload(settings),

@@ -121,11 +121,11 @@ impl Writer<'_> {
         }
         let (stop, shutdown) = (&self.plan.stop, self.child.shutdown);
         let brutal = shutdown == Shutdown::BrutalKill;
-        if let Some(command) = stop.command.as_ref().filter(|_| !brutal) {
+        if let Some(command) = super::waiting_stop_command(self.plan).filter(|_| !brutal) {
             let limit = self.wrapper_stop_timeout().map(|time| {
                 ["timeout".to_owned(), "--signal=KILL".to_owned(), time.as_secs_f64().to_string()]
             });
-            let command: Vec<String> = limit.into_iter().flatten().chain(command.iter().cloned()).collect();
+            let command: Vec<String> = limit.into_iter().flatten().chain(command).collect();
             let line = self.hook_command_line("-", &command);
             self.set(
                 "ExecStop",

@@ -26,6 +26,7 @@ mod environment;
 mod identity;
 mod limits;
 mod reopening;
+mod stop_wait;
 mod streams;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ use crate::plan::WorkerPlan;
 pub(super) use command::exec_statement;
 pub(super) use environment::with_variables_in_probes;
 pub(super) use reopening::{with_pipes, without_pipe};
+pub(super) use stop_wait::{split_stop_wait, waiting_stop_command};
 pub(super) use streams::{NO_RATE_LIMIT, files_opened_by_systemd};
 
 pub use environment::holds_secrets;

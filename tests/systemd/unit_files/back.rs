@@ -148,6 +148,7 @@ fn describe_child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
     .expect("text");
     writeln!(out, "  {:?} {:?} {:?} {:?}", made.identity, made.working_directory, made.stop, made.reload)
         .expect("text");
+    writeln!(out, "  {:?}", made.stop_wait).expect("text");
     writeln!(out, "  {:?} {:?} {:?} {:?}", made.health, made.resources, made.listen, made.lazy)
         .expect("text");
 }

@@ -329,6 +329,22 @@ stop     = { command = ["sh", "-c", "kill -0 $MAINPID && rm /run/hung && echo co
 }
 
 #[test]
+fn a_unit_waits_after_an_asynchronous_stop_command() {
+    let keys = r#"shutdown = "10m"
+health   = { exec = "test ! -e /run/hung", every = "200ms", timeout = "1m", misses = 1 }
+stop     = { command = "touch /run/quit", wait = "5m" }"#;
+    let service = "rm -f /run/quit; echo start >>/run/steps; until [ -e /run/quit ]; do sleep 0.05; done; \
+                   sleep 0.3; rm -f /run/hung; echo cleaned >>/run/steps";
+    let mut bed = start_without_deviation(Deviation::NoStopCommandWhenSick, &script(service, keys), ":");
+    bed.wait("grep -q start /run/steps");
+
+    bed.sh("touch /run/hung");
+    bed.wait(&format!("[ $(wc -l </run/steps) -ge 3 ] && {RUNS}"));
+    bed.sh("systemctl stop t-a");
+    assert_eq!(bed.sh("cat /run/steps"), "start\ncleaned\nstart\ncleaned");
+}
+
+#[test]
 fn a_running_job_is_not_repeated_when_its_dependency_or_its_supervisor_restarts() {
     let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\nafter = [\"a\"]\nschedule = \"2099-01-01 00:00\"\n\
                command = [\"sh\", \"-c\", \"echo >>/run/runs; exec sleep infinity\"]";

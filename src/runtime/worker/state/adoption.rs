@@ -121,7 +121,13 @@ impl WorkerState {
             (_, Some(StopSent::Input)) => {
                 let left = adoption.until.map(|until| until.since(clock::now()));
                 let delay = left.zip(worker.child.shutdown).map(|(left, time)| left.saturating_sub(time / 2));
-                worker.signal_after_input(delay);
+                worker.signal_after(delay);
+            }
+            (Step::StopCommand, None) if adoption.hook.as_ref().is_some_and(|hook| hook.ended.is_some()) => {
+                // The end of the command was not recorded, so `stop.wait` counts from the start of the stop.
+                let left = adoption.until.map(|until| until.since(clock::now()));
+                let waited = left.zip(worker.child.shutdown).map(|(left, time)| time.saturating_sub(left));
+                worker.lock().rare().stop_waited = waited.unwrap_or_default();
             }
             (_, None) => {}
         }

@@ -15,6 +15,7 @@
 
 mod adoption;
 mod credentials;
+mod delayed_signal;
 mod external;
 mod launch;
 mod steps;
@@ -185,6 +186,8 @@ struct Rare {
     cleanup_deadline: Option<Time>,
     /// Whether the next kill only repeats one that an earlier daemon carried out before the `after_stop` hooks began.
     is_repeating_kill: bool,
+    /// The part of `stop.wait` that passed under an earlier daemon.
+    stop_waited: Duration,
     /// The child's count of OOM kills when this generation started or first got a memory limit. It is `None`
     /// without a memory limit.
     oom_kills: Option<u64>,

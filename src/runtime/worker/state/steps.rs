@@ -138,8 +138,9 @@ impl WorkerState {
                     (Helper::Finished(end), command) => {
                         if let Err(why) = hook_result("stop command", command.as_ref(), end) {
                             self.report(WorkerEvent::Note("hook_failed", why.text));
+                            return Some(self.send_stop_signal());
                         }
-                        Some(self.send_stop_signal())
+                        Some(self.after_stop_command())
                     }
                     _ => Some(self.send_stop_signal()),
                 }

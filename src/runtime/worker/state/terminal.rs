@@ -3,11 +3,8 @@
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::task::spawn;
-
-use super::{Goal, MainProcess, Outcome, Step, WorkerState};
+use super::{Outcome, WorkerState};
 use crate::os::terminal::Pty;
 use crate::os::{Role, Scope};
 use crate::record::format;
@@ -86,27 +83,8 @@ impl WorkerState {
         // A paused service could not read its input.
         self.context.os.signal(&self.child.path, self.generation.0, Role::Main, libc::SIGCONT, Scope::Main);
         self.report(WorkerEvent::StopInputTyped);
-        self.signal_after_input(self.child.shutdown.map(|time| time / 2));
+        self.signal_after(self.child.shutdown.map(|time| time / 2));
         true
-    }
-
-    /// Sends the stop signal after `delay`, unless the service has exited by then.
-    pub(super) fn signal_after_input(self: &Arc<WorkerState>, delay: Option<Duration>) {
-        if let Some(delay) = delay {
-            let worker = Arc::downgrade(self);
-            spawn(async move {
-                tokio::time::sleep(delay).await;
-                if let Some(worker) = worker.upgrade().filter(|worker| worker.is_ignoring_stop_input()) {
-                    worker.send_stop_signal();
-                }
-            });
-        }
-    }
-
-    fn is_ignoring_stop_input(&self) -> bool {
-        let progress = self.lock();
-        (progress.step, progress.goal) == (Step::Signalled, Goal::Stop)
-            && matches!(progress.main, MainProcess::Running { .. })
     }
 
     fn terminal_name(&self) -> String {

@@ -10,7 +10,7 @@ use crate::units::native::UP;
 use crate::units::read::graph::Service;
 use crate::units::read::quoting;
 use crate::units::read::values;
-use crate::units::service::without_pipe;
+use crate::units::service::{split_stop_wait, without_pipe};
 use crate::util::values::durations::show;
 use crate::util::values::quantities::signal_name;
 
@@ -263,7 +263,13 @@ impl<'s> ServiceImporter<'s> {
         }
         self.set_hooks("after_stop", ends);
         if let Some(stop) = ImportedCommand::sequence(&self.take_commands("ExecStop")) {
-            self.set("stop.command", list(&stop.argv));
+            match split_stop_wait(&stop.argv) {
+                Some((command, wait)) => {
+                    self.set("stop.command", list(command));
+                    self.set("stop.wait", string(&show(wait)));
+                }
+                None => self.set("stop.command", list(&stop.argv)),
+            }
             if service.kind == "oneshot" && !self.generated {
                 for line in self.unit().loaded.many("Service", "ExecStop") {
                     self.skip_line(line, "in a tree, a one-shot that has finished is not stopped, so this command does not run");
