@@ -88,6 +88,9 @@ install:
 	for unit in $(USER_UNITS); do \
 		sed 's|/usr/bin/woodward|$(PREFIX)/bin/woodward|' units/user/$$unit >$(DESTDIR)$(PREFIX)/lib/systemd/user/$$unit || exit 1; done
 	install -m 644 units/woodward.catalog $(DESTDIR)$(PREFIX)/lib/systemd/catalog/
+	install -D -m 644 -t $(SHARE)/woodward/supervisors supervisors/acs-real.toml supervisors/schema.json
+	install -D -m 644 -t $(SHARE)/woodward/supervisors/acs-scripts supervisors/acs-scripts/*.*
+	install -m 755 -t $(SHARE)/woodward/supervisors/acs-scripts supervisors/acs-scripts/acs-*
 	install -d $(DESTDIR)$(OCF)
 	sed 's|/usr/bin/woodward|$(PREFIX)/bin/woodward|' units/ocf/tree >$(DESTDIR)$(OCF)/tree
 	chmod 755 $(DESTDIR)$(OCF)/tree
@@ -115,6 +118,7 @@ uninstall:
 	rm -f $(DESTDIR)$(or $(LIBDIR),$(PREFIX)/lib)/woodward/woodward-keeper
 	rm -f $(DESTDIR)$(PREFIX)/bin/woodward $(DESTDIR)$(PREFIX)/lib/systemd/catalog/woodward.catalog \
 		$(UNITS:%=$(DESTDIR)$(PREFIX)/lib/systemd/system/%) $(USER_UNITS:%=$(DESTDIR)$(PREFIX)/lib/systemd/user/%) $(DESTDIR)$(OCF)/tree
+	rm -f $(addprefix $(SHARE)/woodward/,supervisors/acs-real.toml supervisors/schema.json $(wildcard supervisors/acs-scripts/*))
 	rm -f $(BASH_SCRIPT) $(ZSH_SCRIPT) $(FISH_SCRIPT) $(SHARE)/man/man1/woodward.1 $(SHARE)/man/man1/woodward-*.1 \
 		$(SHARE)/man/man5/woodward.toml.5 $(SHARE)/man/man5/woodward-tree.5
 

@@ -165,7 +165,7 @@ class Site:
             settings = "" if host == PROBING else f"etcd = {json.dumps(members)}\n"
             shutil.copytree(self.trees / host, etc / "woodward/trees")
             address = VIRTUAL_IP if host in CENTRAL else MACHINES[host][1]
-            profile = f"PATH={self.work}/bin:/usr/bin:/bin\nACS_HOST={address}\nACS_CDB={self.work}\n"
+            profile = f"PATH={self.work}/bin:/usr/bin:/bin\nACS_HOST={address}\nACS_CDB={self.work}\nACSROOT={self.work}\n"
             write(etc / "acs/acs.env", f"{profile}ACS_NAME_SERVICE=corbaloc::{VIRTUAL_IP}:3001/NameService\n")
         write(etc / "woodward/woodward.toml", settings)
         self.install_program(host, self.program if host == CONSOLE else self.first_program)

@@ -169,6 +169,70 @@ impl Site {
     }
 }
 
+fn registered_ports(tree: &str) -> Vec<&str> {
+    let hooks = tree.lines().filter(|line| line.contains("\"register\""));
+    hooks.filter_map(|line| line.split('"').find(|word| word.starts_with("${ports"))).collect()
+}
+
+#[test]
+fn an_import_provides_all_scripts_and_updates_them() {
+    let site = Site::new(&["a"]);
+    site.import(&[], 0, &["OUT/gas01/acs-scripts: new"]);
+    let scripts = site.out.join("gas01/acs-scripts");
+
+    fs::write(scripts.join("acs-notify"), "older\n").expect("a script");
+    site.import(&["--check"], 1, &["OUT/gas01/acs-scripts: differs", "-older"]);
+    site.import(&[], 0, &[]);
+
+    for shipped in fs::read_dir("supervisors/acs-scripts").expect("scripts").flatten() {
+        assert_eq!(
+            fs::read(scripts.join(shipped.file_name())).ok(),
+            fs::read(shipped.path()).ok(),
+            "{shipped:?}"
+        );
+    }
+}
+
+fn with_includes(root: &str, body: &str) -> String {
+    format!("<{root} xmlns:xi='http://www.w3.org/2001/XInclude'>{body}</{root}>")
+}
+
+#[test]
+fn includes_are_followed_in_every_record_and_repeated_components_count_once() {
+    let site = Site::new(&[]);
+    let component = |name: &str| format!("<_ Name='{name}' Container='a' ImplLang='py' Autostart='true'/>");
+    let includes = "<xi:include href='parts/Two.xml' xpointer='element(/1/2)'/><xi:include href='Whole.xml'/>\
+                    <xi:include href='Gone.xml'/>";
+    site.write(
+        "Components/Components.xml",
+        &with_includes("Components", &(component("A").repeat(2) + includes)),
+    );
+    site.write(
+        "Components/parts/Two.xml",
+        &with_includes("Components", &(component("NO") + &component("B"))),
+    );
+    site.write("Components/Whole.xml", &with_includes("Components", &component("C")));
+    site.write("Containers/a/a.xml", &with_includes("Container", "<xi:include href='../Dome.xml'/>"));
+    site.write("Containers/Dome.xml", "<DeployInfo Host='dome'/>");
+
+    let output =
+        site.import(&[], 0, &["warning: the component A is defined twice", "is ignored: \"Gone.xml\""]);
+    assert!(!output.contains("Dome.xml"), "an included file is not a stray copy: {output}");
+    assert!(site.text("dome").contains("Python, 3 components, A and B and C started at startup"));
+}
+
+#[test]
+fn includes_that_loop_or_multiply_are_refused() {
+    let site = Site::new(&["a"]);
+    let include = |n: u32| with_includes("Components", &format!("<xi:include href='{n}.xml'/>").repeat(2));
+    site.write("Components/Components.xml", &include(0));
+    site.write("Components/0.xml", &include(0));
+    site.import(&[], 78, &["cannot include 0.xml: the includes form a loop"]);
+
+    (0..40).for_each(|n| site.write(&format!("Components/{n}.xml"), &include(n + 1)));
+    site.import(&[], 78, &["XML nodes"]);
+}
+
 #[test]
 fn an_import_shows_its_changes_and_containers_keep_their_ports() {
     let site = Site::new(&["b", "d"]);
@@ -190,7 +254,7 @@ fn an_import_shows_its_changes_and_containers_keep_their_ports() {
         "  ~ containers-ifr/b: health\n",
         "  - containers-ifr/d\n",
         "--- OUT/gas01/acs.toml\n+++ OUT/gas01/acs.toml\n@@",
-        "\n+  health      = { tcp = \"${addr}:${ports}\", every = \"9s\" }\n",
+        "\n+  health       = { every = \"9s\" }\n",
     ];
     site.import(&["--check"], 1, &changes);
     site.import(&["--dry-run"], 0, &changes);
@@ -199,8 +263,7 @@ fn an_import_shows_its_changes_and_containers_keep_their_ports() {
     let ports = |name: &str| {
         let text = site.text("gas01");
         let stanza = text.split("[[child.child]]").find(|text| text.contains(&format!("= \"{name}\"")));
-        let words = stanza.expect("a container").split("tcp = \"${addr}:").nth(1).expect("a port").to_owned();
-        words.split('"').next().expect("a port").to_owned()
+        registered_ports(stanza.expect("a container"))[0].to_owned()
     };
     // `b` keeps its port, `a` takes the one that `d` freed, and `e` takes the next.
     assert_eq!([ports("b"), ports("a"), ports("e")], ["${ports}", "${ports + 2}", "${ports + 4}"]);
@@ -258,14 +321,14 @@ fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
     let hosts = ["--host", "a=dv01", "--host", "manager=dv02"];
     site.import(&hosts, 0, &[]);
     assert!(site.text("dv01").contains("{ corbaloc = \"corbaloc::gas01:${base}/Manager\" }"));
-    assert!(site.text("dv01").contains("after       = [\"manager\"]"));
-    assert!(site.text("dv02").contains("after       = [\"acs-manager\"]"), "a container has the usual ID");
+    assert!(site.text("dv01").contains("after        = [\"manager\"]"));
+    assert!(site.text("dv02").contains("after        = [\"acs-manager\"]"), "a container has the usual ID");
     ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
 
     let output =
         site.import(&[&hosts[..], &["--etcd"]].concat(), 0, &["  ~ containers/manager: health, ready\n"]);
     assert!(!output.contains("gas01/acs.toml"), "{output}");
-    assert!(site.text("dv01").contains("{ service = \"acs/manager\" }"));
+    assert!(site.text("dv01").contains("{ service = \"${name}/manager\" }"));
     ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
 }
 
@@ -292,8 +355,7 @@ fn hundreds_of_containers_get_unique_ports_and_a_valid_tree() {
     }
     site.import(&[], 0, &["found 480 containers"]);
     let text = site.text("gas01");
-    let mut ports: Vec<&str> =
-        text.split("tcp = \"${addr}:").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    let mut ports = registered_ports(&text);
     ports.sort_unstable();
     ports.dedup();
     assert_eq!(ports.len(), 480);

@@ -1,50 +1,61 @@
-//! Runs the tree of a real ACS, and one imported from a configuration database, with stand-ins for the ACS
-//! programs. The tests check the arguments, readiness, restart groups and stop order.
+//! Runs the tree of a real ACS, imported trees and generated units, with stand-ins that behave as the ACS
+//! programs do. Most of the checks are those of `acs-acceptance`, which sites run against their own ACS.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::sites::acs::{Instance, free_instance};
+use nix::sched::{CloneFlags, unshare};
+
 use crate::support::bed::{Bed, kill, program, repository};
 use crate::systemd::Systemd;
 
-/// The ACS programs that are in the PATH of its login profile.
-const PROGRAMS: [&str; 16] = [
-    "ACSStartContainerPy",
-    "acsLogSvc",
-    "acsStartJavaContainer",
-    "acscontainerdaemon",
-    "acsncDelChannelsInNameS",
-    "acsstartupCreateChannel",
-    "acsstartupLoadIFR",
-    "alarmService",
-    "alarmServiceShutdown",
-    "cdbjDAL",
-    "cdbjDALShutdown",
-    "loggingService",
-    "maciContainer",
-    "maciManagerJ",
-    "maciManagerShutdown",
-    "tao_nsadd",
-];
-/// The TAO programs, which are below `ACE_ROOT`.
-const TAO: [&str; 3] =
-    ["Naming_Service/tao_cosnaming", "IFR_Service/tao_ifr_service", "Notify_Service/tao_cosnotification"];
+const CONTAINERS: [&str; 3] = ["aragornContainer", "bilboContainer", "frodoContainer"];
+/// A layer that finds faults sooner. It keeps the timeouts generous, except that of a frozen container's stop.
+const IMPATIENT: &str = r#"
+[vars]
+account = "root"
+m = 8
+[environment]
+ACS_STARTUP_TIMEOUT_MULTIPLIER = "2"
+ACS_LOGIN_TIME = "6"
+[[child]]
+id = "containers"
+defaults.health = { every = "3s", shutdown = "2s" }
+"#;
 
-/// Installs the stand-ins in `home/bin`, for PATH, and in `home/ace`, for `ACE_ROOT`.
-fn install_stand_ins(home: &Path) {
-    // Let another process write the file. If this one did, a child forked by another test could inherit the
-    // descriptor, and executing the file would fail.
-    let own = home.join("stand-in");
-    let copied = Command::new("cp").arg(repository("tests/beds/stand-ins/acs")).arg(&own).status();
-    assert!(copied.is_ok_and(|status| status.success()), "a stand-in");
-    let bin = PROGRAMS.map(|name| format!("bin/{name}"));
-    let tao = TAO.map(|name| format!("ace/TAO/orbsvcs/{name}"));
-    for path in bin.iter().chain(&tao).map(|path| home.join(path)) {
-        fs::create_dir_all(path.parent().expect("a directory")).expect("a directory");
-        fs::hard_link(&own, path).expect("a stand-in");
-    }
+fn run(command: &mut Command) -> String {
+    let output = command.output().expect("the program runs");
+    let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {text}");
+    text.into_owned()
+}
+
+/// Installs the stand-ins and the scripts. Other processes write them, because a child that another test forks
+/// could inherit a descriptor of this one, and executing the file would then fail.
+fn install(home: &Path) {
+    run(Command::new(repository("tests/beds/stand-ins/acs")).arg("--install").arg(home));
+    run(Command::new("cp").arg("-r").arg(repository("supervisors/acs-scripts")).arg(home));
+}
+
+/// Returns the login environment of the installation in `home`.
+fn profile(home: &Path, data: &Path, host: &str) -> String {
+    let home = home.display();
+    let data = data.display();
+    format!(
+        "PATH={home}/sw/bin:/usr/bin:/bin\nACSROOT={home}/sw\nACE_ROOT={home}/ace\nIDL_PATH=-I{home}/sw/idl\n\
+         ACSDATA={data}\nACS_TMP={data}/tmp\nACS_HOST={host}\n"
+    )
+}
+
+/// Gives this thread a network of its own, because ACS has fixed ports.
+fn enter_private_network() {
+    unshare(CloneFlags::CLONE_NEWNET).expect("root can create a network namespace");
+    run(Command::new("ip").args(["link", "set", "lo", "up"]));
+}
+
+fn shipped_tree() -> String {
+    fs::read_to_string(repository("supervisors/acs-real.toml")).expect("a tree")
 }
 
 /// Returns whether this path is invisible to services with a private `/tmp`.
@@ -62,57 +73,82 @@ pub fn directory_outside_tmp() -> tempfile::TempDir {
         .expect("a directory outside /tmp")
 }
 
-/// A running ACS made of stand-ins.
+/// A host that runs an ACS made of stand-ins.
 struct Acs {
     bed: Bed,
     home: tempfile::TempDir,
-    instance: Instance,
 }
 
 impl Acs {
-    fn up(tree: &str) -> Acs {
-        let instance = free_instance();
-        let home = directory_outside_tmp();
-        install_stand_ins(home.path());
-        let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten().expect("a user").name;
-        let mut acs = Acs { bed: Bed::new(), home, instance };
-        let path = |name: &str| acs.home.path().join(name).display().to_string();
-        let profile = format!(
-            "PATH={}:{}\nACS_HOST=127.0.0.1\n",
-            path("bin"),
-            std::env::var("PATH").unwrap_or_default()
-        );
-        // Provide the login profile as a site would, in a file of its own.
-        fs::write(acs.home.path().join("acs.env"), profile).expect("a profile");
-        let text = fs::read_to_string(tree).expect("a tree");
-        let own = acs.home.path().join("acs.toml");
-        // The container daemon's port is the same for all instances, so the test picks one of its own instance.
-        let text = text.replace("= 2970 ", &format!("= {} ", acs.base_port() + 21));
-        fs::write(&own, text.replace("-/etc/acs/acs.env", "acs.env")).expect("a tree");
-        let vars = [
-            format!("instance={}", acs.instance.number()),
-            format!("account={user}"),
-            // Double the timeouts that ACS gives its services.
-            "m=4".to_owned(),
-            format!("acsdata={}", path("data")),
-            format!("tmp={}", path("tmp")),
-            format!("ace={}", path("ace")),
-        ];
-        let args = [own.display().to_string()];
-        let args = args.into_iter().chain(vars.into_iter().flat_map(|var| ["--var".to_owned(), var]));
-        acs.bed.run(&args.collect::<Vec<_>>());
+    fn install(tree: &str, host: &str) -> Acs {
+        let acs = Acs { bed: Bed::new(), home: directory_outside_tmp() };
+        install(acs.home.path());
+        std::os::unix::fs::symlink(program(), acs.file("sw/bin/woodward")).expect("a link");
+
+        fs::create_dir(acs.file("acs.d")).expect("a directory");
+        acs.write("acs.d/test.toml", IMPATIENT);
+        acs.write("acs.env", &profile(acs.home.path(), acs.home.path(), host));
+        acs.write("acs.toml", &tree.replace("-/etc/acs/acs.env", "acs.env"));
+        acs
+    }
+
+    fn start(mut self) -> Acs {
+        let tree = self.file("acs.toml");
+        self.bed.run(&[tree]);
+        self
+    }
+
+    fn up(tree: &str, host: &str) -> Acs {
+        let acs = Acs::install(tree, host).start();
         acs.bed.wait_until_up();
         acs
     }
 
-    fn calls_file(&self) -> PathBuf {
-        self.home.path().join(format!("tmp/ACS_INSTANCE.{}/calls", self.instance.number()))
+    /// Shuts woodward down and runs it again.
+    fn reboot(mut self) -> Acs {
+        std::mem::replace(&mut self.bed, Bed::new()).stop();
+        let acs = self.start();
+        acs.bed.wait_until_up();
+        acs
     }
 
-    /// Returns the command lines that the stand-ins have been called with so far.
-    fn calls(&self) -> Vec<String> {
-        let text = fs::read_to_string(self.calls_file()).expect("calls");
-        text.lines().map(str::to_owned).collect()
+    fn file(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.file(name), text).expect("a file can be written");
+    }
+
+    /// Returns the sorted lines of a file in the instance's directory.
+    fn lines(&self, name: &str) -> Vec<String> {
+        let text = fs::read_to_string(self.file("tmp/ACS_INSTANCE.0").join(name)).unwrap_or_default();
+        let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+        lines.sort();
+        lines
+    }
+
+    fn count_calls(&self, text: &str) -> usize {
+        self.lines("calls").iter().filter(|call| call.contains(text)).count()
+    }
+
+    /// Returns a command that runs in the login environment.
+    fn command(&self, program: &str) -> Command {
+        let profile = fs::read_to_string(self.file("acs.env")).expect("a profile");
+        let mut command = Command::new(self.file(program));
+        command.envs(self.bed.command().get_envs().filter_map(|(name, value)| Some((name, value?))));
+        command.envs(profile.lines().filter_map(|line| line.split_once('=')));
+        command.env("MANAGER_REFERENCE", "corbaloc::127.0.0.1:3000/Manager");
+        command.env("ACS_STARTUP_TIMEOUT_MULTIPLIER", "20");
+        command
+    }
+
+    /// Runs these steps of the acceptance script, or all of them.
+    fn accept(&self, steps: &[&str]) {
+        self.write("tmp/ACS_INSTANCE.0/cleanups", "");
+        let mut command = self.command("acs-scripts/acs-acceptance");
+        command.args(["acs", "--cleanup-log"]).arg(self.file("tmp/ACS_INSTANCE.0/cleanups"));
+        println!("{}", run(command.args(steps.iter().flat_map(|step| ["--step", step]))));
     }
 
     /// Kills a service with SIGKILL, waits until everything is up, and returns the paths of all restarted
@@ -130,83 +166,120 @@ impl Acs {
         self.bed.wait_until_up();
         services().into_iter().filter(|service| !before.contains(service)).map(|(path, _)| path).collect()
     }
-
-    /// Returns the instance's base port.
-    fn base_port(&self) -> u16 {
-        3000 + 100 * self.instance.number()
-    }
-
-    /// Stops everything, and returns the calls that were made while stopping.
-    fn stop(self) -> Vec<String> {
-        let before = self.calls().len();
-        let Acs { bed, home, instance } = self;
-        bed.stop();
-        let calls = home.path().join(format!("tmp/ACS_INSTANCE.{}/calls", instance.number()));
-        fs::read_to_string(calls).expect("calls").lines().skip(before).map(str::to_owned).collect()
-    }
 }
 
 #[test]
-fn a_real_acs_tree_starts_restarts_and_stops_in_order() {
-    let acs = Acs::up(&repository("supervisors/acs-real.toml").display().to_string());
-    let base = acs.base_port();
-    let calls = acs.calls();
-    let called = |text: &str| {
-        calls.iter().position(|call| call.starts_with(text)).unwrap_or_else(|| panic!("no {text}"))
-    };
-    let manager = called("maciManagerJ -n");
-    assert!(
-        called("tao_cosnaming") < called("loggingService") && called("loggingService") < called("cdbjDAL")
-    );
-    assert!(called("cdbjDAL") < manager && manager < called("maciContainer bilboContainer"));
-    assert!(calls.contains(&format!(
-        "maciContainer bilboContainer -ORBEndpoint iiop://127.0.0.1:{} -m corbaloc::127.0.0.1:{base}/Manager",
-        base + 50
-    )));
-    assert!(calls.contains(&format!(
-        "tao_nsadd --rebind --name InterfaceRepository --ior IOR:00 -ORBInitRef NameService=corbaloc::127.0.0.1:{}/NameService",
-        base + 1
-    )));
+fn the_shipped_tree_passes_the_acceptance_script() {
+    enter_private_network();
+    // A host name shows whether ACS gets the numeric addresses that it needs.
+    let acs = Acs::up(&shipped_tree(), "localhost");
+    let stop_lock = acs.file("tmp/ACS_INSTANCE.0/.stoplock");
+    assert!(stop_lock.exists(), "acsStop refuses");
+
+    acs.accept(&[]);
+    assert!(!stop_lock.exists());
+    for service in ["acs/manager", "acs/alarm", "acs/cdb"] {
+        assert_eq!(acs.bed.row(service)["exit"], "exit 0", "{service}");
+    }
+    acs.bed.stop();
+}
+
+#[test]
+fn services_restart_alone_and_containers_clean_up_without_a_manager() {
+    enter_private_network();
+    let acs = Acs::up(&shipped_tree(), "127.0.0.1");
 
     assert_eq!(acs.kill("acs/logging/channel"), ["acs/logging/channel", "acs/logging/logger"]);
     assert_eq!(acs.kill("acs/naming"), ["acs/naming"]);
-    assert_eq!(acs.kill("acs/containers/frodoContainer"), ["acs/containers/frodoContainer"]);
-    assert_eq!(acs.kill("acs/manager"), ["acs/manager"]);
-    assert_eq!(acs.calls().last().expect("a call"), "maciManagerJ", "takes back its containers: no -n");
+    assert_eq!(acs.kill("acs/cdb"), ["acs/cdb"]);
+    assert_eq!(acs.lines("cdb-listeners"), ["manager"]);
 
-    let stopped = acs.stop();
-    let shutdown = format!("cdbjDALShutdown -d corbaloc::127.0.0.1:{}/CDB", base + 12);
-    assert_eq!(stopped.len(), 3, "{stopped:?}");
-    let at = |text: &str| {
-        stopped.iter().position(|call| call == text).unwrap_or_else(|| panic!("no {text}: {stopped:?}"))
-    };
-    assert!(at("maciManagerShutdown 0") < at(&shutdown) && at("alarmServiceShutdown") < at(&shutdown));
+    // This container prints its ready text although it is logged out.
+    acs.write("tmp/ACS_INSTANCE.0/lose-login-of-frodoContainer", "");
+    assert_eq!(acs.kill("acs/containers/frodoContainer"), ["acs/containers/frodoContainer"]);
+    acs.accept(&["listing"]);
+
+    acs.bed.client_ok(&["hold", "acs/manager"]);
+    kill(acs.bed.pid("acs/manager"), libc::SIGKILL);
+    acs.bed.wait("the manager to be gone", |bed| bed.row("acs/manager")["pid"].is_null());
+    acs.bed.client_ok(&["stop", "acs/containers"]);
+    assert_eq!(acs.lines("cleanups"), CONTAINERS);
+    acs.bed.stop();
 }
 
 #[test]
-fn an_imported_acs_runs() {
-    let acs = Acs::up("tests/config/acs-cdb/sample/expected/gas01/acs.toml");
-    let base = acs.base_port();
-    let calls = acs.calls();
-    let has =
-        |text: String| assert!(calls.iter().any(|call| call.contains(&text)), "no {text} in {calls:#?}");
-    has(format!("ACSStartContainerPy CAMERA/SimContainer -ORBendPoint giop:tcp:127.0.0.1:{} -m", base + 54));
-    has(format!("tao_cosnotification -ORBEndpoint iiop://127.0.0.1:{} ", base + 20));
-    has("-Boot -Factory TelemetryNotifyEventChannelFactory".to_owned());
-    has(format!("acscontainerdaemon -O iiop://127.0.0.1:{}", base + 21));
-    assert!(!calls.iter().any(|call| call.contains("AcquisitionContainer")), "it is the manager's to start");
-    assert_eq!(acs.kill("acs/containers-ifr/MountContainer"), ["acs/containers-ifr/MountContainer"]);
-    acs.stop();
+fn the_repository_is_loaded_again_only_when_an_idl_file_has_changed() {
+    enter_private_network();
+    let acs = Acs::up(&shipped_tree(), "127.0.0.1").reboot();
+    assert_eq!(acs.count_calls("acsstartupLoadIFR"), 1);
+
+    acs.write("sw/idl/dome.idl", "");
+    acs.kill("acs/interface-repository");
+    assert_eq!(acs.lines("../ifr_cache.0"), ["filled"], "a restart keeps the contents");
+
+    let acs = acs.reboot();
+    assert_eq!(acs.count_calls("acsstartupLoadIFR"), 2);
+    acs.bed.stop();
+}
+
+#[test]
+fn a_second_instance_has_its_own_name_and_starts_without_its_repository() {
+    enter_private_network();
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1");
+    acs.write("acs.d/vars.toml", "[vars]\ninstance = 3\nname = 'acs3'");
+    fs::remove_file(acs.file("ace/TAO/orbsvcs/IFR_Service/tao_ifr_service")).expect("a stand-in");
+
+    let acs = acs.start();
+    acs.bed.wait("the containers", |bed| bed.client(&["is-up", "acs3/containers"]).status.success());
+    assert_eq!(acs.lines("../ACS_INSTANCE.3/USED_CONTAINER_PORTS")[1], "bilboContainer 3350 127.0.0.1");
+    acs.bed.stop();
+}
+
+#[test]
+fn a_tree_without_the_preparation_steps_fails_against_the_stand_ins() {
+    enter_private_network();
+    let tree = fs::read_to_string(repository("tests/released/7fa6a7b4/trees/acs-real.toml")).expect("a tree");
+    let acs = Acs::install(&tree, "127.0.0.1").start();
+
+    acs.bed.wait("the repository to be parked", |bed| {
+        let status = bed.client(&["status", "--json", "acs/interface-repository"]);
+        String::from_utf8_lossy(&status.stdout).contains("\"parked\"")
+    });
+    assert_eq!(acs.count_calls("maciContainer"), 0);
+    acs.bed.stop();
+}
+
+#[test]
+fn imported_containers_on_two_hosts_return_to_a_new_manager() {
+    enter_private_network();
+    let tree = |host: &str| {
+        let file = repository(&format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"));
+        fs::read_to_string(file).expect("a tree").replace("::gas01:", "::127.0.0.1:")
+    };
+    let central = Acs::up(&tree("gas01"), "127.0.0.1");
+    let dome = Acs::up(&tree("dome01"), "127.0.0.2");
+    assert_eq!(central.count_calls("-Factory TelemetryNotifyEventChannelFactory"), 1);
+    assert_eq!(central.lines("USED_NOTIFY_PORTS"), ["Telemetry 3020 127.0.0.1"]);
+    assert_eq!(central.count_calls("acscontainerdaemon -O iiop://127.0.0.1:2970"), 1);
+    assert_eq!(central.count_calls("AcquisitionContainer"), 0, "the manager starts it on demand");
+
+    let starts = dome.lines("calls");
+    central.accept(&["listing", "manager-crash"]);
+    assert_eq!(dome.lines("calls"), starts);
+
+    for host in [dome, central] {
+        host.accept(&["listing", "stop"]);
+        host.bed.stop();
+    }
 }
 
 #[test]
 fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
-    let text = fs::read_to_string(repository("supervisors/acs-real.toml")).expect("a tree");
-    let text = text.replace("-/etc/acs/acs.env", "-/etc/woodward/trees/acs.env");
+    let text = shipped_tree().replace("-/etc/acs/acs.env", "-/etc/woodward/trees/acs.env");
     let systemd = Systemd::with(&text, |file, units| {
         let home = file.parent().expect("a directory");
-        install_stand_ins(home);
-        let profile = "PATH=/etc/woodward/trees/bin:/usr/bin:/bin\n";
+        install(home);
+        let profile = profile(Path::new("/etc/woodward/trees"), Path::new("/srv/acs"), "127.0.0.1");
         fs::write(home.join("acs.env"), profile).expect("a profile");
         let mut generate = Command::new(program());
         generate.args(["units", "generate", "--mode", "native", "--template", "instance=0..9"]);
@@ -218,7 +291,9 @@ fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
             "--var",
             "account=root",
             "--var",
-            "m=4",
+            "m=8",
+            "--var",
+            "addr=127.0.0.1",
         ]);
         generate.args([
             "--var",
@@ -255,10 +330,12 @@ fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
         "neither the other instance nor the naming service"
     );
     assert_ne!(after[1], before[1], "the logger goes with its channel");
-    systemd.sh("systemctl kill -s KILL --kill-who=main acs-manager@7.service");
-    systemd.wait("test \"$(tail -n 1 /srv/acs/tmp/ACS_INSTANCE.7/calls)\" = maciManagerJ");
 
-    systemd.sh("systemctl stop acs@7.service");
+    systemd.sh(
+        "set -a; . /etc/woodward/trees/acs.env; ACS_INSTANCE=7; log=$ACS_TMP/ACS_INSTANCE.7/cleanups; touch $log; \
+         /etc/woodward/trees/acs-scripts/acs-acceptance acs@7 --units --cleanup-log $log \
+         --step listing --step manager-crash --step stop",
+    );
     assert!(systemd.succeeds(&up(0)) && !systemd.succeeds(&up(7)));
     assert!(systemd.succeeds("grep -q cdbjDALShutdown /srv/acs/tmp/ACS_INSTANCE.7/calls"));
 }

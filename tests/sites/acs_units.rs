@@ -18,9 +18,6 @@ const WITNESS: &str = "#!/bin/sh\necho \"$WOODWARD_PATH ${1##*/} $$\" >>/run/ACS
 /// A job on the central host whose run outlasts the crash of its dependency.
 const JOB: &str = "[[child]]\nid = \"report\"\nkind = \"oneshot\"\nafter = [\"manager\"]\nschedule = \"2099-01-01 00:00\"\n\
                    command = [\"/proof/witness\", \"sleep\", \"1000\"]";
-/// Makes an antenna call its container. An imported tree only probes the port, because a real container has no corbaloc name.
-const CALL: &str = "[[child]]\nid = \"containers\"\n[[child.child]]\nid = \"NAME\"\n\
-                    health = { corbaloc = \"corbaloc::${addr}:${ports}/Container\", operation = \"ping\" }";
 const DEPLOY: &str = "woodward units apply /proof/trees/$HOST/acs.toml >/proof/said 2>&1; echo $?";
 
 struct Site {
@@ -72,17 +69,17 @@ fn install(host: &str, mode: &str) -> Bed {
     let mut bed = Bed::with_options(&[&repository("")], &["--host-net"]);
     write_database(&bed.path());
     fs::write(bed.path().join("witness"), WITNESS).expect("it can be written");
-    let layer = "[vars]\naccount = \"root\"\nm = 6\nstart = [\"/proof/witness\"]\nace = \"/proof/ace\"\ntmp = \"/run\"";
+    let layer = "[vars]\naccount = \"root\"\nm = 4\nstart = [\"/proof/witness\"]\nace = \"/proof/ace\"\ntmp = \"/run\"";
     let script = format!(
         "export HOST={host}; (set -e; cd /proof; chmod +x witness; {as_acs} --install /proof
         printf '127.0.0.1 central\\n127.0.0.2 dv01\\n127.0.0.3 dv02\\n' >>/etc/hosts
         woodward import acs-cdb . --manager-host {central} -o trees
         mkdir -p trees/$HOST/acs.d /etc/acs; echo '{layer}\n{children}' >trees/$HOST/acs.d/site.toml
         woodward units install trees/$HOST/acs.toml --mode {mode}
-        printf 'PATH=/proof/bin:/usr/bin:/bin\\nACS_HOST=%s\\nACS_CDB=/proof\\nACS_NAME_SERVICE=corbaloc::central:3001/NameService\\n' $(getent hosts $HOST | cut -d' ' -f1) >/etc/acs/acs.env); echo $?",
+        printf 'PATH=/proof/bin:/usr/bin:/bin\\nACS_HOST=%s\\nACS_CDB=/proof\\nACSROOT=/proof\\nACS_NAME_SERVICE=corbaloc::central:3001/NameService\\n' $(getent hosts $HOST | cut -d' ' -f1) >/etc/acs/acs.env); echo $?",
         as_acs = repository("examples/mini-acs/as-acs").display(),
         central = HOSTS[0],
-        children = if host == HOSTS[0] { JOB.to_owned() } else { CALL.replace("NAME", &host.to_uppercase()) },
+        children = if host == HOSTS[0] { JOB } else { "" },
     );
     let output = bed.sh(&script);
     assert!(output.ends_with("\n0"), "{output}");
@@ -136,10 +133,10 @@ fn a_site_of_native_units_behaves_as_under_woodward_run() {
     assert_eq!(
         native[1..],
         [
-            ["acs/report sleep"],
-            ["acs/manager maciManagerJ"],
-            ["acs/containers/DV02 maciContainer"],
-            ["acs/containers/DV01 maciContainer"]
+            &["acs/report sleep"][..],
+            &["acs/manager maciManagerJ"],
+            &["acs/containers/DV02 acs-container", "acs/containers/DV02 maciContainer"],
+            &["acs/containers/DV01 acs-container", "acs/containers/DV01 maciContainer"]
         ]
     );
     assert_eq!(native, story("supervised"));

@@ -250,7 +250,11 @@ impl Array {
         run(&program(), &["import", "acs-cdb", &database, "--manager-host", "array", "-o", &at("trees")]);
         println!("array: {containers} containers, {components} components: imported in {}", seconds(begin));
         let path = std::env::var("PATH").unwrap_or_default();
-        let profile = format!("PATH={}:{path}\nACS_HOST=127.0.0.1\nACS_CDB={database}\n", at("bin"));
+        let profile = format!(
+            "PATH={}:{path}\nACS_HOST=127.0.0.1\nACS_CDB={database}\nACSROOT={}\n",
+            at("bin"),
+            at("")
+        );
         fs::write(home.join("trees/array/acs.env"), profile).expect("a profile");
         let tree = home.join("trees/array/acs.toml");
         let text = fs::read_to_string(&tree).expect("a tree");
@@ -269,7 +273,7 @@ impl Array {
     }
 
     /// Returns the tree's variables, which make it write into `data`.
-    pub fn vars(&self, data: &Path) -> [(&str, String); 5] {
+    pub fn vars(&self, data: &Path) -> [(&str, String); 6] {
         let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten().expect("a user").name;
         [
             ("account", user),
@@ -277,6 +281,7 @@ impl Array {
             ("m", "4".to_owned()),
             ("acsdata", data.join("data").display().to_string()),
             ("tmp", data.join("tmp").display().to_string()),
+            ("scripts", self.tree.with_file_name("acs-scripts").display().to_string()),
             ("ace", self.home.join("ace").display().to_string()),
         ]
     }

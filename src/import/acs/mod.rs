@@ -3,18 +3,20 @@
 //! neither the clock nor the environment.
 //!
 //! ```text
-//! bytes ─ text ─ xml ──┬─ read ────┬─ Deployment ─ placement ─ write ─ tree files
-//!      (encoding)      └─ project ─┘  (model)    (hosts, ports)
+//! bytes ─ text ─ xml ─ include ─┬─ read ────┬─ Deployment ─ placement ─ write ─ tree files
+//!      (encoding)               └─ project ─┘  (model)    (hosts, ports)
 //! ```
 //!
 //! Problems are reported with file, line and column, like the diagnostics of tree files. If there is any
 //! error, no tree is produced.
 
 mod existing;
+mod include;
 pub mod model;
 mod placement;
 mod project;
 mod read;
+pub(crate) mod scripts;
 mod summary;
 mod text;
 mod write;

@@ -51,8 +51,6 @@ pub(super) struct PlacedContainer {
     pub lang: Lang,
     /// The port, as an offset from the first container port.
     pub port_offset: u32,
-    /// Whether one of its components must always run.
-    pub permanent: bool,
     /// Whether the manager starts the container on demand, so that the tree must not.
     pub on_demand: bool,
     /// The ping interval, if it differs from the manager's.
@@ -302,7 +300,6 @@ fn build_placed_container(
         id: name.chars().map(|c| if is_id_char(c) { c } else { replacement_char(c) }).collect(),
         lang,
         port_offset: 0,
-        permanent: !startup_components.is_empty(),
         on_demand: container.on_demand,
         ping: container.ping,
         needs_ifr: container.use_ifr && lang == Lang::Cpp,

@@ -53,7 +53,8 @@ pub(super) fn read_project(report: &mut Report, file: &File) -> Option<Project> 
             containers: Vec::new(),
         };
         let all = root.child("containers");
-        for element in all.iter().flat_map(Element::children).filter(|child| child.name() == "container") {
+        for element in all.into_iter().flat_map(Element::children).filter(|child| child.name() == "container")
+        {
             element.warn_unknown(report, &[], &CONTAINER_ELEMENTS);
             project.containers.extend(read_container(report, element));
         }
@@ -63,11 +64,11 @@ pub(super) fn read_project(report: &mut Report, file: &File) -> Option<Project> 
 }
 
 /// Returns the text of a child element, or `None` if the element is missing or empty.
-fn child_text(of: Element<'_, '_>, name: &str) -> Option<String> {
+fn child_text(of: &Element, name: &str) -> Option<String> {
     of.child(name).map(|child| child.text().to_owned()).filter(|text| !text.is_empty())
 }
 
-fn read_instance(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<u8> {
+fn read_instance(report: &mut Report, of: &Element, name: &str) -> Option<u8> {
     let child = of.child(name).filter(|child| !child.text().is_empty())?;
     parse_instance(report, Attribute { value: child.text(), span: child.span() }, name)
 }
@@ -82,7 +83,7 @@ fn parse_instance(report: &mut Report, attribute: Attribute<'_>, name: &str) -> 
     number
 }
 
-fn read_container(report: &mut Report, element: Element<'_, '_>) -> Option<ProjectContainer> {
+fn read_container(report: &mut Report, element: &Element) -> Option<ProjectContainer> {
     let Some(name) = child_text(element, "name") else {
         report.error(element.span(), "this container has no name");
         return None;
@@ -101,7 +102,7 @@ fn read_container(report: &mut Report, element: Element<'_, '_>) -> Option<Proje
     })
 }
 
-fn read_lang(report: &mut Report, element: Element<'_, '_>) -> Option<Lang> {
+fn read_lang(report: &mut Report, element: &Element) -> Option<Lang> {
     let child = element.child("type").filter(|child| !child.text().is_empty())?;
     let lang = read::parse_lang(child.text());
     if lang.is_none() {
@@ -112,7 +113,7 @@ fn read_lang(report: &mut Report, element: Element<'_, '_>) -> Option<Lang> {
     lang
 }
 
-fn read_heap_size(report: &mut Report, element: Element<'_, '_>) -> Option<u32> {
+fn read_heap_size(report: &mut Report, element: &Element) -> Option<u32> {
     let child = element.child("heapSizeMB").filter(|child| !child.text().is_empty())?;
     let heap = child.text().parse().ok().filter(|heap| *heap > 0);
     if heap.is_none() {

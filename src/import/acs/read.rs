@@ -1,15 +1,15 @@
 //! Reads the configuration database: `MACI/{Managers,Containers,Components,Channels}`. The record `A/B` is
 //! stored in `A/B/B.xml`. An XML file that is not named after its directory is treated as a stray copy and
-//! skipped.
+//! skipped, unless a record includes it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::include::Loader;
 use super::model::{Component, Container, Deployment, Host, Lang, Manager};
-use super::xml::{self, Element};
+use super::xml::Element;
 use super::{File, Input};
 use crate::util::diagnostic::Report;
-use crate::util::diagnostic::source::Span;
 
 /// Container attributes that ACS applies itself and that do not affect the tree.
 const CONTAINER_LEFT_TO_ACS: [&str; 5] = ["Timeout", "ManagerRetry", "ServerThreads", "Recovery", "DALtype"];
@@ -30,6 +30,9 @@ pub(super) const STANDARD_CHANNELS: [&str; 4] = ["Notify", "LoggingNotify", "Arc
 pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut Deployment) {
     let mut records: Vec<&File> = input.records.iter().collect();
     records.sort_by(|a, b| a.path.cmp(&b.path));
+
+    let mut loader = Loader::new(&input.records);
+    let mut strays = Vec::new();
     let mut managers = 0;
     for file in records {
         let parts: Vec<&str> = file.path.split('/').collect();
@@ -42,32 +45,37 @@ pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut
         match (kind, name) {
             ("Managers", Some(name)) if name == "Manager" => {
                 managers += 1;
-                read_record(report, file, |report, root| read_manager(report, root, deployment));
+                read_record(report, &mut loader, file, |report, root| read_manager(report, root, deployment));
             }
             ("Containers", Some(name)) => {
-                read_record(report, file, |report, root| read_container(report, root, name, deployment));
+                read_record(report, &mut loader, file, |report, root| {
+                    read_container(report, root, name, deployment)
+                });
             }
-            ("Components", _) if flat => {
-                read_record(report, file, |report, root| read_component_list(report, root, deployment))
-            }
+            ("Components", _) if flat => read_record(report, &mut loader, file, |report, root| {
+                read_component_list(report, root, deployment)
+            }),
             ("Components", Some(name)) => {
-                read_record(report, file, |report, root| read_component_file(report, root, name, deployment));
+                read_record(report, &mut loader, file, |report, root| {
+                    read_component_file(report, root, name, deployment)
+                });
             }
             ("Channels", _) if flat => {
-                read_record(report, file, |report, root| read_channels(report, root, deployment))
+                read_record(report, &mut loader, file, |report, root| read_channels(report, root, deployment))
             }
-            ("Managers" | "Containers" | "Components" | "Channels", _) => {
-                deployment.strays.push(file.shown.clone())
-            }
+            ("Managers" | "Containers" | "Components" | "Channels", _) => strays.push(file),
             _ => *deployment.unknown.entry(kind.to_owned()).or_default() += 1,
         }
     }
+
+    strays.retain(|file| !loader.is_included(file));
+    deployment.strays.extend(strays.iter().map(|file| file.shown.clone()));
     if managers == 0 {
         let message =
             "MACI/Managers/Manager/Manager.xml does not exist; each container is checked every 30 s";
         report.without_span(crate::util::diagnostic::Severity::Warning, message);
     }
-    report_duplicate_components(report, deployment);
+    merge_duplicate_components(report, deployment);
 }
 
 /// Returns the name of the record in a file, given its path below `Containers` or a similar directory.
@@ -78,11 +86,14 @@ fn record_name(path: &[&str]) -> Option<String> {
     (directories.last() == Some(&stem)).then(|| directories.join("/"))
 }
 
-fn read_record(report: &mut Report, file: &File, read: impl FnOnce(&mut Report, Element<'_, '_>)) {
-    let Some(id) = xml::add_source(report, &file.shown, &file.bytes) else { return };
-    let text = report.sources.file(id).text.clone();
-    if let Some(document) = xml::parse(report, id, &text) {
-        read(report, Element::root(&document, id));
+fn read_record(
+    report: &mut Report,
+    loader: &mut Loader<'_>,
+    file: &File,
+    read: impl FnOnce(&mut Report, &Element),
+) {
+    if let Some(root) = loader.load(report, file) {
+        read(report, &root);
     }
 }
 
@@ -91,15 +102,13 @@ fn read_record(report: &mut Report, file: &File, read: impl FnOnce(&mut Report, 
 pub(super) fn read_document<T>(
     report: &mut Report,
     file: &File,
-    read: impl FnOnce(&mut Report, Element<'_, '_>) -> T,
+    read: impl FnOnce(&mut Report, &Element) -> T,
 ) -> Option<T> {
-    let mut out = None;
-    read_record(report, file, |report, root| out = Some(read(report, root)));
-    out
+    Loader::default().load(report, file).map(|root| read(report, &root))
 }
 
 /// Returns whether the root element has one of the expected names, and reports an error if it does not.
-fn check_root_name(report: &mut Report, root: Element<'_, '_>, names: &[&str]) -> bool {
+fn check_root_name(report: &mut Report, root: &Element, names: &[&str]) -> bool {
     let fits = names.contains(&root.name());
     if !fits {
         let message = format!("the root element is {}, but it must be {}", root.name(), names.join(" or "));
@@ -110,7 +119,7 @@ fn check_root_name(report: &mut Report, root: Element<'_, '_>, names: &[&str]) -
     fits
 }
 
-fn read_manager(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
+fn read_manager(report: &mut Report, root: &Element, deployment: &mut Deployment) {
     if !check_root_name(report, root, &["Manager"]) {
         return;
     }
@@ -133,7 +142,7 @@ fn read_manager(report: &mut Report, root: Element<'_, '_>, deployment: &mut Dep
 }
 
 /// Reads a ping interval. ACS ignores intervals below one second, so they produce a warning and `None`.
-fn read_ping_interval(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Duration> {
+fn read_ping_interval(report: &mut Report, of: &Element, name: &str) -> Option<Duration> {
     let time = of.seconds(report, name)?;
     if let Some(attribute) = of.get(name).filter(|_| time < Duration::from_secs(1)) {
         report.warning(
@@ -146,14 +155,14 @@ fn read_ping_interval(report: &mut Report, of: Element<'_, '_>, name: &str) -> O
 }
 
 /// Reads a list of strings. Each child element, whatever its name, has one value in its `string` attribute.
-fn read_string_list(of: Option<Element<'_, '_>>) -> Vec<String> {
+fn read_string_list(of: Option<&Element>) -> Vec<String> {
     let items = of.into_iter().flat_map(|of| of.children());
     items.filter_map(|item| item.get("string")).map(|attribute| attribute.value.to_owned()).collect()
 }
 
 fn count_left_to_acs(
     counts: &mut BTreeMap<String, usize>,
-    of: Element<'_, '_>,
+    of: &Element,
     attributes: &[&str],
     children: &[&str],
 ) {
@@ -165,7 +174,7 @@ fn count_left_to_acs(
 }
 
 /// Reads an attribute that names a language, such as `ImplLang`.
-fn read_lang(report: &mut Report, of: Element<'_, '_>, name: &str) -> Option<Lang> {
+fn read_lang(report: &mut Report, of: &Element, name: &str) -> Option<Lang> {
     let attribute = of.get(name)?;
     let lang = parse_lang(attribute.value);
     if lang.is_none() {
@@ -181,7 +190,7 @@ pub(super) fn parse_lang(text: &str) -> Option<Lang> {
     Lang::WORDS.iter().find(|(word, _)| *word == text).map(|(_, lang)| *lang)
 }
 
-fn read_container(report: &mut Report, root: Element<'_, '_>, name: String, deployment: &mut Deployment) {
+fn read_container(report: &mut Report, root: &Element, name: String, deployment: &mut Deployment) {
     if !check_root_name(report, root, &["Container"]) {
         return;
     }
@@ -222,13 +231,14 @@ fn read_container(report: &mut Report, root: Element<'_, '_>, name: String, depl
 }
 
 /// Reads `Components.xml`, which has one element per component, each with its full name.
-fn read_component_list(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
+fn read_component_list(report: &mut Report, root: &Element, deployment: &mut Deployment) {
     if !check_root_name(report, root, &["Components"]) {
         return;
     }
     for element in root.children() {
         match element.get("Name") {
             Some(name) => read_component(report, element, name.value.to_owned(), deployment),
+            None if element.name() == "Components" => read_component_list(report, element, deployment),
             None => {
                 report.error(element.span(), "this component has no Name attribute");
             }
@@ -238,17 +248,14 @@ fn read_component_list(report: &mut Report, root: Element<'_, '_>, deployment: &
 
 /// Reads a component file in a subdirectory. The directory path is the component's name, and nested elements
 /// are named relative to it.
-fn read_component_file(
-    report: &mut Report,
-    root: Element<'_, '_>,
-    name: String,
-    deployment: &mut Deployment,
-) {
+fn read_component_file(report: &mut Report, root: &Element, name: String, deployment: &mut Deployment) {
     // A directory in a hierarchy may have a file that only groups the components below it.
     if root.name() == "Components" {
         for element in root.children() {
             if let Some(own) = element.get("Name") {
                 read_component(report, element, format!("{name}/{}", own.value), deployment);
+            } else if element.name() == "Components" {
+                read_component_file(report, element, name.clone(), deployment);
             }
         }
     } else if check_root_name(report, root, &["Component", "HierarchicalComponent", "Components"]) {
@@ -256,13 +263,13 @@ fn read_component_file(
     }
 }
 
-fn read_component(report: &mut Report, element: Element<'_, '_>, name: String, deployment: &mut Deployment) {
+fn read_component(report: &mut Report, element: &Element, name: String, deployment: &mut Deployment) {
     element.warn_unknown_attributes(report, &COMPONENT_ATTRIBUTES);
     for own in COMPONENT_LEFT_TO_ACS.iter().filter(|own| element.get(own).is_some()) {
         *deployment.left_to_acs.entry(format!("{own} of components")).or_default() += 1;
     }
     let nested = element.children().filter(|child| child.get("Name").is_some());
-    let nested: Vec<(Element<'_, '_>, String)> = nested
+    let nested: Vec<(&Element, String)> = nested
         .map(|child| (child, format!("{name}/{}", child.get("Name").map_or("", |attribute| attribute.value))))
         .collect();
     let container = element.get("Container").map(|attribute| attribute.value.to_owned());
@@ -282,7 +289,7 @@ fn read_component(report: &mut Report, element: Element<'_, '_>, name: String, d
 }
 
 /// Reads the mapping of channels to notification services, and collects the additional services.
-fn read_channels(report: &mut Report, root: Element<'_, '_>, deployment: &mut Deployment) {
+fn read_channels(report: &mut Report, root: &Element, deployment: &mut Deployment) {
     if !check_root_name(report, root, &["Channels"]) {
         return;
     }
@@ -307,16 +314,23 @@ pub(super) fn add_channel(channels: &mut Vec<String>, attribute: &str) {
     }
 }
 
-/// Reports components that are defined more than once.
-fn report_duplicate_components(report: &mut Report, deployment: &Deployment) {
-    let mut first: BTreeMap<&str, Span> = BTreeMap::new();
-    for component in deployment.components.iter().filter(|component| !component.is_wildcard()) {
-        if let Some(other) = first.insert(&component.name, component.span) {
-            let other = report.sources.place(other);
-            let message = format!("the component {} is defined twice", component.name);
+/// Keeps the first definition of each component. ACS serves a database with more, so they are only warned about.
+fn merge_duplicate_components(report: &mut Report, deployment: &mut Deployment) {
+    let mut seen = BTreeMap::new();
+    deployment.components.retain(|component| {
+        let Some(first) = seen.get(&component.name).copied().filter(|_| !component.is_wildcard()) else {
+            seen.insert(component.name.clone(), component.span);
+            return true;
+        };
+
+        // An element that is included twice cannot contradict itself.
+        if first != component.span {
+            let first = report.sources.place(first);
+            let hint = format!("the import uses the definition at {}:{}", first.file, first.line);
             report
-                .error(component.span, message)
-                .hint(format!("the other definition is at {}:{}", other.file, other.line));
+                .warning(component.span, format!("the component {} is defined twice", component.name))
+                .hint(hint);
         }
-    }
+        false
+    });
 }

@@ -15,16 +15,17 @@ use crate::util::values::durations::show;
 /// The tree file from which the fixed text is copied.
 const TEMPLATE: &str = include_str!("../../../supervisors/acs-real.toml");
 /// The comment that starts the containers section of the template.
-const CONTAINERS_COMMENT: &str = "# Containers log out at the manager";
-/// The template's variables that are also needed on hosts that run only containers.
-const CONTAINER_HOST_VARS: [&str; 11] =
-    ["instance", "account", "m", "addr", "acsdata", "tmp", "run", "base", "ports", "manager", "start"];
+const CONTAINERS_COMMENT: &str = "# Containers stop before the services";
+/// The template's variables that are not needed on hosts that run only containers.
+const SERVICE_VARS: [&str; 5] = ["here", "ns", "dotted", "notify", "ifr"];
+/// The number of notification services that one table of the template stands for.
+const REPEATED_NOTIFY_SERVICES: usize = 3;
 /// The number of the template's children that have their own restart limit.
 const CHILDREN_WITH_OWN_LIMIT: usize = 2;
 /// The first port of the additional notification services, as an offset from the manager's port.
 const EXTRA_CHANNEL_PORT_OFFSET: usize = 20;
 /// The variable with the port of ACS's container daemon.
-const DAEMON_PORT_VARIABLE: &str = "daemon   = 2970                         # the port of the container daemon, which is the same for all instances\n";
+const DAEMON_PORT_VARIABLE: &str = "daemon    = 2970                        # the port of the container daemon, which is the same for all instances\n";
 
 /// Returns the tree file for one host.
 pub(super) fn tree_file(placement: &Placement, host: &str) -> String {
@@ -51,7 +52,7 @@ fn header_comment(placement: &Placement, host: &str, main: bool, containers: &[P
         format!("ACS instance {instance} on {host}: {containers}; manager and services are on {manager}.")
     };
     format!(
-        "# {what}\n#\n# `woodward import acs-cdb` overwrites this file. Put local changes next to it, in acs.d/*.toml. These layers have the same\n# format; children are matched by `id`, and later files take precedence. For example, acs.d/site.toml:\n#\n#   [vars]\n#   account = \"acs\"                 # the user that all services run as\n#\n#   bash -lc 'env -u ACS_INSTANCE' | grep '^[A-Za-z_]*=' > /etc/acs/acs.env       run once as that user to save its environment\n#   woodward check acs.toml && woodward run acs.toml\n#\n"
+        "# {what}\n#\n# `woodward import acs-cdb` overwrites this file and acs-scripts. Put local changes in acs.d/*.toml. These layers have the same\n# format; children are matched by `id`, and later files take precedence. For example, acs.d/site.toml:\n#\n#   [vars]\n#   account = \"acs\"                 # the user that all services run as\n#\n#   bash -lc 'env -u ACS_INSTANCE' | grep '^[A-Za-z_][A-Za-z_0-9]*=' > /etc/acs/acs.env       run once as that user to save its environment\n#   woodward check acs.toml && woodward run acs.toml\n#\n"
     )
 }
 
@@ -71,7 +72,8 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
         let groups = containers.iter().map(|container| container.needs_ifr).collect::<BTreeSet<bool>>().len();
         // The restart limit lets each child of the root crash once, except the children that have their own
         // limit.
-        let children = TEMPLATE.matches("\n[[child]]").count() - 1 + placement.channels.len() + groups;
+        let single = services_section(placement).matches("[[child]]").count() - 1;
+        let children = single + REPEATED_NOTIFY_SERVICES + placement.channels.len() + groups;
         for line in keys.lines() {
             let line = if line.starts_with("intensity") {
                 replace_value(line, "10", &(children - CHILDREN_WITH_OWN_LIMIT).to_string())
@@ -91,26 +93,21 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
             }
         }
     }
-    for line in template_block("[vars]", "[environment]").lines() {
+    for line in template_block("[vars]", "[defaults]").lines() {
         let name = line.split([' ', '=']).next().unwrap_or_default();
-        if name == "start" && containers.iter().any(|container| container.on_demand) {
+        if name == "here" && containers.iter().any(|container| container.on_demand) {
             text += DAEMON_PORT_VARIABLE;
         }
-        if main || line.starts_with('[') || line.is_empty() || CONTAINER_HOST_VARS.contains(&name) {
+        if main || !SERVICE_VARS.contains(&name) {
             text += &variable_line(placement, host, main, name, line);
             text.push('\n');
         }
     }
-    text += template_block("[environment]", "\n");
-    if !main {
-        text += &format!("MANAGER_REFERENCE = \"corbaloc::{}:${{base}}/Manager\"\n", placement.manager);
-    }
-    text.push('\n');
     text += template_block("[defaults]", "[[child]]");
     text
 }
 
-/// Returns a line of `[vars]`, with this deployment's value filled in where there is one.
+/// Returns a line of `[vars]` or `[environment]`, with this deployment's value filled in where there is one.
 fn variable_line(placement: &Placement, host: &str, main: bool, name: &str, line: &str) -> String {
     match name {
         "instance" => replace_value(line, "0", &placement.instance.to_string()),
@@ -118,8 +115,10 @@ fn variable_line(placement: &Placement, host: &str, main: bool, name: &str, line
             Some(account) => replace_value(line, "\"acs\"", &quoted(&account.replace("${", "$${"))),
             None => line.to_owned(),
         },
-        "addr" => replace_value(line, "127.0.0.1", host),
-        "manager" if !main => replace_value(line, "${here}", &format!("corbaloc::{}", placement.manager)),
+        "addr" => replace_value(line, "${host}", host),
+        "manager" | "MANAGER_REFERENCE" if !main => {
+            replace_value(line, "${here}", &format!("corbaloc::{}", placement.manager))
+        }
         _ => line.to_owned(),
     }
 }
@@ -141,23 +140,13 @@ fn services_section(placement: &Placement) -> String {
         text = text.replace("\"cdbjDAL\", \"-OAIAddr\"", "\"hibernateCdbJDal\", \"-OAIAddr\"");
         text = text.replace("configuration database, XML files", "configuration database, relational");
     }
-    let alarm = template_child("notify-alarm");
-    let more: String = placement
-        .channels
-        .iter()
-        .enumerate()
-        .map(|(at, name)| {
-            alarm
-                .replace("notify-alarm", &channel_id(name))
-                .replace("AlarmNotify", name)
-                .replace("base + 7", &format!("base + {}", EXTRA_CHANNEL_PORT_OFFSET + at))
-        })
-        .collect();
-    match text.find(alarm) {
-        Some(at) => text.insert_str(at + alarm.len(), &more),
-        None => text += &more,
-    }
-    text
+
+    let row = |(name, offset): (&String, usize)| {
+        let id = quoted(&channel_id(name));
+        format!("  {{ id = {id}, name = {}, port = \"${{base + {offset}}}\" }},\n", quoted(name))
+    };
+    let rows: String = placement.channels.iter().zip(EXTRA_CHANNEL_PORT_OFFSET..).map(row).collect();
+    text.replacen("},\n]\n", &format!("}},\n{rows}]\n"), 1)
 }
 
 /// Returns the template's text for one child of the root, including the blank line after it.
@@ -184,7 +173,8 @@ fn container_groups(placement: &Placement, containers: &[PlacedContainer], main:
     let comment = &comment[..comment.find("\n\n").map_or(comment.len(), |end| end + 2)];
     if main {
         text += comment;
-        let mut after = vec!["manager".to_owned(), "notify".to_owned()];
+        let mut after =
+            ["manager", "notify", "notify-archive", "acs-log", "alarm"].map(str::to_owned).to_vec();
         after.extend(placement.channels.iter().map(|name| channel_id(name)));
         let (with, without): (Vec<&PlacedContainer>, Vec<&PlacedContainer>) =
             containers.iter().partition(|c| c.needs_ifr);
@@ -194,7 +184,7 @@ fn container_groups(placement: &Placement, containers: &[PlacedContainer], main:
         text += &container_group(placement, "containers-ifr", &after, &with, !is_daemon_early);
     } else {
         text += &format!(
-            "# A container starts, or restarts, only while the manager on {} is ready. Running containers log in again by themselves.\n# They have no corbaloc name, so their port is probed. The manager detects a container that hangs with its port open.\n\n",
+            "# A container starts, or restarts, only while the manager on {} is ready.\n# When the manager has lost a running container, the health check makes the container log in again.\n\n",
             placement.manager
         );
         text += &container_group(placement, "containers", &[], &containers.iter().collect::<Vec<_>>(), true);
@@ -262,7 +252,9 @@ fn container_daemon_table(id: &str, after: Option<&str>) -> String {
   description = "starts the on-demand containers for the manager"
 {after}  command     = ["${{start}}", "acscontainerdaemon", "-O", "iiop://${{addr}}:${{daemon}}"]
   ready       = {{ corbaloc = "corbaloc::${{addr}}:${{daemon}}/ACSContainerDaemon", operation = "_non_existent" }}
-  health      = {{ action = "report" }}    # a restart would stop its containers
+  health      = {{ exec = ["${{container}}", "check-daemon", "${{daemon}}"], action = "report" }}    # a restart would stop its containers
+  restart     = "permanent"
+  stop        = false
 "#
     )
 }
@@ -279,7 +271,7 @@ fn unused_id(wanted: &str, containers: &[&PlacedContainer]) -> String {
 /// Returns the external child that stands for the manager on a host that runs only containers.
 fn external_manager_table(placement: &Placement, id: &str) -> String {
     let probe = if placement.etcd {
-        "ready  = { service = \"acs/manager\" }    # needs the `etcd` setting on this host and on the manager's"
+        "ready  = { service = \"${name}/manager\" }    # needs the `etcd` setting on this host and on the manager's"
             .to_owned()
     } else {
         let (manager, every) = (&placement.manager, show(placement.ping));
@@ -301,13 +293,15 @@ fn container_table(placement: &Placement, container: &PlacedContainer, after: Op
         0 => "${ports}".to_owned(),
         more => format!("${{ports + {more}}}"),
     };
-    let every = container.ping.map(|ping| format!(", every = \"{}\"", show(ping))).unwrap_or_default();
     let mut lines: Vec<(&str, String, &str)> = vec![
         ("id", quoted(&container.id), ""),
         ("description", quoted(&describe_container(container)), ""),
+        ("before_start", register_command(container, &port), ""),
         ("command", container_command(container, &port), ""),
-        ("health", format!("{{ tcp = \"${{addr}}:{port}\"{every} }}"), ""),
     ];
+    if let Some(ping) = container.ping {
+        lines.push(("health", format!("{{ every = \"{}\" }}", show(ping)), ""));
+    }
     if let Some(after) = after {
         lines.insert(2, ("after", format!("[{}]", quoted(after)), ""));
     }
@@ -323,15 +317,9 @@ fn container_table(placement: &Placement, container: &PlacedContainer, after: Op
     {
         lines.push(("user", quoted(&account.replace("${", "$${")), "remoteAccount of the project"));
     }
-    if container.lang == Lang::Java {
-        lines.push(("success_exit_status", "[143]".to_owned(), "the JVM exits with 143 on SIGTERM"));
-    }
     if container.on_demand {
         let why = "StartOnDemand: the container daemon starts it when the manager requests a component";
         lines.push(("enabled", "false".to_owned(), why));
-    } else if !container.permanent {
-        let why = "none of its components is required to run all the time, so the container is not restarted after a normal exit";
-        lines.push(("restart", "\"transient\"".to_owned(), why));
     }
     let width = lines.iter().map(|(key, ..)| key.len()).max().unwrap_or_default();
     let mut text = String::new();
@@ -364,6 +352,16 @@ fn describe_container(container: &PlacedContainer) -> String {
     }
     // Names in a database may contain anything, and `${` would start a variable in a tree file.
     parts.join(", ").replace("${", "$${")
+}
+
+/// Returns the hook that describes the container to the other hooks.
+fn register_command(container: &PlacedContainer, port: &str) -> String {
+    let name = container.name.replace("${", "$${");
+    let mut words = vec!["${container}", "register", "${id}", container.lang.word(), port];
+    if container.name != container.id {
+        words.push(&name);
+    }
+    format!("[{}]", words.into_iter().map(quoted).collect::<Vec<_>>().join(", "))
 }
 
 fn container_command(container: &PlacedContainer, port: &str) -> String {

@@ -5,6 +5,7 @@
 //! not, and depends only on `memchr`. Prefixes differ from site to site, so names are compared without their
 //! namespaces.
 
+use std::rc::Rc;
 use std::time::Duration;
 
 use roxmltree::{Document, Error, Node, ParsingOptions};
@@ -128,11 +129,14 @@ fn span(file: FileId, start: usize, end: usize) -> Span {
     Span { file, start: cut(start), end: cut(end) }
 }
 
-/// An XML element and the file that it is in.
-#[derive(Clone, Copy)]
-pub(super) struct Element<'a, 'i> {
-    node: Node<'a, 'i>,
-    file: FileId,
+/// An XML element. Its children may come from other files.
+pub(super) struct Element {
+    name: String,
+    span: Span,
+    text: String,
+    /// The name, value and position of each attribute.
+    attributes: Vec<(String, String, Span)>,
+    children: Vec<Rc<Element>>,
 }
 
 /// The value of an attribute and its position.
@@ -144,56 +148,68 @@ pub(super) struct Attribute<'a> {
     pub span: Span,
 }
 
-impl<'a, 'i> Element<'a, 'i> {
-    /// Returns the root element of a document.
-    pub fn root(document: &'a Document<'i>, file: FileId) -> Element<'a, 'i> {
-        Element { node: document.root_element(), file }
+impl Element {
+    /// Copies a parsed element. Attributes in a namespace, such as `xsi:schemaLocation` and `xml:base`, are
+    /// skipped because they do not concern ACS.
+    pub fn new(node: Node<'_, '_>, file: FileId, children: Vec<Rc<Element>>) -> Element {
+        let start = node.range().start;
+        let source = &node.document().input_text()[start + 1..];
+        let end = source.find(|c: char| c.is_whitespace() || "/>".contains(c)).unwrap_or(source.len());
+
+        let attributes = node.attributes().filter(|a| a.namespace().is_none());
+        Element {
+            name: node.tag_name().name().to_owned(),
+            span: span(file, start, start + 1 + end),
+            text: node.text().unwrap_or_default().trim().to_owned(),
+            attributes: attributes
+                .map(|a| {
+                    (a.name().to_owned(), a.value().to_owned(), span(file, a.range().start, a.range().end))
+                })
+                .collect(),
+            children,
+        }
     }
 
     /// Returns the element's name without its namespace prefix.
-    pub fn name(&self) -> &'a str {
-        self.node.tag_name().name()
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     /// Returns the span of the opening `<` and the element's name.
     pub fn span(&self) -> Span {
-        let start = self.node.range().start;
-        let source = &self.node.document().input_text()[start + 1..];
-        let end = source.find(|c: char| c.is_whitespace() || "/>".contains(c)).unwrap_or(source.len());
-        span(self.file, start, start + 1 + end)
+        self.span
     }
 
     /// Returns the child elements.
-    pub fn children(&self) -> impl Iterator<Item = Element<'a, 'i>> + use<'a, 'i> {
-        let file = self.file;
-        self.node.children().filter(Node::is_element).map(move |node| Element { node, file })
+    pub fn children(&self) -> impl Iterator<Item = &Element> {
+        self.children.iter().map(Rc::as_ref)
+    }
+
+    /// Returns the child elements in the form in which another element can include them.
+    pub fn shared_children(&self) -> &[Rc<Element>] {
+        &self.children
     }
 
     /// Returns the first child element with this name.
-    pub fn child(&self, name: &str) -> Option<Element<'a, 'i>> {
+    pub fn child(&self, name: &str) -> Option<&Element> {
         self.children().find(|child| child.name() == name)
     }
 
     /// Returns the element's text without surrounding whitespace.
-    pub fn text(&self) -> &'a str {
-        self.node.text().unwrap_or_default().trim()
+    pub fn text(&self) -> &str {
+        &self.text
     }
 
     /// Returns the trimmed value of an attribute, or `None` if it is missing or empty.
-    pub fn get(&self, name: &str) -> Option<Attribute<'a>> {
+    pub fn get(&self, name: &str) -> Option<Attribute<'_>> {
         let (_, attribute) = self.attributes().find(|(known, _)| *known == name)?;
         Some(Attribute { value: attribute.value.trim(), span: attribute.span })
             .filter(|attribute| !attribute.value.is_empty())
     }
 
-    /// Returns the attributes with their names. Attributes in a namespace, such as `xsi:schemaLocation` and
-    /// `xml:base`, are skipped because they do not concern ACS.
-    pub fn attributes(&self) -> impl Iterator<Item = (&'a str, Attribute<'a>)> + use<'a, 'i> {
-        let file = self.file;
-        self.node.attributes().filter(|a| a.namespace().is_none()).map(move |a| {
-            let range = a.range();
-            (a.name(), Attribute { value: a.value(), span: span(file, range.start, range.end) })
-        })
+    /// Returns the attributes with their names.
+    pub fn attributes(&self) -> impl Iterator<Item = (&str, Attribute<'_>)> {
+        self.attributes.iter().map(|(name, value, span)| (name.as_str(), Attribute { value, span: *span }))
     }
 
     /// Warns about attributes and child elements that are not in the given lists.

@@ -7,14 +7,16 @@
 //! | An unmodified tree from an earlier import | It is overwritten, and the differences are shown. |
 //! | A tree that was edited or written manually | The differences are shown. It is overwritten only with `--force`. |
 //! | An imported tree for a host that no longer runs anything | It is kept and reported. |
+//! | A script in `acs-scripts` that differs | It is overwritten, and the differences are shown. |
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use crate::cli::develop::check::summary;
-use crate::import::acs::{self, Hand};
+use crate::import::acs::{self, Hand, scripts};
 use crate::tree;
 use crate::ui::diff::unified;
 use crate::ui::style::Style;
@@ -123,7 +125,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
     }
     let trees = import.trees.iter().filter(|(host, text)| there.get(*host) != Some(*text));
     // Write the files before printing, because a closed output pipe terminates the program.
-    let written = write_trees(dir, &trees.collect::<Vec<_>>());
+    let written = write_scripts(&changes.scripts).and_then(|()| write_trees(dir, &trees.collect::<Vec<_>>()));
     report::print(&text);
     written?;
     check_with_layers(dir, import.trees.keys())
@@ -149,16 +151,21 @@ fn check_with_layers<'a>(dir: &Path, hosts: impl Iterator<Item = &'a String>) ->
 }
 
 /// How an import would change the existing tree files.
+#[derive(Default)]
 struct Changes {
     lines: Vec<String>,
     diffs: String,
     edited_manually: Vec<PathBuf>,
+    /// The scripts that are missing or differ, each with its new text.
+    scripts: Vec<(PathBuf, &'static str)>,
 }
 
 impl Changes {
     fn compare(dir: &Path, trees: &BTreeMap<String, String>, there: &BTreeMap<String, String>) -> Changes {
-        let mut changes = Changes { lines: Vec::new(), diffs: String::new(), edited_manually: Vec::new() };
+        let mut changes = Changes::default();
         for (host, new) in trees {
+            changes.compare_scripts(&dir.join(host).join(scripts::DIRECTORY));
+
             let file = dir.join(host).join(TREE_FILE);
             let name = file.display();
             let Some(old) = there.get(host) else {
@@ -187,6 +194,26 @@ impl Changes {
             }
         }
         changes
+    }
+
+    fn compare_scripts(&mut self, dir: &Path) {
+        let before = self.scripts.len();
+        for &(name, new) in scripts::FILES {
+            let file = dir.join(name);
+            if let Ok(old) = input::read(&file) {
+                if old == new.as_bytes() {
+                    continue;
+                }
+                let name = file.display().to_string();
+                self.diffs +=
+                    &unified(&name, &name, &String::from_utf8_lossy(&old), new, Style::for_stdout());
+            }
+            self.scripts.push((file, new));
+        }
+
+        if self.scripts.len() > before {
+            self.lines.push(format!("{}: {}", dir.display(), if dir.exists() { "differs" } else { "new" }));
+        }
     }
 
     fn is_empty(&self) -> bool {
@@ -245,6 +272,22 @@ fn write_trees(dir: &Path, trees: &[(&String, &String)]) -> Result<(), Failure> 
         staged.commit().map_err(|error| io_failure("write", &file, &error))?;
     }
     Ok(())
+}
+
+/// Replaces each script by a rename, because a tree may be running it. The ACS user must be able to read the
+/// scripts whatever the umask.
+fn write_scripts(scripts: &[(PathBuf, &str)]) -> Result<(), Failure> {
+    let write = |file: &Path, text: &str| -> io::Result<()> {
+        if let Some(dir) = file.parent().filter(|dir| !dir.exists()) {
+            atomic_file::create_directory(dir, 0o777)?;
+            fs::set_permissions(dir, fs::Permissions::from_mode(0o755))?;
+        }
+        let access = Access::Exact(if text.starts_with("#!") { 0o755 } else { 0o644 });
+        Staged::write(&file.with_extension("new"), file, text.as_bytes(), &access)?.commit()
+    };
+    scripts
+        .iter()
+        .try_for_each(|(file, text)| write(file, text).map_err(|error| io_failure("write", file, &error)))
 }
 
 fn io_failure(what: &str, path: &Path, error: &io::Error) -> Failure {
@@ -329,7 +372,6 @@ mod tests {
 
     #[test]
     fn rewritten_trees_keep_their_modes_and_symlinks() {
-        use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().expect("a directory can be made");
         let hosts = ["gas01", "gas02"].map(str::to_owned);
         let real = |host: &str| dir.path().join(format!("{host}.toml"));

@@ -1,0 +1,21 @@
+//! The scripts that ACS trees call. An import writes them next to each tree.
+
+/// The name of their directory, as the tree's variable `scripts` has it.
+pub(crate) const DIRECTORY: &str = "acs-scripts";
+
+macro_rules! scripts {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_str!(concat!("../../../supervisors/acs-scripts/", $name)))),*]
+    };
+}
+
+/// The name and text of each file.
+pub(crate) const FILES: &[(&str, &str)] = scripts![
+    "acs-acceptance",
+    "acs-container",
+    "acs-notify",
+    "acs-repository",
+    "acs_calls.py",
+    "acs_containers.py",
+    "common.sh",
+];

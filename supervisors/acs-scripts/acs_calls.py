@@ -1,0 +1,147 @@
+"""The few CORBA calls that supervising ACS needs, as GIOP 1.0 requests.
+
+ACS's own bindings are not used, because they may exist only for Python 2 and take long to load for a health
+check.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from dataclasses import dataclass
+
+TIMEOUT = 2.5 * int(os.environ.get("ACS_STARTUP_TIMEOUT_MULTIPLIER", "2"))
+# The manager's own handle, with which ACS's command-line tools call it without a login.
+MANAGER_HANDLE = 0x05000000
+HEADER_SIZE = 12
+REPLY = 1
+
+
+class CallFailed(Exception):
+    """The object cannot be reached, or has not returned a result."""
+
+
+class Raised(CallFailed):
+    """The server has responded with an exception."""
+
+
+def encode(*values: int | str | bytes) -> bytes:
+    """Encodes unsigned longs, strings and sequences of octets."""
+    data = b""
+    for value in values:
+        data += bytes(-len(data) % 4)
+        if isinstance(value, int):
+            data += struct.pack("<I", value)
+        else:
+            octets = os.fsencode(value) + b"\0" if isinstance(value, str) else value
+            data += struct.pack("<I", len(octets)) + octets
+    return data
+
+
+@dataclass
+class Reply:
+    data: bytes
+    is_little_endian: bool
+    position: int = 0
+
+    def take(self, size: int) -> bytes:
+        self.position += size
+        if self.position > len(self.data):
+            raise CallFailed("the reply is incomplete")
+        return self.data[self.position - size : self.position]
+
+    def number(self) -> int:
+        self.take(-self.position % 4)
+        return int.from_bytes(self.take(4), "little" if self.is_little_endian else "big")
+
+    def string(self) -> str:
+        return os.fsdecode(self.take(self.number())[:-1])
+
+    def skip_tagged_list(self) -> None:
+        """Skips the service contexts of a reply, or the profiles of a reference."""
+        for _ in range(self.number()):
+            self.number()
+            self.take(self.number())
+
+
+@dataclass
+class Object:
+    host: str
+    port: int
+    key: bytes
+
+    def call(self, operation: str, *arguments: int | str, one_way: bool = False) -> Reply:
+        # The request has no service contexts, the ID 1, and no principal.
+        body = encode(0, 1, int(not one_way), self.key, operation, b"", *arguments)
+        what = f"cannot call {operation} at {self.host}:{self.port}"
+
+        try:
+            with socket.create_connection((self.host, self.port), TIMEOUT) as peer, peer.makefile("rb") as stream:
+                peer.sendall(b"GIOP\1\0\1\0" + encode(body))
+                if one_way:
+                    return Reply(b"", True)
+                header = stream.read(HEADER_SIZE)
+                if len(header) < HEADER_SIZE or header[:4] != b"GIOP" or header[7] != REPLY:
+                    raise CallFailed(f"{what}: no reply")
+                reply = Reply(header, bool(header[6] & 1), position=8)
+                reply.data += stream.read(reply.number())
+        except OSError as error:
+            raise CallFailed(f"{what}: {error}") from error
+
+        reply.skip_tagged_list()
+        reply.number()  # This is the request's ID.
+        if reply.number() != 0:
+            raise Raised(f"{what}: {reply.string()}")
+        return reply
+
+    def responds(self, operation: str = "_non_existent") -> bool:
+        try:
+            self.call(operation)
+        except CallFailed:
+            return False
+        return True
+
+
+@dataclass
+class Login:
+    handle: int
+    components: list[int]
+
+
+def base_port() -> int:
+    return 3000 + 100 * int(os.environ.get("ACS_INSTANCE", "0"))
+
+
+def local_address() -> str:
+    return socket.gethostbyname(os.environ.get("ACS_HOST") or socket.gethostname().split(".")[0])
+
+
+def manager() -> Object:
+    reference = os.environ.get("MANAGER_REFERENCE") or f"corbaloc::{local_address()}:{base_port()}/Manager"
+    *_, host, port = reference.split("/")[0].split(":")
+    return Object(host.split("@")[-1], int(port), b"Manager")
+
+
+def logins(pattern: str = "*") -> dict[str, Login]:
+    """Returns the containers that are logged in at the manager, by name."""
+    reply = manager().call("get_container_info", MANAGER_HANDLE, 0, pattern)
+
+    found = {}
+    for _ in range(reply.number()):
+        name = reply.string()
+        handle = reply.number()
+        reply.string()  # The container's reference is a type and a list of profiles.
+        reply.skip_tagged_list()
+        found[name] = Login(handle, [reply.number() for _ in range(reply.number())])
+    return found
+
+
+def container_keys(name: str) -> dict[str, bytes]:
+    """Returns the persistent object key that the ORB of each language gives to a container of this name."""
+    own = os.fsencode(name)
+    return {
+        "cpp": b"\x14\x01\x0f\0NUP\0\0\0\x22\0\0\0\0\1\0\0\0RootPOA\0ServantManagerPOA\0\0\0\0\0\1\0\0\0" + own,
+        "java": b"StandardImplName/ContainerPOA/" + own.replace(b"&", b"&&").replace(b"/", b"&%"),
+        "py": b"\xffContainerPOA\0" + own,
+    }
