@@ -15,6 +15,7 @@ use nix::unistd::{AccessFlags, Gid, access, chown};
 use super::places;
 use super::server::ServerConfig;
 use crate::os::run_state;
+use crate::plan::supervisord;
 use crate::util::diagnostic::source::directory;
 
 /// Why the socket cannot be bound.
@@ -60,6 +61,17 @@ pub fn bind(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindError
         }
     }
     last
+}
+
+/// Listens on the socket of a `supervisord.conf`, with the owner and the mode that the file specifies.
+pub(crate) fn bind_for_supervisorctl(
+    socket: &supervisord::Socket,
+) -> Result<tokio::net::UnixListener, BindError> {
+    let listener = bind(&socket.file, None)?;
+    fs::set_permissions(&socket.file, fs::Permissions::from_mode(socket.mode))
+        .and_then(|()| std::os::unix::fs::lchown(&socket.file, socket.uid, socket.gid))
+        .and_then(|()| tokio::net::UnixListener::from_std(listener))
+        .map_err(|source| BindError::Io { socket: socket.file.clone(), source })
 }
 
 /// Checks whether a daemon could listen on `socket`. Nothing is bound or removed, because the daemon of a
@@ -116,13 +128,21 @@ pub(super) struct Listener {
     removal: Pin<Box<dyn Future<Output = ()> + Send>>,
     group: Option<Gid>,
     run: Option<PathBuf>,
+    supervisorctl: Option<supervisord::Socket>,
 }
 
 impl Listener {
     pub(super) fn new(listener: tokio::net::UnixListener, config: &ServerConfig) -> Listener {
         let file = SocketFileGuard::for_listener(&listener);
         let removal = next_removal(file.as_ref());
-        Listener { listener, file, removal, group: config.group, run: config.run.clone() }
+        Listener {
+            listener,
+            file,
+            removal,
+            group: config.group,
+            run: config.run.clone(),
+            supervisorctl: config.supervisorctl.clone(),
+        }
     }
 
     /// Waits for the next connection.
@@ -144,8 +164,12 @@ impl Listener {
 
     fn bind_again(&mut self) -> Option<()> {
         let old = self.file.as_ref()?.socket.clone();
-        let socket = places::replacement_socket(&old);
-        self.listener = tokio::net::UnixListener::from_std(bind(&socket, self.group).ok()?).ok()?;
+        let socket =
+            if self.supervisorctl.is_some() { old.clone() } else { places::replacement_socket(&old) };
+        self.listener = match &self.supervisorctl {
+            Some(socket) => bind_for_supervisorctl(socket).ok()?,
+            None => tokio::net::UnixListener::from_std(bind(&socket, self.group).ok()?).ok()?,
+        };
         // The new file can have the inode and the change time of the old one, so the old guard must not remove it.
         let mut previous = std::mem::replace(&mut self.file, SocketFileGuard::for_listener(&self.listener));
         previous.iter_mut().for_each(|guard| guard.socket.clear());

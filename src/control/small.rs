@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{StatusCode, header};
-use nix::unistd::Gid;
 use percent_encoding::percent_decode_str;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
@@ -18,7 +17,7 @@ use super::bind::Listener;
 use super::message::Problem;
 use super::params::Params;
 use super::server::{
-    Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries,
+    Access, Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries,
 };
 use super::{commands, follow, programs, revisions, show};
 use crate::runtime::Handle;
@@ -73,19 +72,19 @@ impl Request {
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve(handle: Handle, listener: UnixListener, config: ServerConfig) -> io::Result<()> {
     let mut listener = Listener::new(listener, &config);
-    let group = config.group;
+    let access = Access::of(&config);
     let server = ServerState::new(handle, config);
     loop {
         let stream = listener.next().await;
         // An error of the task means that the client has disconnected, and is ignored.
-        drop(spawn(serve_connection(server.clone(), stream, group)));
+        drop(spawn(serve_connection(server.clone(), stream, access)));
     }
 }
 
 async fn serve_connection(
     server: ServerState<Handle>,
     mut stream: UnixStream,
-    group: Option<Gid>,
+    access: Access,
 ) -> io::Result<()> {
     let head = timeout(REQUEST_TIMEOUT, read_head(&mut stream)).await??;
     if let Err(exceeded) = SMALL_REQUEST.check(head.len()) {
@@ -95,7 +94,7 @@ async fn serve_connection(
     }
     let request = Request::parse(&String::from_utf8_lossy(&head));
     let accepts_chunks = request.accepts_chunks;
-    let response = match Peer::of(&stream).authorize(group, request.method != "GET").await {
+    let response = match Peer::of(&stream).authorize(access, &request.path, request.method != "GET").await {
         Ok(peer)
             if request.method == "POST" && matches!(request.path.as_str(), "/v1/attach" | "/v1/exec") =>
         {

@@ -64,3 +64,20 @@ mod tests {
         }
     }
 }
+
+/// Makes a container start from scratch after it was killed with all its processes. In a shared PID namespace, its
+/// run state looks like that of a keeper that has crashed.
+pub(crate) fn forget_killed_container(places: &crate::control::places::Places, is_init: bool) {
+    use std::os::unix::fs::MetadataExt;
+
+    let root = |path: &str| std::fs::metadata(path).ok().map(|root| (root.dev(), root.ino()));
+    let has_other_root = root("/proc/1/root/").is_some_and(|first| Some(first) != root("/"));
+    // The root of another user's process cannot be inspected. `pause` is the first process of a pod.
+    let is_in_pod = std::fs::read("/proc/1/comm").is_ok_and(|name| name == b"pause\n");
+
+    if (is_init || has_other_root || is_in_pod)
+        && std::os::unix::net::UnixStream::connect(&places.socket).is_err()
+    {
+        woodward_keeper::forget_dead_run(&places.run);
+    }
+}

@@ -15,6 +15,7 @@ pub(crate) mod capacity;
 mod decision_store;
 #[cfg(feature = "full")]
 mod directory;
+mod drop_in;
 pub(crate) mod existing;
 pub(crate) mod lost_state;
 #[cfg_attr(not(feature = "full"), path = "without_cluster.rs")]
@@ -46,6 +47,7 @@ use woodward_engine::effect::TreeEnd;
 use crate::control::{BindError, ServerConfig, Upgrade, bind, serve};
 use crate::os::notify::{NotifyServer, UnauthorizedSender};
 use crate::os::{self, Os, clock};
+use crate::plan::supervisord::Level;
 use crate::record::fact::FactLine;
 use crate::record::{Places, Record};
 use crate::runtime::faults::Faults;
@@ -185,7 +187,11 @@ async fn supervise(
     let member = member::prepare(&plans, &settings, args.trees.at.as_deref(), os, &args.run).await?;
     let evict_within = settings.evict_within();
     let record = open_record(&args, &settings, os, opened_record, checked.refused)?;
+    let second_socket = drop_in::SecondSocket::bind(&args, is_successor)?;
     let listener = listen(&args, group)?;
+    if !is_successor {
+        record.log_activity(Level::Info, &format!("supervisord started with pid {}", os.keeper()));
+    }
     let (file, is_confined) = (args.run.join("notify"), !settings.runtime_directory.as_os_str().is_empty());
     let notify = NotifyServer::open_confined(os, &file, is_confined, report_unauthorized(record.clone()));
     let notify = notify.map_err(|e| cannot("listen for sd_notify", e))?;
@@ -223,6 +229,7 @@ async fn supervise(
         run: Some(args.run.clone()),
         settings: effective_settings(&args, checked.said),
         upgrades: Some(upgrades),
+        supervisorctl: None,
         #[cfg(feature = "full")]
         cluster: cluster.clone(),
         #[cfg(feature = "full")]
@@ -230,6 +237,7 @@ async fn supervise(
         #[cfg(feature = "full")]
         alert_tester,
     };
+    let second_server = second_socket.map(|socket| socket.serve(&handle, &server_config));
     let server = spawn(serve(handle.clone(), listener, server_config));
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
     let signal_handler = handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
@@ -242,10 +250,12 @@ async fn supervise(
         os.notify(&[NotifyState::Stopping]);
         notify.close();
     }
-    server.abort();
     notifier.inspect(|task| task.abort());
-    // Dropping the server removes its socket.
-    let _ = server.await;
+    for server in second_server.into_iter().chain([server]) {
+        server.abort();
+        // Dropping the server removes its socket.
+        let _ = server.await;
+    }
     #[cfg(feature = "full")]
     if let DaemonExit::Code(_) = end {
         alerts.finish().await;
@@ -254,7 +264,6 @@ async fn supervise(
     if let (Some(directory), DaemonExit::Code(_)) = (directory, &end) {
         directory.finish().await;
     }
-    handle.record().close().await;
     let code = finish(end, &handle, os).await;
     #[cfg(feature = "full")]
     own_unit.stop().await;
@@ -320,7 +329,7 @@ fn open_record(
     refused: Vec<String>,
 ) -> Result<Record, Failure> {
     let places = Places { settings: settings.clone(), ..Places::new(args.run.clone(), args.history.clone()) };
-    let record = Record::open(places, Some(os.clone()));
+    let record = Record::open_as(places, Some(os.clone()), drop_in::options(args));
     let record = record.map_err(|e| cannot("keep records", e))?;
     let _ = opened_record.set(record.clone());
     // A subscriber is already set only if this runs twice in one process, as in a test.
@@ -368,10 +377,12 @@ async fn wait_for_exit(
 async fn finish(end: DaemonExit, handle: &runtime::Handle, os: &Os) -> u8 {
     match end {
         DaemonExit::Code(code) => {
+            handle.record().close_for_good().await;
             handle.record().report_unwritten_output().await;
             code
         }
         DaemonExit::Replaced(successor) => {
+            handle.record().close().await;
             background::flush();
             handle.record().save_line_times();
             if successor.is_first_release {

@@ -17,6 +17,7 @@
 //! none of them.
 //!
 //! When it was started as `supervisord`, SIGHUP restarts all programs from the file, and SIGUSR2 reopens the log files.
+//! Further stop signals are then ignored.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,7 +30,9 @@ use woodward_engine::spec;
 
 use super::terminal::Terminal;
 use crate::os::{Os, clock};
+use crate::plan::supervisord::Level;
 use crate::record::fact::FactLine;
+use crate::record::format;
 use crate::runtime::apply::{Operation, Wanted};
 use crate::runtime::changes::Terms;
 use crate::runtime::view::State;
@@ -99,12 +102,18 @@ pub(super) async fn handle_signals(
     known: Arc<(Vec<Flag>, Vec<Setting>)>,
 ) {
     let terminal = Terminal::watch(os.keeper());
-    loop {
+    let log_request = |signal: i32, request: &str| {
+        let line = format!("received {} indicating {request} request", format::signal(signal));
+        handle.record().log_activity(Level::Warn, &line);
+    };
+
+    let first = loop {
         match signals.recv().await {
-            Some(signal) if is_shutdown(signal) => break,
+            Some(signal) if is_shutdown(signal) => break signal,
             Some(libc::SIGUSR2) if handle.drop_in_tree().is_some() => handle.record().look_at_files(),
             Some(libc::SIGHUP) => {
                 if let Some(tree) = handle.drop_in_tree() {
+                    log_request(libc::SIGHUP, "restart");
                     drop(spawn(reload_on_sighup(handle.clone(), tree)));
                     continue;
                 }
@@ -113,11 +122,24 @@ pub(super) async fn handle_signals(
                 }
                 drop(spawn(apply_on_sighup(handle.clone(), os.clone(), known.clone(), terminal.clone())));
             }
-            Some(signal) if forward(&handle, signal).await => break,
+            Some(signal) if forward(&handle, signal).await => break signal,
             Some(_) => {}
             None => return,
         }
+    };
+    if handle.own_stop_signals() == 0 {
+        log_request(first, "exit");
     }
+
+    // A `shutdown` command arrives as a signal too. It does not count, because Kubernetes sends its one SIGTERM
+    // after the `preStop` hook that has run the command.
+    let is_drop_in = handle.drop_in_tree().is_some();
+    let mut received = 1;
+    let mut is_repeated = || {
+        received += 1;
+        !is_drop_in && received > handle.own_stop_signals() + 1
+    };
+
     os.notify(&[NotifyState::Stopping]);
     let mut kill_requested = false;
     if let Some(mut leave) = leave {
@@ -126,7 +148,11 @@ pub(super) async fn handle_signals(
                 () = &mut leave => break false,
                 signal = signals.recv() => match signal {
                     Some(libc::SIGHUP) => {}
-                    Some(signal) if is_shutdown(signal) || forward(&handle, signal).await => break true,
+                    Some(signal) if is_shutdown(signal) || forward(&handle, signal).await => {
+                        if is_repeated() {
+                            break true;
+                        }
+                    }
                     Some(_) => {}
                     None => return,
                 },
@@ -144,15 +170,22 @@ pub(super) async fn handle_signals(
         tokio::select! {
             signal = signals.recv() => match signal {
                 Some(libc::SIGHUP) => {}
-                Some(signal) if is_shutdown(signal) || forward(&handle, signal).await => handle.kill_all(),
+                Some(signal) if is_shutdown(signal) || forward(&handle, signal).await => {
+                    if is_repeated() {
+                        handle.kill_all();
+                    }
+                }
                 Some(_) => {}
                 None => return,
             },
             () = &mut notice_timer, if !notice_printed => {
-                let waited_for = stopping_services(&handle);
+                let waited_for = stopping_services(&handle, is_drop_in);
                 notice_printed = !waited_for.is_empty();
-                if notice_printed {
-                    print_stderr(format_args!("waiting for {waited_for}; send the signal again to kill the services immediately"));
+                if notice_printed && is_drop_in {
+                    handle.record().log_activity(Level::Info, &format!("waiting for {waited_for} to die"));
+                } else if notice_printed {
+                    let how = if handle.own_stop_signals() == 0 { "the signal again" } else { "SIGTERM twice" };
+                    print_stderr(format_args!("waiting for {waited_for}; send {how} to kill the services immediately"));
                 }
                 // Try again later, in case no service was stopping or the view did not show it yet.
                 notice_timer.as_mut().reset(tokio::time::Instant::now() + SLOW_SHUTDOWN_NOTICE);
@@ -162,10 +195,11 @@ pub(super) async fn handle_signals(
 }
 
 /// Lists the services that are stopping, for example `acs/a, acs/b, acs/c and 7 more`.
-fn stopping_services(handle: &Handle) -> String {
+fn stopping_services(handle: &Handle, only_names: bool) -> String {
     let view = handle.view();
     let mut rows = view.rows().filter(|row| row.state == State::Stopping && row.strategy.is_none());
-    let first: Vec<&str> = rows.by_ref().take(3).map(|row| row.path.as_str()).collect();
+    let paths = rows.by_ref().take(3).map(|row| row.path.as_str());
+    let first: Vec<&str> = paths.map(|path| if only_names { format::leaf(path) } else { path }).collect();
     match rows.count() {
         0 => first.join(", "),
         more => format!("{} and {more} more", first.join(", ")),

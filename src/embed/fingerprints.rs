@@ -68,6 +68,7 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
         limits,
         cpu_affinity,
         scheduling,
+        skips_login: _,
     } = identity;
     let identity = format!(
         "Identity {{ user: {user:?}, group: {group:?}, supplementary_groups: {supplementary_groups:?}, umask: {umask:?}, \

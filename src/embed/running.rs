@@ -346,7 +346,7 @@ impl Hosted {
             // Dropping the server removes its socket.
             let _ = server.await;
         }
-        handle.record().close().await;
+        handle.record().close_for_good().await;
         let _ = tokio::time::timeout(FORWARD_TIMEOUT, forwarded).await;
         os.disconnect(over);
         // The callbacks of the services hold on to threads and descriptors of this tree, and the program may

@@ -126,9 +126,8 @@ fn send_signal(process: &Process, signal: i32) {
             }
             return;
         };
-        if same {
-            let info = std::ptr::null::<libc::siginfo_t>();
-            libc::syscall(libc::SYS_pidfd_send_signal, held.as_raw_fd(), signal, info, 0);
+        if same && !sys::pidfd_signal(held.as_raw_fd(), signal, false) {
+            sys::kill(process.pid, signal, false);
         }
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! Each pipe has a *segment*: an overflow file that starts with a header of [`DATA`] bytes. Output is always
 //! appended at the end of the file. When a segment holds [`SEGMENT`] bytes or cannot be written, the keeper
-//! discards further output and counts the discarded bytes in the header.
+//! discards further output and counts the discarded bytes in the header. If the segment is marked with
+//! [`WAITS`], the keeper leaves the output in the pipe instead, and the service blocks.
 //!
 //! The keeper and the daemon both map a shared page, the [`Turn`], which records which of them reads the
 //! pipes. The other one must not touch the pipes or the segments.
@@ -28,6 +29,8 @@ const STALE_PIPE_TIMEOUT: u64 = 10_000_000_000;
 pub const CONSUMED: u64 = 8;
 /// The offset of the header field that counts the bytes discarded by the keeper.
 pub const DISCARDED: u64 = 16;
+/// The bit in the mode of a segment whose output must not be discarded. The header has no space for a flag.
+pub const WAITS: u32 = libc::S_IXUSR;
 
 /// A shared memory page that records whether the keeper or the daemon reads the log pipes.
 #[derive(Debug)]
@@ -190,9 +193,14 @@ impl LogPipes {
 
     /// Moves a bounded amount of output from each readable pipe into its segment.
     pub fn drain(&mut self) {
-        for (_, log) in self.readable() {
-            log.drain(self.null.as_raw_fd());
+        let mut full = Vec::new();
+        for (slot, log) in self.readable() {
+            if !log.drain(self.null.as_raw_fd()) {
+                self.epoll.remove(log.fifo.as_raw_fd());
+                full.push(slot);
+            }
         }
+        self.unwatched.extend(full);
     }
 
     /// Stops watching the readable pipes until [`LogPipes::watch_all`], and returns whether there were any.
@@ -224,19 +232,25 @@ impl LogPipes {
 }
 
 impl LogPipe {
-    fn drain(&self, null: RawFd) {
+    /// Returns false if the output has to stay in the pipe until a daemon reads it.
+    fn drain(&self, null: RawFd) -> bool {
         let (fifo, segment) = (self.fifo.as_raw_fd(), self.segment.as_raw_fd());
-        let end = file_length(segment).max(DATA);
+        let status = file_status(segment);
+        let end = (status.st_size as u64).max(DATA);
         let consumed = u64::from_le(read_word(segment, CONSUMED)).clamp(DATA, end);
         let room = (consumed + SEGMENT).saturating_sub(end) as usize;
-        // If the segment cannot be written (full disk, quota, broken device), discard the output. The service
-        // must not block.
         if room > 0 && matches!(splice(fifo, segment, Some(end), room), Ok(_) | Err(libc::EAGAIN)) {
-            return;
+            return true;
         }
+        if status.st_mode & WAITS != 0 {
+            return false;
+        }
+
+        // The segment is full or cannot be written, and the service must not block.
         if let Ok(lost) = splice(fifo, null, None, SEGMENT as usize) {
             write_header_field(segment, DISCARDED, read_word(segment, DISCARDED) + lost as u64);
         }
+        true
     }
 }
 
@@ -250,12 +264,12 @@ fn splice(from: RawFd, to: RawFd, offset: Option<u64>, max_bytes: usize) -> Resu
     usize::try_from(n).map_err(|_| io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO))
 }
 
-fn file_length(file: RawFd) -> u64 {
+fn file_status(file: RawFd) -> libc::stat {
     // SAFETY: a zeroed `stat` is valid, and the call writes only to it.
     unsafe {
         let mut stat: libc::stat = std::mem::zeroed();
         libc::fstat(file, &mut stat);
-        stat.st_size as u64
+        stat
     }
 }
 
@@ -296,5 +310,16 @@ mod tests {
         logs.put(0, reader, segment).expect("a log pipe");
         logs.drain();
         assert_eq!(read_word(number, DISCARDED), 3);
+
+        // SAFETY: the descriptors are open, and the string has three bytes.
+        unsafe {
+            libc::fchmod(number, 0o600 | WAITS);
+            libc::write(writer.as_raw_fd(), c"def".as_ptr().cast(), 3);
+        }
+        logs.drain();
+        assert_eq!(read_word(number, DISCARDED), 3, "the output of a service that waits stays in its pipe");
+        assert_eq!(logs.readable().count(), 0, "the keeper must not spin");
+        logs.watch_all();
+        assert_eq!(logs.readable().count(), 1);
     }
 }

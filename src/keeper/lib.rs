@@ -77,6 +77,7 @@ mod requests;
 pub mod rights;
 mod saved_table;
 mod setup;
+mod signal;
 mod start;
 mod state_directory;
 mod sweep;
@@ -115,7 +116,8 @@ pub use memory::trim_memory;
 pub use process_tree::{Noted, environment, noted, process_tree, served};
 pub use replace::LANGUAGE;
 pub use setup::raise_descriptors;
-pub use state_directory::restore_table;
+pub use signal::kill;
+pub use state_directory::{forget_dead_run, restore_table};
 pub use sweep::sweep;
 
 use replace::Handover;

@@ -136,6 +136,18 @@ pub fn restore_table(state: &Path, processes: &[Noted]) -> std::io::Result<()> {
     Ok(())
 }
 
+/// Removes the saved table if neither its keeper nor any of its services is alive. The next keeper then starts
+/// from scratch, instead of reporting that the services have crashed.
+pub fn forget_dead_run(state: &Path) {
+    if TableFile::path(state).exists()
+        && let Ok(Ok(_lock)) = lock::lock(state)
+        && crate::noted(state).is_empty()
+    {
+        // If the directory cannot be written, the keeper reports that.
+        let _ = fs::remove_file(TableFile::path(state));
+    }
+}
+
 /// Returns an inotify descriptor that becomes readable when the directory or a file in it is deleted.
 fn watch_removals(directory: &Path) -> Option<OwnedFd> {
     let directory = std::ffi::CString::new(directory.as_os_str().as_bytes()).ok()?;

@@ -5,6 +5,8 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
+pub(crate) use crate::signal::kill;
+
 /// Makes a system call without libc. A negative result is `-errno`.
 ///
 /// # Safety
@@ -166,15 +168,6 @@ pub(crate) fn read_stat(pid: i32, text: &mut [u8; STAT_SIZE]) -> Option<&[u8]> {
     text.get(..length)
 }
 
-/// Sends a signal to a process or, with `group`, to its process group. This is safe from PID reuse only for
-/// children that have not been reaped yet.
-pub(crate) fn kill(pid: i32, signal: i32, group: bool) {
-    if pid > 1 {
-        // SAFETY: the call takes no pointers.
-        unsafe { libc::kill(if group { -pid } else { pid }, signal) };
-    }
-}
-
 /// Redirects standard input, output and error to `/dev/null`.
 pub(crate) fn redirect_stdio_to_null() {
     if let Ok(null) = open(c"/dev/null", libc::O_RDWR) {
@@ -274,13 +267,16 @@ pub(crate) fn pidfd_inode(pidfd: RawFd) -> Option<u64> {
 }
 
 /// Sends a signal to a process or, with `group`, to the process group that it created. Returns false if the
-/// kernel does not support this.
+/// kernel does not support or permit this.
 pub(crate) fn pidfd_signal(pidfd: RawFd, signal: i32, group: bool) -> bool {
     const PROCESS_GROUP: usize = 1 << 2;
     let flags = if group { PROCESS_GROUP } else { 0 };
     // SAFETY: a null `siginfo_t` pointer is allowed.
     let sent = unsafe { libc::syscall(libc::SYS_pidfd_send_signal, pidfd, signal, 0usize, flags) == 0 };
-    sent || !matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSYS | libc::EINVAL))
+    sent || !matches!(
+        io::Error::last_os_error().raw_os_error(),
+        Some(libc::ENOSYS | libc::EINVAL | libc::EPERM)
+    )
 }
 
 pub(crate) fn sleep(time: Duration) {

@@ -30,6 +30,7 @@ use std::sync::Arc;
 use sd_notify::NotifyState;
 
 pub use cgroups::pressure;
+pub(crate) use cgroups::shared_memory_limit::SharedMemoryLimit;
 pub use cgroups::tree_group::TreeGroup;
 #[cfg(feature = "full")]
 pub use cgroups::usage;
@@ -37,8 +38,8 @@ pub use cgroups::usage;
 pub(crate) use channels::keepalive;
 #[cfg(feature = "full")]
 pub(crate) use channels::listeners;
-pub(crate) use channels::terminal;
 pub use channels::{held_sockets, notify, pipe};
+pub(crate) use channels::{syslog, terminal};
 #[doc(hidden)]
 pub use compat::*;
 #[cfg(feature = "full")]

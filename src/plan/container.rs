@@ -227,6 +227,7 @@ impl Container {
             user: None,
             group: None,
             supplementary_groups: Vec::new(),
+            skips_login: false,
             umask: None,
             oom_score_adjust: None,
             cpu_affinity: Vec::new(),
@@ -275,6 +276,7 @@ impl Container {
             limits: _,
             cpu_affinity: _,
             scheduling: _,
+            skips_login: _,
         } = &plan.identity;
         match (user, group) {
             (Some(user), Some(group)) => flag("user", &format!("{user}:{group}")),

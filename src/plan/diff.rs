@@ -74,6 +74,8 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         error_output,
         credentials,
         log_rate_limit,
+        log_waits,
+        supervisord,
         ready,
         listen,
         lazy,
@@ -122,6 +124,8 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     keys.service(*separate_errors != new.separate_errors || *error_output != new.error_output, "stderr");
     keys.service(*credentials != new.credentials, "credentials");
     keys.service(*log_rate_limit != new.log_rate_limit, "log_rate_limit");
+    keys.service(*log_waits != new.log_waits, "log_overflow");
+    keys.push(*supervisord != new.supervisord, "supervisord.conf", Effect::Restart);
     keys.service(*ready != new.ready || old.probing().ready != new.probing().ready, "ready");
     keys.push(*bound != new.bound, "failover.isolate", Effect::Restart);
     keys.service(*listen != new.listen, "listen");
@@ -280,6 +284,7 @@ impl ChangeList {
             limits,
             cpu_affinity,
             scheduling,
+            skips_login: _,
         } = old;
         self.service(*user != new.user, "user");
         self.service(*group != new.group, "group");

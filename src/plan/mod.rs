@@ -24,6 +24,7 @@ pub(crate) mod scheduling;
 #[cfg(feature = "full")]
 pub(crate) mod site;
 pub mod sockets;
+pub(crate) mod supervisord;
 pub mod together;
 
 use std::path::PathBuf;
@@ -186,6 +187,10 @@ pub struct WorkerPlan {
     pub credentials: Vec<(String, PathBuf)>,
     /// The rate limit for output. Excess lines are dropped and counted.
     pub log_rate_limit: Option<RateLimit>,
+    /// Whether a slow destination makes the service wait, instead of losing its output.
+    pub log_waits: bool,
+    /// The further properties of a program of a `supervisord.conf` that runs without an import.
+    pub supervisord: Option<Arc<supervisord::Program>>,
     /// The readiness probe. Its timeouts are in the engine's specification.
     pub ready: Option<Probe>,
     /// The cgroup resource limits.
@@ -232,6 +237,8 @@ impl WorkerPlan {
         (&self.output, &self.log_file, &self.error_output)
             == (&other.output, &other.log_file, &other.error_output)
             && way(self) == way(other)
+            && self.log_waits == other.log_waits
+            && self.supervisord == other.supervisord
     }
 
     /// Returns the destination of standard output and, if it has its own, that of standard error.
@@ -309,6 +316,8 @@ pub struct Identity {
     pub cpu_affinity: Vec<usize>,
     /// The CPU scheduling policy and the I/O priority.
     pub scheduling: scheduling::Scheduling,
+    /// Whether `user` sets no login variables, and has no effect at all if it names woodward's own user.
+    pub skips_login: bool,
 }
 
 /// A resource that `setrlimit(2)` can limit.
@@ -408,6 +417,8 @@ pub struct LogFile {
     pub mode: Option<u32>,
     /// The prefix of each line.
     pub stamp: Stamp,
+    /// Whether a file that already exists keeps its owner, group and mode.
+    pub preserve: bool,
 }
 
 /// The prefix of each line in a log file.

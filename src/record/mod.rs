@@ -10,9 +10,9 @@
 //!                                            └──► followers, `ready.log` probes
 //! ```
 //!
-//! Nothing in this module makes a service or the daemon wait. Each slow destination (disk, journal, console)
-//! has its own thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is
-//! reported in the stream that lacks it.
+//! Nothing in this module makes the daemon wait. Each slow destination (disk, journal, console) has its own
+//! thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is reported in the
+//! stream that lacks it. Only a service with `log_overflow = "wait"` is slowed down instead.
 
 mod analysis;
 mod destinations;
@@ -55,16 +55,19 @@ use tokio::task::{spawn, spawn_blocking};
 
 use crate::os::pipe::LogPipe;
 use crate::os::{Os, clock};
+use crate::plan::supervisord::DropIn;
 use crate::plan::{Output, Probe, WorkerPlan};
 use crate::settings::Settings;
 use crate::util::sync::Locked;
 pub(crate) use destinations::journal::severity;
 use destinations::sinks::Sinks;
+pub(crate) use destinations::supervisord::ProgramOutput;
 use events::event_store::EventStore;
 use fact::FactLine;
 #[cfg(feature = "full")]
 pub(crate) use files::permissions::create_log_file;
 use kinds::FactKind;
+use output::backpressure::{Backpressure, Deliveries};
 use output::last_lines::LineTimes;
 use output::line_splitter::LineSplitter;
 use output::logger::Logger;
@@ -85,8 +88,6 @@ const MAX_PREALLOCATION: (usize, usize) = (64, 16 << 10);
 const SUBJECT: &str = "subject";
 /// The longest time that a request waits for the logger or the sinks.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long an exiting daemon waits for its report of lost output to be written.
-const LAST_EVENT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The directories, sockets and settings that a [`Record`] uses.
 #[derive(Clone, Debug)]
@@ -175,6 +176,7 @@ struct Inner {
     lines: broadcast::Sender<Arc<Line>>,
     logger: Arc<Logger>,
     sinks: Arc<Sinks>,
+    deliveries: Arc<Deliveries>,
 }
 
 /// A batch of events, together with their encoding as history lines.
@@ -223,13 +225,19 @@ impl Record {
     ///
     /// If `os` is given, the keeper shares the log pipes and drains them while no daemon is running.
     pub fn open(places: Places, os: Option<Os>) -> io::Result<Record> {
+        Record::open_as(places, os, None)
+    }
+
+    /// Like [`Record::open`], with the activity log of a daemon that was started as `supervisord`.
+    pub(crate) fn open_as(places: Places, os: Option<Os>, drop_in: Option<DropIn>) -> io::Result<Record> {
         let back = EventCallback::default();
         let logger = Arc::new(Logger::start()?);
         let settings = &places.settings;
         let mut ledger = EventStore::new(settings);
         let (recent, earlier) = RecentEvents::open(&places.run, settings.memory_facts.0, &mut ledger);
         let inner = Arc::new(Inner {
-            sinks: Arc::new(Sinks::start(&places, &logger, &back)?),
+            sinks: Arc::new(Sinks::start(&places, &logger, &back, drop_in)?),
+            deliveries: Arc::default(),
             logger,
             store: Mutex::new(ledger),
             #[cfg(feature = "full")]
@@ -492,26 +500,6 @@ impl Record {
         self.wait_for_sinks().await;
     }
 
-    /// Records the output that is lost because woodward exits before the console has accepted it. Call this after
-    /// [`Record::close`].
-    pub(crate) async fn report_unwritten_output(&self) {
-        let queued = self.0.sinks.unwritten_lines();
-        if queued == 0 {
-            return;
-        }
-        let dropped: u64 =
-            self.0.streams.locked().within(&[]).map(|source| source.dropped.load(Ordering::Relaxed)).sum();
-        let earlier =
-            if dropped > 0 { format!(", in addition to {dropped} dropped earlier") } else { String::new() };
-        let waited = format::span(self.0.places.settings.flush_within.0);
-        let text = format!(
-            "up to {queued} lines of output are lost{earlier}: the console did not accept them within {waited} (the setting flush_within)"
-        );
-        self.fact(FactLine::note(clock::wall(), 0, "", 0, FactKind::OutputLost.name(), text));
-        self.keep();
-        let _ = tokio::time::timeout(LAST_EVENT_TIMEOUT, self.0.sinks.events_flushed()).await;
-    }
-
     /// Returns the directory whose files outlast a reboot, if there is one.
     pub(crate) fn history_directory(&self) -> Option<PathBuf> {
         self.0.places.history.clone()
@@ -567,8 +555,9 @@ impl Inner {
         path: &str,
         name: Option<StreamName>,
     ) -> io::Result<Option<Arc<Source>>> {
-        // A `ready.log` probe needs the output even if it is otherwise discarded.
-        if worker.output == Output::Null && !matches!(worker.ready, Some(Probe::Log(_))) {
+        // A `ready.log` probe and supervisord's other destinations need output that is otherwise discarded.
+        let is_needed = matches!(worker.ready, Some(Probe::Log(_))) || worker.supervisord.is_some();
+        if worker.output == Output::Null && !is_needed {
             return Ok(None);
         }
         let pipe = if name == Some(StreamName::Stderr) {
@@ -582,6 +571,8 @@ impl Inner {
             return Ok(Some(source.clone()));
         }
         let intake = PipeReader::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
+        // If this fails, the keeper counts what it has to drop while no daemon is running.
+        let _ = intake.pipe.set_waiting(worker.log_waits);
         let mut ring = Ring::new(self.places.settings.memory_lines.bytes());
         // If the old lines cannot be read, they are simply not shown.
         let _ = intake.restore(&mut ring, &streams.saved.remove(&pipe));
@@ -597,6 +588,10 @@ impl Inner {
             opened: clock::wall(),
             first_line: AtomicU64::new(0),
             sinks: self.sinks.for_worker(worker, name),
+            backpressure: worker.log_waits.then(|| {
+                Box::new(Backpressure::new(streams.last_token, &self.logger, self.deliveries.clone()))
+            }),
+            program: worker.supervisord.clone(),
         });
         source.set_ready_probe(worker.ready.as_ref());
         streams.by_path.insert(Arc::from(pipe), source.clone());

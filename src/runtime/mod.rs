@@ -25,6 +25,7 @@
 //! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
 //! | `saved` | Keeps the stops and variables that survive a reboot and a failover. |
 //! | `running_values` | Checks and reports the limits, variables and commands that are really in effect. |
+//! | `programs`, `supervisord` | Change the groups of a `supervisord.conf`, and serve its event listeners. |
 //! | `command` | Runs helper commands for woodward itself. |
 //! | `own_unit` | Keeps systemd from restarting woodward after a shutdown. |
 
@@ -64,6 +65,7 @@ pub(crate) mod saved;
 pub mod set;
 mod sockets;
 mod state_log;
+mod supervisord;
 mod table;
 pub mod task;
 #[cfg(test)]
@@ -121,6 +123,8 @@ pub struct Handle {
     saved: Arc<saved::Saved>,
     /// Notified when an apply or a dry run no longer needs what it has read.
     apply_finished: Arc<tokio::sync::Notify>,
+    /// The number of stop signals that [`Handle::end`] has sent.
+    own_stop_signals: Arc<std::sync::atomic::AtomicUsize>,
     faults: Faults,
     groups: Groups,
     /// What this host wants from the service directory.
@@ -412,9 +416,15 @@ impl Handle {
     /// once in that user's name.
     pub fn end(&self, who: Option<Who>) {
         who.into_iter().for_each(|who| self.shut_down(who));
+        self.own_stop_signals.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let keeper = nix::unistd::Pid::from_raw(self.os.keeper());
         // If the keeper is already gone, this daemon exits anyway.
         let _ = nix::sys::signal::kill(keeper, nix::sys::signal::Signal::SIGTERM);
+    }
+
+    /// Returns how many of the stop signals so far stand for a command.
+    pub(crate) fn own_stop_signals(&self) -> usize {
+        self.own_stop_signals.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Kills everything that is running. From now on, every stop is an immediate kill.

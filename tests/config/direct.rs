@@ -63,6 +63,16 @@ fn what_cannot_be_converted_is_an_error_and_a_remote_interface_is_one_warning() 
             format!("{program}[eventlistener:mail]\ncommand=crashmail\n"),
             "s.conf:3: [eventlistener:mail]",
         ),
+        (
+            "s.conf",
+            format!("{program}[eventlistener:l]\ncommand=cat\nevents=TICK_7\n"),
+            "TICK_7 is not a type",
+        ),
+        (
+            "s.conf",
+            format!("{program}[eventlistener:l]\ncommand=cat\nevents=TICK\nresult_handler=own:handler\n"),
+            "s.conf:6: result_handler=",
+        ),
         ("s.conf", format!("{program}numprocs=%(ENV_NOT_SET)s\n"), "s.conf:3: numprocs="),
         (
             "s.conf",

@@ -56,7 +56,7 @@ fn a_supervisord_conf_becomes_a_tree_that_runs() {
             "environment = { SITE = \"north, 1\", SUPERVISOR_ENABLED = \"1\" }",
             "stop = { signal = \"SIGINT\", kill = \"group\" }",
             "shutdown = \"3s\"",
-            "output = { file = \"${dir}/web.log\", max_size = \"1M\", keep = 2, mode = \"0644\" }",
+            "output = { file = \"${dir}/web.log\", max_size = \"1M\", keep = 2, mode = \"0644\", preserve = true }",
             "success_exit_status = [3]",
             "left: [eventlistener:mail] (site.conf:",
         ],

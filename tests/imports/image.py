@@ -6,6 +6,7 @@ The images differ only in the stage that provides the two commands. The base is 
 
 import argparse
 import os
+import re
 import shutil
 import statistics
 import subprocess
@@ -50,12 +51,14 @@ class Podman:
 
 def build(podman: Podman, context: Path, name: str, provide: Callable[[Path], None]) -> None:
     shutil.copytree(ROOT / "examples/supervisord", context / "examples/supervisord")
-    (context / "root/names").mkdir(parents=True)
+    (context / "root").mkdir(parents=True)
     provide(context / "root")
     last_stage = (ROOT / "examples/supervisord/Containerfile").read_text().partition("FROM base\n")[2]
-    line = "COPY root/names/ /usr/bin/" if name == "woodward" else "COPY root/ /"
-    (context / "Containerfile").write_text("FROM localhost/base\n" + last_stage.replace("COPY --from=build /names/ /usr/bin/", line))
-    podman("build", "--quiet", "--pull=never", "--format=docker", f"--tag={name}", str(context))
+    if name != "woodward":
+        last_stage = re.sub(r"(?m)^RUN --mount.*", "COPY root/ /", last_stage)
+    (context / "Containerfile").write_text("FROM scratch AS build\nCOPY root/ /\nFROM localhost/base\n" + last_stage)
+    podman("build", "--quiet", "--pull=never", "--isolation=chroot", "--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024",
+           "--format=docker", f"--tag={name}", str(context))
 
 
 def use(podman: Podman, name: str) -> list[str]:
@@ -93,9 +96,8 @@ def main() -> None:
     arguments = parser.parse_args()
 
     def woodward(root: Path) -> None:
-        shutil.copy(arguments.woodward, root / "names/woodward")
-        for name in ("supervisord", "supervisorctl"):
-            (root / "names" / name).symlink_to("woodward")
+        shutil.copytree(ROOT / "examples/supervisord/package", root / "package")
+        shutil.copy(arguments.woodward, root / "package/woodward")
 
     def supervisor(root: Path) -> None:
         subprocess.run(["apt-get", "download", "-qq", "-o", "APT::Sandbox::User=root", "supervisor"], cwd=root.parent, check=True)

@@ -7,6 +7,7 @@ mod engine;
 mod life;
 mod older;
 mod operate;
+mod slow_reader;
 mod terminal;
 mod tree;
 

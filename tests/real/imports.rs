@@ -61,6 +61,16 @@ fn the_supervisord_command_has_the_options_and_signals_of_the_real_tool() {
 }
 
 #[test]
+fn listeners_logs_and_programs_receive_what_they_do_under_supervisord() {
+    drop_in("listeners.py", &[]);
+}
+
+#[test]
+fn an_image_runs_under_docker_with_the_restrictions_of_kubernetes() {
+    drop_in("under_docker.py", &[]);
+}
+
+#[test]
 fn release_ansible_manages_programs_as_under_supervisord() {
     drop_in("drop_in.py", &["ansible"]);
 }

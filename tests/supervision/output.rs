@@ -210,3 +210,49 @@ fn a_flood_of_single_lines_arrives_complete_and_in_order_at_every_destination() 
         assert!(numbers.eq(0..LINES), "{file}");
     }
 }
+
+#[test]
+fn an_imported_program_leaves_its_private_log_private() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let bed = Bed::new();
+    let log = bed.write("paid.log", "");
+    fs::set_permissions(&log, fs::Permissions::from_mode(0o600)).expect("the mode can be set");
+    bed.write(
+        "s.conf",
+        "[program:a]\ncommand=sh -c 'seq 400; exec sleep 1000'\nstdout_logfile=%(here)s/paid.log\nstdout_logfile_maxbytes=1KB\n",
+    );
+    bed.client_ok(&["import", "supervisord", "s.conf", "-o", "tree.toml"]);
+
+    let run = Run::start(bed);
+    wait::until("the last line", || run.bed.read("paid.log").ends_with("400\n"));
+    for file in [log.with_extension("log.1"), log] {
+        assert_eq!(fs::metadata(file).expect("the file exists").permissions().mode() & 0o777, 0o600);
+    }
+}
+
+#[test]
+fn the_first_signal_after_a_shutdown_command_lets_a_service_finish() {
+    let bed = Bed::new();
+    bed.write(
+        "tree.toml",
+        r#"id = "t"
+        [[child]]
+        id = "a"
+        command = ["sh", "-c", "trap 'echo draining' TERM; echo up; until [ -e go ]; do sleep 0.05; done; echo finished"]
+        ready.log = "up"
+        shutdown = "10m"
+        "#,
+    );
+    let run = Run::start(bed);
+    let mut hook = run.bed.command();
+    hook.args(["shutdown", "--socket", "sock"]).stdout(std::process::Stdio::null());
+    let mut hook = hook.spawn().expect("the program can be started");
+    wait::until("the stop signal", || run.bed.read("err").contains("t/a: draining"));
+
+    kill(run.keeper.id() as i32, libc::SIGTERM);
+    wait::until("the notice of a slow shutdown", || run.bed.read("err").contains("waiting for t/a"));
+    run.bed.write("go", "");
+    wait::until("the end of the job", || run.bed.read("err").contains("t/a: finished"));
+    hook.wait().expect("a child can be waited for");
+}

@@ -16,7 +16,9 @@ use super::command;
 use crate::control::client::Client;
 use crate::control::places::{Host, Places, link_socket};
 use crate::control::{BindError, bind::check_available};
-use crate::daemon::existing::{announce_other_trees, keeper_of, reject_copied_state};
+use crate::daemon::existing::{
+    announce_other_trees, forget_killed_container, keeper_of, reject_copied_state,
+};
 use crate::daemon::lost_state;
 use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, plans, through_links};
 #[cfg(feature = "full")]
@@ -139,6 +141,7 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     reject_copied_state(&places.run, &format!("run {id}"))?;
     let is_in_any_session = host.has_sessions() && args.state.is_none();
     lost_state::recover(&places, is_in_any_session, &format!("run {id}"))?;
+    forget_killed_container(&places, init);
     ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
     if woodward_keeper::served(&places.run).is_none() {
         link_socket(

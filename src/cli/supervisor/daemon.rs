@@ -1,24 +1,25 @@
 //! `supervisord`: sets up this process as the `[supervisord]` section specifies, and then does what `woodward run --init` does.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fs::{self, File};
-use std::io::Write;
-use std::os::unix::fs::{FileTypeExt, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{self, Gid, Pid, Uid};
 
+use super::auto_logs::AutoLogs;
+use super::configuration::Configuration;
 use super::{Known, VERSION, find_file, parse_options, print_line};
 use crate::cli::running::run;
 use crate::control::client::Client;
 use crate::control::target;
 use crate::daemon::trees::{Trees, absolute};
 use crate::import::direct::asked_here;
-use crate::import::supervisord::direct::{LOGS_VARIABLE, TREE_VARIABLE};
+use crate::import::supervisord::direct::{OPTION_VARIABLES, TREE_VARIABLE};
 use crate::import::supervisord::own::OwnSettings;
 use crate::os::detach::detach;
 use crate::plan::accounts;
@@ -33,16 +34,31 @@ This is woodward. It runs the programs of a supervisord configuration file.
   -c, --configuration FILE  The file [default: search as supervisord does]
   -n, --nodaemon            Stay in the foreground
   -u, --user USER           Run as this user
-  -l, --logfile FILE        Write events to this file when in the background
+  -l, --logfile FILE        Write the activity log to this file
+  -y, --logfile_maxbytes N  Rotate that file at this size
+  -z, --logfile_backups N   Keep this many rotated files
+  -s, --silent              Do not print the activity log in the foreground
   -e, --loglevel LEVEL      critical, error, warn, info, debug, trace or blather
   -j, --pidfile FILE        Write the process ID to this file
   -d, --directory DIR       Change to this directory when in the background
   -m, --umask MASK          Use this umask when in the background
   -q, --childlogdir DIR     Put the log files that are set to AUTO here
-  -v, --version             Print the version of supervisor that is emulated
-  -s, -i NAME, -k           Accepted, and without effect";
+  -k, --nocleanup           Keep the AUTO log files of earlier starts
+  -t, --strip_ansi          Remove escape sequences from the output of programs
+  -i, --identifier NAME     The server name that event listeners receive
+  -a, --minfds N            Raise the limit on open files to at least N
+      --minprocs N          Raise the limit on processes to at least N
+  -v, --version             Print the version of supervisor that is emulated";
 
-const OPTIONS: [Known; 14] = [
+/// No argument can contain this character.
+const NO_LETTER: char = '\0';
+
+const OPTIONS: [Known; 19] = [
+    ('y', "logfile_maxbytes", true),
+    ('z', "logfile_backups", true),
+    ('t', "strip_ansi", false),
+    ('a', "minfds", true),
+    (NO_LETTER, "minprocs", true),
     ('c', "configuration", true),
     ('n', "nodaemon", false),
     ('u', "user", true),
@@ -62,47 +78,6 @@ const OPTIONS: [Known; 14] = [
 /// The time between two checks of whether the background process has started.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The options, and the file whose keys they override.
-struct Configuration {
-    options: BTreeMap<&'static str, String>,
-    file: OwnSettings,
-}
-
-impl Configuration {
-    fn get(&self, key: &str) -> Result<Option<String>, String> {
-        self.options
-            .get(key)
-            .map_or_else(|| self.file.get("supervisord", key), |value| Ok(Some(value.clone())))
-    }
-
-    fn path(&self, key: &str) -> Result<Option<PathBuf>, String> {
-        Ok(self.get(key)?.map(|path| absolute(Path::new(&path))))
-    }
-
-    /// Returns the settings of woodward that the configuration implies.
-    fn settings(&self) -> Result<Vec<(String, String)>, String> {
-        let level = match self.get("loglevel")?.map(|level| level.to_lowercase()).as_deref() {
-            // Events are always logged. woodward's own `info` is for debugging.
-            None | Some("info" | "warn") => None,
-            Some("critical" | "error") => Some("error"),
-            Some("debug") => Some("info"),
-            Some("trace" | "blather") => Some("debug"),
-            Some(level) => return Err(format!("{level} is not a log level")),
-        };
-        let mode =
-            self.file.get("unix_http_server", "chmod")?.map_or(Ok(0o700), |text| OwnSettings::mode(&text))?;
-        let owner = self.file.get("unix_http_server", "chown")?.unwrap_or_default();
-        let group = owner.split_once(':').map(|(_, group)| group).filter(|_| mode & 0o020 != 0);
-        if mode & 0o002 != 0 {
-            print_stderr(
-                "warning: [unix_http_server] chmod: only this user, root and the group in `chown` can use supervisorctl",
-            );
-        }
-        let settings = [("log_level", level), ("socket_group", group)].into_iter();
-        Ok(settings.filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))).collect())
-    }
-}
-
 pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
     let options = parse_options(&mut args, &OPTIONS)?;
     if let Some(arg) = args.front() {
@@ -114,19 +89,29 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
     }
     let file = find_file(options.get("configuration"))?;
     let own = Configuration { options, file: OwnSettings::read(asked_here(&file)) };
-    let in_foreground = own.options.contains_key("nodaemon") || own.file.is_on("nodaemon")?;
+    start(file, &own)
+}
+
+fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
+    // Relative paths refer to the directory in which the command was started.
+    let in_foreground = own.is_on("nodaemon")?;
     let log_file = own.path("logfile")?.unwrap_or_else(|| absolute(Path::new("supervisord.log")));
     let pid_file = own.path("pidfile")?.unwrap_or_else(|| absolute(Path::new("supervisord.pid")));
-    let link = own.file.get("unix_http_server", "file")?.map(|link| absolute(Path::new(&link)));
-    let (logs, set) = (own.path("childlogdir")?, own.settings()?);
-    if let Some(link) = link.as_ref().filter(|link| UnixStream::connect(link).is_ok()) {
-        return Err(format!("cannot start: another program is already listening on {}", link.display()));
-    }
+    let childlogdir = own.path("childlogdir")?;
+    let socket = own.socket()?;
+    let set = own.settings()?;
+
+    socket.as_ref().map_or(Ok(()), |socket| clear_socket(&socket.file))?;
+    raise_limits(own)?;
     own.get("user")?.map_or(Ok(()), |user| become_user(&user))?;
     let open_log = || {
         let log = File::options().create(true).append(true).open(&log_file);
         log.map_err(|error| format!("cannot open {}: {error}", log_file.display()))
     };
+    if in_foreground && !log_file.exists() {
+        // Scripts expect the file even if `loglevel` leaves it empty. The daemon reports if it cannot write it.
+        let _ = open_log();
+    }
     let log = if in_foreground { None } else { Some(open_log()?) };
     if !in_foreground {
         if let Some(directory) = own.path("directory")? {
@@ -137,27 +122,25 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
             own.get("umask")?.map_or(Ok(0o022), |mask| OwnSettings::mode(&mask))?,
         ));
     }
-    let mut args = run::Args::for_trees(trees(file, logs)?, set);
+
+    let id = tree_id(&file);
+    let auto_logs = AutoLogs::new(childlogdir, &id);
+    let mut args = run::Args::for_trees(trees(file, id, own, auto_logs.as_ref()), set);
     let (config, places) = run::prepare(&mut args).map_err(|failure| failure.to_string())?;
-    if let Some(link) = &link {
-        link_socket(link, &absolute(&places.socket))
-            .map_err(|error| format!("cannot create {}: {error}", link.display()))?;
+
+    let socket = socket.filter(|socket| socket.file != absolute(&places.socket));
+    let saved = own.drop_in(&log_file, socket)?.save(&places.run);
+    saved.map_err(|error| format!("cannot write to {}: {error}", places.run.display()))?;
+    if !own.is_on("nocleanup")? {
+        auto_logs.inspect(AutoLogs::remove_old);
     }
-    match log {
-        Some(log) => {
-            if let Some(pid) =
-                detach(&log).map_err(|error| format!("cannot run in the background: {error}"))?
-            {
-                return wait_for_start(Pid::from_raw(pid), &places.socket, &log_file);
-            }
-        }
-        // Scripts may expect the file to exist. Nothing is lost if it cannot be written.
-        None if !log_file.starts_with("/dev") && !log_file.starts_with("/proc") => {
-            let _ = open_log()
-                .map(|mut log| writeln!(log, "woodward is in the foreground and logs to standard error"));
-        }
-        None => {}
+
+    if let Some(log) = log
+        && let Some(pid) = detach(&log).map_err(|error| format!("cannot run in the background: {error}"))?
+    {
+        return wait_for_start(Pid::from_raw(pid), &places.socket, &log_file);
     }
+
     let pid = format!("{}\n", std::process::id());
     if let Err(error) = fs::write(&pid_file, &pid) {
         print_stderr(format_args!("warning: cannot write {}: {error}", pid_file.display()));
@@ -167,21 +150,39 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
     if pid_file.is_file() && fs::read_to_string(&pid_file).is_ok_and(|text| text == pid) {
         let _ = fs::remove_file(&pid_file);
     }
-    let _ = link.filter(|link| !link.exists()).map(fs::remove_file);
     Ok(code)
 }
 
-/// Returns the tree to run. Its ID names the socket and the state, which differ between the configurations of one host.
-fn trees(file: PathBuf, logs: Option<PathBuf>) -> Result<Trees, String> {
-    let id = match file.to_str() {
+/// Returns the ID of the tree. It names the socket and the state, which differ between the configurations of one host.
+fn tree_id(file: &Path) -> String {
+    match file.to_str() {
         Some("/etc/supervisord.conf" | "/etc/supervisor/supervisord.conf") => "supervisord".to_owned(),
         _ => format!("supervisord-{:08x}", fnv1a(file.as_os_str().as_encoded_bytes().iter().copied()) >> 32),
-    };
-    let places = target::host().places(&id, None, None).map_err(|error| error.to_string())?;
-    let logs = logs.unwrap_or_else(|| places.history.unwrap_or(places.run).join("programs"));
-    let vars = vec![(TREE_VARIABLE.to_owned(), id), (LOGS_VARIABLE.to_owned(), logs.display().to_string())];
-    // Only an init receives SIGQUIT and SIGUSR2.
-    Ok(Trees { files: vec![file], vars, at: None, init: true })
+    }
+}
+
+fn trees(file: PathBuf, id: String, own: &Configuration, auto_logs: Option<&AutoLogs>) -> Trees {
+    let given = |name: &str| Some((name.to_owned(), own.options.get(name)?.clone()));
+    let mut vars = vec![(TREE_VARIABLE.to_owned(), id)];
+    vars.extend(auto_logs.into_iter().flat_map(AutoLogs::variables));
+    vars.extend(OPTION_VARIABLES.into_iter().filter_map(given));
+
+    // Only an init receives SIGQUIT and SIGUSR2, and starts from scratch after it was killed.
+    Trees { files: vec![file], vars, at: None, init: true }
+}
+
+/// Applies `--minfds` and `--minprocs` to this process, from which the programs inherit them. The keys of the file
+/// become limits of the tree.
+fn raise_limits(own: &Configuration) -> Result<(), String> {
+    for (option, resource) in [("minfds", Resource::RLIMIT_NOFILE), ("minprocs", Resource::RLIMIT_NPROC)] {
+        if own.options.contains_key(option) {
+            let least = own.number(option)?.unwrap_or(0).into();
+            getrlimit(resource)
+                .and_then(|(soft, hard)| setrlimit(resource, soft.max(least), hard.max(least)))
+                .map_err(|error| format!("cannot raise the limit for --{option} to {least}: {error}"))?;
+        }
+    }
+    Ok(())
 }
 
 fn become_user(name: &str) -> Result<(), String> {
@@ -200,15 +201,17 @@ fn become_user(name: &str) -> Result<(), String> {
         .map_err(|error| cannot(&error))
 }
 
-/// Makes the control socket available at the path that the file names, in place of an unused socket or link.
-fn link_socket(link: &Path, socket: &Path) -> std::io::Result<()> {
-    if link == socket {
-        return Ok(());
+/// Checks the path of the socket, and removes a link or an empty file from it. Images often create such a file.
+fn clear_socket(socket: &Path) -> Result<(), String> {
+    if UnixStream::connect(socket).is_ok() {
+        return Err(format!("cannot start: another program is already listening on {}", socket.display()));
     }
-    if fs::symlink_metadata(link).is_ok_and(|old| old.is_symlink() || old.file_type().is_socket()) {
-        fs::remove_file(link)?;
+
+    let is_unused = |old: fs::Metadata| old.is_symlink() || old.is_file() && old.len() == 0;
+    if fs::symlink_metadata(socket).is_ok_and(is_unused) {
+        fs::remove_file(socket).map_err(|error| format!("cannot replace {}: {error}", socket.display()))?;
     }
-    symlink(socket, link)
+    crate::control::bind::check_available(socket).map_err(|error| error.to_string())
 }
 
 /// Waits until the background process answers, so that `supervisorctl` can be the next command of a script.

@@ -1,6 +1,8 @@
 //! The commands that woodward offers when it is called as `supervisord` or `supervisorctl`. Their options, output and exit
 //! codes are those of supervisor 4.3, because scripts depend on them.
 
+mod auto_logs;
+mod configuration;
 mod connection;
 mod ctl;
 mod daemon;
@@ -84,8 +86,14 @@ fn parse_options(
 
 /// Returns the absolute path of the configuration file: the given one, or the first one on supervisor's search path.
 fn find_file(given: Option<&String>) -> Result<PathBuf, String> {
-    let program =
-        std::env::args_os().next().map(PathBuf::from).filter(|program| program.components().count() > 1);
+    // The program may be a link, and it is the place of that link that counts.
+    let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    let program = if name.components().count() > 1 {
+        Some(name)
+    } else {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        std::env::split_paths(&path).map(|directory| directory.join(&name)).find(|file| file.is_file())
+    };
     let program =
         program.or_else(|| std::env::current_exe().ok()).and_then(|path| std::path::absolute(path).ok());
     let prefix = program.as_deref().and_then(|program| program.parent()?.parent()).unwrap_or(Path::new("/"));

@@ -3,13 +3,35 @@
 use nix::unistd::{Gid, geteuid};
 use tokio::net::UnixStream;
 
-use super::run_blocking;
+use super::{ServerConfig, run_blocking};
 use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::plan::accounts;
 use crate::record::Who;
 use crate::record::format::printable;
 use crate::util::report::Code;
+
+/// Which clients a server admits besides the daemon's user and root.
+#[derive(Clone, Copy)]
+pub(in crate::control) struct Access {
+    group: Option<Gid>,
+    /// Whether every client that can open the socket may use `supervisorctl`.
+    admits_supervisorctl: bool,
+}
+
+impl Access {
+    pub(in crate::control) fn of(config: &ServerConfig) -> Access {
+        let admits_supervisorctl = config.supervisorctl.as_ref().is_some_and(|socket| !socket.has_password);
+        Access { group: config.group, admits_supervisorctl }
+    }
+}
+
+/// Returns whether `supervisorctl` uses this endpoint. Others, such as `exec`, would give a client more power than
+/// it has under supervisord.
+fn is_for_supervisorctl(path: &str) -> bool {
+    matches!(path, "/v1" | "/v1/programs" | "/v1/logs" | "/v1/start" | "/v1/stop" | "/v1/signal")
+        || path.starts_with("/v1/status/")
+}
 
 /// The process at the other end of a connection.
 #[derive(Clone, Debug)]
@@ -31,17 +53,19 @@ impl Peer {
     /// Fails unless the peer has access. For a request that `changes` something, the returned peer has its name resolved.
     pub(in crate::control) async fn authorize(
         self,
-        group: Option<Gid>,
+        access: Access,
+        path: &str,
         changes: bool,
     ) -> Result<Peer, Problem> {
         let own = geteuid().as_raw();
-        if !changes && self.is_allowed(own, None) {
+        let is_open = access.admits_supervisorctl && is_for_supervisorctl(path);
+        if !changes && (is_open || self.is_allowed(own, None)) {
             return Ok(self);
         }
         // Users and groups may come from a directory server that hangs. Look them up on a thread, so that
         // only this request waits.
         let look_up = move || {
-            let may = self.is_allowed(own, group);
+            let may = is_open || self.is_allowed(own, access.group);
             (may, Peer { name: (changes || !may).then(|| self.name()), ..self.clone() })
         };
         let (may, peer) = run_blocking(look_up).await;

@@ -27,7 +27,7 @@ use super::upgrade::Upgrades;
 use crate::settings::Setting;
 #[cfg(feature = "full")]
 use crate::{alert::Tester, cluster, runtime::own_unit::OwnUnit};
-pub(super) use access::Peer;
+pub(super) use access::{Access, Peer};
 pub(super) use queries::{resolve_one, resolve_one_or_all};
 pub(crate) use response::json_lines_response;
 pub(super) use response::{Response, internal_error, json, problem_response};
@@ -45,6 +45,8 @@ pub struct ServerConfig {
     pub settings: Vec<Setting>,
     /// The channel for upgrade requests, or `None` if this program cannot be upgraded.
     pub upgrades: Option<Upgrades>,
+    /// The socket of a `supervisord.conf`, if this server listens on it.
+    pub supervisorctl: Option<crate::plan::supervisord::Socket>,
     /// The handle of this node's cluster task, if it is in a cluster.
     #[cfg(feature = "full")]
     pub cluster: Option<cluster::Handle>,

@@ -12,14 +12,13 @@ use axum::routing::{get, post};
 use axum::serve::IncomingStream;
 use http::Method;
 use hyper::body::{Bytes, Frame};
-use nix::unistd::Gid;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::spawn;
 
 use super::{
-    Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error, problem_response,
-    queries,
+    Access, Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error,
+    problem_response, queries,
 };
 use crate::control::api::DaemonApi;
 use crate::control::bind::Listener;
@@ -42,7 +41,7 @@ pub async fn serve<H: DaemonApi>(
 }
 
 fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
-    let group = server_config.group;
+    let access = Access::of(&server_config);
     let server = ServerState::new(daemon, server_config);
     Router::new()
         .route("/v1", get(queries::about::<H>))
@@ -85,7 +84,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(H::clone(&server.daemon), wait_for_current_view::<H>))
         .layer(middleware::from_fn(request_size::limit))
-        .layer(middleware::from_fn_with_state(group, authorize))
+        .layer(middleware::from_fn_with_state(access, authorize))
         .with_state(server)
 }
 
@@ -120,12 +119,13 @@ impl Connected<IncomingStream<'_, Listener>> for Peer {
 }
 
 async fn authorize(
-    State(group): State<Option<Gid>>,
+    State(access): State<Access>,
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let peer = peer.authorize(group, request.method() != Method::GET).await?;
+    let uri = request.uri().clone();
+    let peer = peer.authorize(access, uri.path(), request.method() != Method::GET).await?;
     request.extensions_mut().insert(ConnectInfo(peer));
     // Run the handler in its own task, so that a panic produces a response instead of closing the connection.
     Ok(spawn(next.run(request)).await.unwrap_or_else(|error| internal_error(&error)))

@@ -24,6 +24,10 @@ pub(super) struct Inherited {
     /// The user, unless that is root.
     pub user: Option<String>,
     umask: Option<u32>,
+    pub identifier: String,
+    pub strips_ansi: bool,
+    /// The value of `SUPERVISOR_SERVER_URL` for a program without `serverurl`.
+    pub server_url: Option<String>,
 }
 
 impl Inherited {
@@ -41,11 +45,16 @@ impl<'a> Importer<'a> {
         root.set("defaults.shutdown", string("10s"));
         root.set("defaults.limit", Retries::DEFAULT.limit());
         root.set("defaults.backoff", Retries::DEFAULT.backoff());
+        root.set("defaults.log_overflow", string("wait"));
+
+        self.daemon.identifier = "supervisor".to_owned();
         if let Some(section) = self.source.section("supervisord") {
             self.convert_process_attributes(section, root);
             self.convert_limits(section, root);
             self.convert_own_settings(section);
         }
+        self.inherit_from_command();
+
         let mut environment = BTreeMap::from([("SUPERVISOR_ENABLED", "1")]);
         let inherited = self.daemon.environment.iter().filter(|_| self.direct.is_none());
         environment.extend(inherited.map(|(name, value)| (name.as_str(), value.as_str())));
@@ -56,6 +65,22 @@ impl<'a> Importer<'a> {
                 table(environment.into_iter().map(|(name, value)| (name, string(value)))),
             ),
         );
+    }
+
+    /// Takes over what the `supervisord` command has determined from its options.
+    fn inherit_from_command(&mut self) {
+        let Some(direct) = self.direct.as_ref().filter(|direct| direct.is_drop_in) else { return };
+        self.daemon.umask = super::own::umask().or(self.daemon.umask);
+        self.daemon.strips_ansi |= direct.strips_ansi;
+        if let Some(identifier) = &direct.identifier {
+            self.daemon.identifier.clone_from(identifier);
+        }
+
+        let file = self.source.section("unix_http_server").and_then(|section| self.take(section, "file"));
+        if let Some(entry) = file {
+            let file = self.expand_for_run(entry, &Names::default());
+            self.daemon.server_url = Some(format!("unix://{}", self.resolve_path(entry, &file)));
+        }
     }
 
     fn convert_process_attributes(&mut self, section: &'a Section, root: &mut Node) {
@@ -123,7 +148,14 @@ impl<'a> Importer<'a> {
             "childlogdir nocleanup",
             "output without a log file goes to woodward's own log; read it with `woodward logs`",
         );
-        if self.flag(section, "strip_ansi", &Names::default(), false) {
+
+        let names = &Names::default();
+        self.daemon.strips_ansi = self.flag(section, "strip_ansi", names, false);
+        if self.direct.is_some() {
+            let default = self.daemon.identifier.clone();
+            self.daemon.identifier =
+                self.parse(section, "identifier", names, default, |text| Some(text.to_owned()));
+        } else if self.daemon.strips_ansi {
             self.skip_key(section, "strip_ansi", "woodward does not remove escape sequences from log files");
         }
     }

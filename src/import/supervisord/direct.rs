@@ -11,6 +11,7 @@ use super::source::Source;
 use super::{Importer, independent};
 use crate::import::size::Totals;
 use crate::import::{Asked, render_tree};
+use crate::plan::supervisord::{MARKER, Program};
 use crate::tree::foreign::Converted;
 use crate::tree::write::{Node, id, string, table};
 use crate::util::values::fnv1a;
@@ -19,14 +20,19 @@ use crate::util::values::fnv1a;
 pub(crate) const TREE_VARIABLE: &str = "supervisord";
 /// The variable that holds the directory for the log files that are set to `AUTO`.
 pub(crate) const LOGS_VARIABLE: &str = "childlogdir";
-/// Starts the comment that holds the [`Programs`].
-const MARKER: &str = "# programs: ";
+/// The variable that holds the end of the names of these files. It is new at each start.
+pub(crate) const LOG_SUFFIX_VARIABLE: &str = "childlog_suffix";
+/// The options of `supervisord` that reach the conversion as variables with the same names.
+pub(crate) const OPTION_VARIABLES: [&str; 2] = ["identifier", "strip_ansi"];
 
 /// How a file is run without an import.
 pub(super) struct Direct {
     /// Whether woodward was started as `supervisord`, and has itself taken on the user, the directory and the umask.
     pub is_drop_in: bool,
     pub log_directory: Option<String>,
+    pub log_suffix: String,
+    pub identifier: Option<String>,
+    pub strips_ansi: bool,
 }
 
 /// A process of a program.
@@ -57,6 +63,9 @@ pub(crate) struct Group {
 pub(crate) struct Programs {
     root: Node,
     groups: Vec<(Group, Node)>,
+    /// The processes by path, which [`Program::all_in`] reads. The text of an earlier release has none.
+    #[serde(default)]
+    programs: BTreeMap<String, Program>,
 }
 
 impl Programs {
@@ -72,6 +81,7 @@ impl Programs {
     /// Removes the group with this name, or all groups.
     pub(crate) fn remove(&mut self, name: Option<&str>) {
         self.groups.retain(|(group, _)| name.is_some_and(|name| group.name != name));
+        self.programs.retain(|_, program| name.is_some_and(|name| program.group != name));
     }
 
     /// Takes the group with this name from `other`. Returns false if `other` has no such group.
@@ -81,6 +91,7 @@ impl Programs {
         };
         self.remove(Some(name));
         self.groups.push(found);
+        self.programs.extend(other.programs.into_iter().filter(|(_, program)| program.group == name));
         self.groups.sort_by(|(a, _), (b, _)| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
         true
     }
@@ -125,8 +136,14 @@ pub(in crate::import) fn convert(
     let (mut totals, mut errors) = (Totals::default(), Vec::new());
     let source = Source::read(&request, &mut totals, &mut errors);
     let mut importer = Importer::new(&request, &source, totals, errors);
-    importer.direct =
-        Some(Direct { is_drop_in: request.id.is_some(), log_directory: variable(LOGS_VARIABLE) });
+    let [identifier, strip_ansi] = OPTION_VARIABLES.map(variable);
+    importer.direct = Some(Direct {
+        is_drop_in: request.id.is_some(),
+        log_directory: variable(LOGS_VARIABLE),
+        log_suffix: variable(LOG_SUFFIX_VARIABLE).unwrap_or_default(),
+        identifier,
+        strips_ansi: strip_ansi.is_some(),
+    });
     let programs = importer.build_programs();
     // A program with several processes repeats its warnings.
     importer.warnings.sort();
@@ -145,23 +162,31 @@ impl Importer<'_> {
         let mut root = self.new_root();
         // With these semantics, a start by an operator is retried `startretries` times like any other.
         root.set("semantics", string("otp"));
-        root.set("vars", table([TREE_VARIABLE, LOGS_VARIABLE].map(|name| (name, string("")))));
+        let variables =
+            [TREE_VARIABLE, LOGS_VARIABLE, LOG_SUFFIX_VARIABLE].into_iter().chain(OPTION_VARIABLES);
+        root.set("vars", table(variables.map(|name| (name, string("")))));
         let mut children = self.convert_children();
         children.sort_by(|a, b| a.0.cmp(&b.0));
         let file = self.request.file.display().to_string();
-        let (mut groups, mut ids, mut paths) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+
+        let mut groups = Vec::new();
+        let mut ids = BTreeSet::new();
+        let mut programs = BTreeMap::new();
         for ((priority, name), node) in children {
             let node = Node { id: id(&name), ..node };
             let path = format!("{}/{}/{}", root.id, stage(priority), node.id);
-            let mut processes = self.processes.remove(&name).unwrap_or_default();
+            let mut processes = Vec::new();
+            let mut configuration = node.to_toml();
             let mut is_unique = ids.insert(node.id.clone());
-            for process in &mut processes {
+            for (mut process, program) in self.processes.remove(&name).unwrap_or_default() {
                 process.path = if node.children.is_empty() {
                     path.clone()
                 } else {
                     format!("{path}/{}", id(&process.name))
                 };
-                is_unique &= paths.insert(process.path.clone());
+                configuration += &serde_json::to_string(&program).unwrap_or_default();
+                is_unique &= programs.insert(process.path.clone(), program).is_none();
+                processes.push(process);
             }
             if !is_unique {
                 self.error(
@@ -169,7 +194,7 @@ impl Importer<'_> {
                     format!("two groups, or two processes of one group, have the same name: {name}"),
                 );
             }
-            let digest = format!("{:016x}", fnv1a(node.to_toml().bytes()));
+            let digest = format!("{:016x}", fnv1a(configuration.bytes()));
             groups.push((Group { name, priority, digest, processes }, node));
         }
         self.report_the_rest();
@@ -179,7 +204,7 @@ impl Importer<'_> {
             let why = "woodward serves neither XML-RPC nor supervisord's web page; supervisorctl uses the control socket";
             self.warnings.push(format!("{file}: {}: {why}", sections.join(", ")));
         }
-        Programs { root, groups }
+        Programs { root, groups, programs }
     }
 }
 

@@ -11,6 +11,7 @@
 
 mod daemon;
 pub(crate) mod direct;
+mod listener;
 mod output;
 pub(crate) mod own;
 mod program;
@@ -23,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::ini::Section;
 use super::size::Totals;
 use super::{Asked, Imported, UniqueIds};
+use crate::plan::supervisord::Program;
 use crate::tree::write::{Node, id, string};
 use source::Source;
 use values::Names;
@@ -42,7 +44,7 @@ struct Importer<'a> {
     /// Set if the file is run without an import.
     direct: Option<direct::Direct>,
     /// The processes of each group.
-    processes: BTreeMap<String, Vec<direct::Process>>,
+    processes: BTreeMap<String, Vec<(direct::Process, Program)>>,
     /// The differences in behaviour that are reported when the file is run without an import.
     warnings: Vec<String>,
 }
@@ -150,7 +152,11 @@ impl<'a> Importer<'a> {
         for (name, section) in source.sections_of_kind("group") {
             children.extend(self.convert_group(name, section, &mut grouped));
         }
-        for (name, section) in source.sections_of_kind("program") {
+
+        // A tree file has no keys for event listeners.
+        let runs_listeners = self.direct.is_some();
+        let listeners = source.sections_of_kind("eventlistener").filter(|_| runs_listeners);
+        for (name, section) in source.sections_of_kind("program").chain(listeners) {
             if grouped.contains(&*section.name) {
                 continue;
             }

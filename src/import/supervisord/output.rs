@@ -4,6 +4,7 @@ use super::Importer;
 use super::values::{Names, is_one_variable, parse_size};
 use crate::import::ini::Section;
 use crate::import::{VARIABLE_OPEN, variable};
+use crate::plan::supervisord::{Copies, Program};
 use crate::tree::write::{Node, id, string, table};
 use crate::util::values::quantities;
 
@@ -12,6 +13,10 @@ use crate::util::values::quantities;
 enum Target {
     /// A log file that supervisord chooses.
     Auto,
+    /// The file that the `supervisord` command has chosen.
+    Temporary(String),
+    /// Only the daemon's memory, because there is no directory for temporary files.
+    Memory,
     Nowhere,
     Syslog,
     /// The stream of supervisord itself with this name, `stdout` or `stderr`.
@@ -39,8 +44,9 @@ impl<'a> Importer<'a> {
         section: &'a Section,
         names: &Names,
         node: &mut Node,
+        program: &mut Program,
     ) -> Vec<String> {
-        let output = self.target(section, "stdout", names, &node.id);
+        let output = self.target(section, "stdout", names, &node.id, &mut program.stdout);
         let mut logs = Vec::from_iter((output != Target::Nowhere).then(|| "stdout".to_owned()));
         let destination = self.destination(section, "stdout", &output, names);
         if output != Target::Auto {
@@ -51,21 +57,30 @@ impl<'a> Importer<'a> {
             self.excuse(section, keys, "no effect, because redirect_stderr is set");
             return logs;
         }
-        let errors = self.target(section, "stderr", names, &node.id);
+        let errors = self.target(section, "stderr", names, &node.id, &mut program.stderr);
+        let has_copies = [program.stdout, program.stderr] != [Copies::default(); 2];
+        let is_joined = errors == output && !has_copies && errors != Target::Memory;
         logs.extend((errors != Target::Nowhere).then(|| "stderr".to_owned()));
-        if errors == output && matches!(errors, Target::File(_)) {
+        if is_joined && matches!(errors, Target::File(_)) {
             let why = "both streams go to one file, which is rotated as specified for standard output";
             self.excuse(section, "stderr_logfile_maxbytes stderr_logfile_backups", why);
             return logs;
         }
         let destination = self.destination(section, "stderr", &errors, names);
-        if errors != output {
+        if !is_joined {
             node.set("stderr", destination);
         }
         logs
     }
 
-    fn target(&mut self, section: &'a Section, stream: &str, names: &Names, process: &str) -> Target {
+    fn target(
+        &mut self,
+        section: &'a Section,
+        stream: &str,
+        names: &Names,
+        process: &str,
+        copies: &mut Copies,
+    ) -> Target {
         let capture = format!("{stream}_capture_maxbytes");
         if self.parse(section, &capture, names, 0, parse_size) > 0 {
             let why =
@@ -75,23 +90,38 @@ impl<'a> Importer<'a> {
         }
         let file = self.log_file(section, &format!("{stream}_logfile"), names);
         let syslog = format!("{stream}_syslog");
-        match (self.flag(section, &syslog, names, false), file) {
-            (true, Target::Auto | Target::Nowhere | Target::Syslog) => Target::Syslog,
-            (true, file) => {
+        let to_syslog = self.flag(section, &syslog, names, false);
+
+        let Some(direct) = &self.direct else {
+            if to_syslog && matches!(file, Target::Auto | Target::Nowhere | Target::Syslog) {
+                return Target::Syslog;
+            }
+            if to_syslog {
                 self.skip_key(section, &syslog, "a stream has one destination, so it goes only to its log file; for the journal instead, use \"journal\"");
-                file
             }
-            (false, Target::Auto) => {
-                match self.direct.as_ref().and_then(|direct| direct.log_directory.as_ref()) {
-                    Some(directory) => {
-                        let group = id(names.group.as_deref().unwrap_or_default());
-                        Target::File(format!("{directory}/{}-{stream}---supervisor-{group}.log", id(process)))
-                    }
-                    None => Target::Auto,
-                }
+            return file;
+        };
+
+        copies.to_syslog = to_syslog || file == Target::Syslog;
+        let target = match (file, &direct.log_directory) {
+            (Target::Syslog, _) => Target::Nowhere,
+            (Target::Auto, Some(directory)) => {
+                let group = id(names.group.as_deref().unwrap_or_default());
+                let suffix = &direct.log_suffix;
+                Target::Temporary(format!(
+                    "{directory}/{}-{stream}---supervisor-{group}{suffix}.log",
+                    id(process)
+                ))
             }
-            (false, file) => file,
-        }
+            (Target::Auto, None) if direct.is_drop_in => Target::Memory,
+            (file, _) => file,
+        };
+
+        // The standard output of a listener is the protocol, and events about it would never end.
+        let is_protocol = stream == "stdout" && super::listener::is_listener(section);
+        copies.to_listeners =
+            self.flag(section, &format!("{stream}_events_enabled"), names, false) && !is_protocol;
+        target
     }
 
     fn log_file(&mut self, section: &'a Section, key: &str, names: &Names) -> Target {
@@ -125,7 +155,7 @@ impl<'a> Importer<'a> {
             (format!("{stream}_logfile_maxbytes"), format!("{stream}_logfile_backups"));
         let size = self.parse(section, &size_key, names, 50 << 20, parse_size);
         let is_rotated = size > 0
-            && matches!(target, Target::File(file) if !file.starts_with("/dev/") || file.starts_with("/dev/shm/"));
+            && matches!(target, Target::File(file) | Target::Temporary(file) if !file.starts_with("/dev/") || file.starts_with("/dev/shm/"));
         let why = "no effect, because the stream does not go to a log file that is rotated";
         if !is_rotated {
             self.excuse(section, &keep_key, why);
@@ -135,12 +165,12 @@ impl<'a> Importer<'a> {
         }
         match target {
             Target::Auto => string("auto"),
-            Target::Nowhere => string("null"),
+            Target::Nowhere | Target::Memory => string("null"),
             Target::Syslog => string("journal"),
             Target::Own(own) if *own == stream => string("raw"),
             // No keyword crosses the streams, so woodward opens the device as supervisord does.
             Target::Own(own) => table([("file", string(&format!("/dev/{own}")))]),
-            Target::File(file) => {
+            Target::File(file) | Target::Temporary(file) => {
                 let mut keys = vec![("file", string(file))];
                 if is_rotated {
                     keys.push(("max_size", string(&quantities::show_size(size))));
@@ -150,7 +180,10 @@ impl<'a> Importer<'a> {
                     }
                     keys.push(("keep", keep.clamp(0, 1000).to_string()));
                 }
-                keys.push(("mode", string(&format!("{:04o}", self.daemon.log_mode()))));
+                let mode =
+                    if matches!(target, Target::Temporary(_)) { 0o600 } else { self.daemon.log_mode() };
+                keys.push(("mode", string(&format!("{mode:04o}"))));
+                keys.push(("preserve", "true".to_owned()));
                 keys.extend(self.daemon.user.as_ref().map(|user| ("user", string(user))));
                 table(keys)
             }

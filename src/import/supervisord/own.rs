@@ -1,9 +1,15 @@
 //! Reads the keys of a `supervisord.conf` that configure `supervisord` and `supervisorctl` themselves.
 
 use super::source::Source;
-use super::values::{parse_bool, parse_umask};
+use super::values::{parse_bool, parse_size, parse_umask};
 use crate::import::size::Totals;
 use crate::import::{Asked, expansion};
+
+/// Returns the umask of this process. umask(2) would have to change it, which affects the other threads.
+pub(crate) fn umask() -> Option<u32> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    status.lines().find_map(|line| parse_umask(line.strip_prefix("Umask:")?.trim()))
+}
 
 /// A configuration file. Errors in other keys are reported when it is converted.
 pub(crate) struct OwnSettings {
@@ -32,6 +38,11 @@ impl OwnSettings {
     pub(crate) fn is_on(&self, key: &str) -> Result<bool, String> {
         let parse = |text: String| parse_bool(&text).ok_or_else(|| format!("{key}={text}: invalid value"));
         self.get("supervisord", key)?.map_or(Ok(false), parse)
+    }
+
+    /// Parses a size such as `50MB`.
+    pub(crate) fn size(text: &str) -> Result<u64, String> {
+        parse_size(text).ok_or_else(|| format!("{text} is not a size"))
     }
 
     /// Parses a umask or a file mode.

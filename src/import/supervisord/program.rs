@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use super::direct::Process;
 use super::values::{Names, environment_variables, parse_bool, parse_umask};
-use super::{DEFAULT_PRIORITY, Importer, Ranked};
+use super::{DEFAULT_PRIORITY, Importer, Ranked, listener};
 use crate::import::ini::{IniValue, Section};
 use crate::import::{NO_AUTOSTART_NOTE, disable_autostart};
 use crate::plan::command_line::split_plain;
+use crate::plan::supervisord::Program;
 use crate::tree::write::{Node, id, list, string, table};
 use crate::util::values::quantities;
 
@@ -57,6 +58,12 @@ impl<'a> Importer<'a> {
         }
         let first = self.number(section, "numprocs_start", &names, 0);
         let priority = self.number(section, "priority", &names, DEFAULT_PRIORITY);
+        let is_listener = listener::is_listener(section);
+        let rank = if is_listener {
+            self.number(section, "priority", &names, listener::DEFAULT_PRIORITY)
+        } else {
+            priority
+        };
         let Some(command) = self.take(section, "command") else {
             self.error(&section.location, format!("[{}] has no command", section.name));
             return Vec::new();
@@ -68,14 +75,17 @@ impl<'a> Importer<'a> {
             return Vec::new();
         }
         let mut common = Node::default();
-        let (autostart, startsecs) = self.convert_restarts(section, &names, &mut common);
+        let mut template = Program {
+            group: group.to_owned(),
+            strips_ansi: self.daemon.strips_ansi,
+            listener: is_listener.then(|| self.convert_subscription(section, &names)),
+            ..Program::default()
+        };
+        let autostart = self.convert_restarts(section, &names, &mut common, &mut template);
+        let startsecs = template.startsecs;
         self.convert_stop(section, &names, &mut common);
         self.convert_identity(section, &names, &mut common);
-        self.excuse(
-            section,
-            "serverurl",
-            "SUPERVISOR_SERVER_URL is not set, because woodward does not serve supervisord's API",
-        );
+        let server_url = self.server_url(section, &names);
         self.excuse(
             section,
             "stdout_events_enabled stderr_events_enabled",
@@ -100,20 +110,21 @@ impl<'a> Importer<'a> {
             }
             let mut node = Node { id: process.clone(), ..Node::default() };
             self.convert_command(command, &names, &mut node);
-            node.set("environment", self.environment_of(&process, group, &names));
+            node.set("environment", self.environment_of(&process, group, &names, server_url.as_deref()));
             if let Some(entry) = self.take(section, "directory") {
                 let directory = self.expand_for_run(entry, &names);
                 node.set("working_directory", string(&self.resolve_path(entry, &directory)));
             }
-            let logs = self.convert_output(section, &names, &mut node);
+            let mut program = Program { name: process.clone(), ..template.clone() };
+            let logs = self.convert_output(section, &names, &mut node, &mut program);
             let listed =
                 Process { name: process.clone(), path: String::new(), priority, autostart, startsecs, logs };
-            self.processes.entry(group.to_owned()).or_default().push(listed);
+            self.processes.entry(group.to_owned()).or_default().push((listed, program));
             node.lines.extend(common.lines.iter().cloned());
             if let Err(exceeded) = self.totals.add_service(&node) {
                 self.error(&section.location, exceeded);
             }
-            processes.push(((priority, process), node));
+            processes.push(((rank, process), node));
             if !self.errors.is_empty() {
                 break;
             }
@@ -139,15 +150,25 @@ impl<'a> Importer<'a> {
         }
     }
 
+    /// Returns the value of `SUPERVISOR_SERVER_URL`.
+    fn server_url(&mut self, section: &'a Section, names: &Names) -> Option<String> {
+        if self.direct.is_none() {
+            let why = "SUPERVISOR_SERVER_URL is not set, because woodward does not serve supervisord's API";
+            self.excuse(section, "serverurl", why);
+            return None;
+        }
+
+        let own = self.take(section, "serverurl").map(|entry| self.expand_for_run(entry, names));
+        own.filter(|url| !url.eq_ignore_ascii_case("auto")).or_else(|| self.daemon.server_url.clone())
+    }
+
     /// Returns the `environment` of a process, with the variables that supervisord adds unless the file sets them.
-    fn environment_of(&self, process: &str, group: &str, names: &Names) -> String {
+    fn environment_of(&self, process: &str, group: &str, names: &Names, server_url: Option<&str>) -> String {
         let mut all =
             BTreeMap::from([("SUPERVISOR_PROCESS_NAME", process), ("SUPERVISOR_GROUP_NAME", group)]);
+        all.extend(server_url.map(|url| ("SUPERVISOR_SERVER_URL", url)));
         all.retain(|name, _| !self.daemon.environment.contains_key(*name));
         if self.direct.is_some() {
-            // supervisord passes on its own login variables, also to a program with `user`.
-            let login = ["HOME", "USER", "LOGNAME", "SHELL"].into_iter();
-            all.extend(login.filter_map(|name| Some((name, self.request.environment.get(name)?.as_str()))));
             // Each group keeps the environment with which it was added.
             all.extend(self.daemon.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         }
@@ -155,8 +176,14 @@ impl<'a> Importer<'a> {
         table(all.into_iter().map(|(name, value)| (name, string(value))))
     }
 
-    /// Returns the present values of `autostart` and `startsecs`.
-    fn convert_restarts(&mut self, section: &'a Section, names: &Names, node: &mut Node) -> (bool, u64) {
+    /// Returns the present value of `autostart`.
+    fn convert_restarts(
+        &mut self,
+        section: &'a Section,
+        names: &Names,
+        node: &mut Node,
+        program: &mut Program,
+    ) -> bool {
         let mut autostart = true;
         if let Some(switch) = self.whole_variable(section, "autostart", names) {
             autostart = self.substitute(&switch).and_then(|text| parse_bool(&text)).unwrap_or(true);
@@ -197,7 +224,10 @@ impl<'a> Importer<'a> {
         if retries.backoff() != Retries::DEFAULT.backoff() {
             node.set("backoff", retries.backoff());
         }
-        (autostart, retries.seconds.unsigned_abs())
+
+        program.startsecs = retries.seconds.unsigned_abs();
+        program.exitcodes = codes;
+        autostart
     }
 
     fn convert_stop(&mut self, section: &'a Section, names: &Names, node: &mut Node) {

@@ -151,6 +151,7 @@ impl<'a> Importer<'a> {
                 ("supervisord" | "include" | "DEFAULT", false) | ("program" | "group", true) => {
                     self.report_keys(section, kind)
                 }
+                ("eventlistener", true) if self.direct.is_some() => self.report_keys(section, "program"),
                 _ => self.report_section(section, kind, has_name),
             }
             for (key, entry) in &section.replaced {
@@ -223,12 +224,12 @@ impl<'a> Importer<'a> {
 fn listener_advice(section: &Section) -> &'static str {
     let events = section.keys.get("events").map(|entry| entry.value.to_uppercase()).unwrap_or_default();
     if events.contains("PROCESS_STATE") {
-        "woodward has no event listeners; to exit when a program fails for good, set `essential = true` on its service; \
+        "event listeners run only without an import; to exit when a program fails for good, set `essential = true` on its service; \
          to be notified, set `mail_to` or `webhook` in woodward.toml"
     } else if events.contains("PROCESS_LOG") {
-        "woodward has no event listeners; to pass output on to woodward's own, set `output = \"inherit\"` on the services"
+        "event listeners run only without an import; to pass output on to woodward's own, set `output = \"inherit\"` on the services"
     } else {
-        "woodward has no event listeners; use `woodward events --follow --json`, or `schedule`, `health` or `memory_max` for periodic work"
+        "event listeners run only without an import; use `woodward events --follow --json`, or `schedule`, `health` or `memory_max` for periodic work"
     }
 }
 

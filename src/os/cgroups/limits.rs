@@ -194,7 +194,7 @@ pub(in crate::os) fn oom_kills_in(home: &Path) -> Option<u64> {
     matches!(Controller::Memory.home(), Home::V2).then(|| read_oom_kills(&home.join("memory.events")))?
 }
 
-fn read_oom_kills(file: &Path) -> Option<u64> {
+pub(super) fn read_oom_kills(file: &Path) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }

@@ -6,6 +6,7 @@ pub(super) mod legacy_layout;
 pub(super) mod limits;
 pub mod pressure;
 pub(super) mod remover;
+pub(super) mod shared_memory_limit;
 pub(super) mod tree_group;
 #[cfg(feature = "full")]
 pub mod usage;

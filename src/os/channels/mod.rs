@@ -8,4 +8,5 @@ pub(crate) mod keepalive;
 pub(crate) mod listeners;
 pub mod notify;
 pub mod pipe;
+pub(crate) mod syslog;
 pub(crate) mod terminal;

@@ -184,6 +184,11 @@ impl LogPipe {
         Ok(pipe)
     }
 
+    /// Tells the keeper whether the service waits when the segment is full while no daemon reads it.
+    pub(crate) fn set_waiting(&self, waits: bool) -> io::Result<()> {
+        self.segment.set_permissions(Permissions::from_mode(if waits { 0o600 | drain::WAITS } else { 0o600 }))
+    }
+
     /// Returns whether a service's segment contains any output.
     pub fn has_lines(dir: &Path, path: &str) -> bool {
         fs::metadata(files(dir, path).1).is_ok_and(|segment| segment.len() > DATA)

@@ -87,8 +87,8 @@ impl ProcessTree {
                 return;
             }
             for pid in left.into_iter().flatten().filter(|_| kill) {
-                // SAFETY: the call takes no pointers. A negative PID is a process group.
-                unsafe { libc::kill(pid, libc::SIGKILL) };
+                // A negative PID is a process group.
+                woodward_keeper::kill(pid.abs(), libc::SIGKILL, pid < 0);
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(Duration::from_secs(1));
@@ -121,8 +121,7 @@ pub(in crate::os) async fn kill_tree(tree: &str, leaders: &[i32]) {
             return;
         }
         for pid in left {
-            // SAFETY: the call takes no pointers.
-            unsafe { libc::kill(pid, libc::SIGKILL) };
+            woodward_keeper::kill(pid.abs(), libc::SIGKILL, pid < 0);
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

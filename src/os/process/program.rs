@@ -90,7 +90,9 @@ fn login_environment(
     identity: &Identity,
     given: &[(String, String)],
 ) -> Result<Vec<(String, String)>, SpawnError> {
-    let Some(written) = &identity.user else { return Ok(Vec::new()) };
+    let Some(written) = identity.user.as_ref().filter(|_| !identity.skips_login) else {
+        return Ok(Vec::new());
+    };
     let user = find_user(written)?;
     let login = accounts::login(user.uid)
         .map_err(|source| SpawnError::Step { step: format!("user {written}"), source })?;
@@ -123,6 +125,14 @@ pub(in crate::os) fn resolve_ids(identity: &Identity) -> Result<Option<Ids>, Spa
         (None, Some(user)) => user.gid,
         (None, None) => own.1,
     };
+
+    // A container's runtime chooses the groups, and often takes away the right to change them.
+    let asks_for_no_change =
+        uid == own.0 && (group.is_none() || gid == own.1) && supplementary_groups.is_empty();
+    if asks_for_no_change && (identity.skips_login || own.0 != 0 && gid == own.1 || !can_set_groups()) {
+        return Ok(None);
+    }
+
     let mut groups = match &user {
         Some(user) if !user.name.is_empty() => accounts::groups_of(&user.name, gid)
             .map_err(|source| SpawnError::Step { step: format!("groups of user {}", user.name), source })?,
@@ -131,11 +141,17 @@ pub(in crate::os) fn resolve_ids(identity: &Identity) -> Result<Option<Ids>, Spa
     for name in supplementary_groups {
         groups.push(find_group(name)?);
     }
-    if own.0 != 0 && (uid, gid) == own && supplementary_groups.is_empty() {
-        // The process already has these IDs, and lacks the privilege to set them.
-        return Ok(None);
-    }
     Ok(Some(Ids { uid, gid, groups }))
+}
+
+/// Returns whether this process has CAP_SETGID. Without `/proc`, root is assumed to have it.
+fn can_set_groups() -> bool {
+    const CAP_SETGID: u64 = 1 << 6;
+
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let effective =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok());
+    effective.map_or(Uid::effective().is_root(), |set| set & CAP_SETGID != 0)
 }
 
 /// Returns the user ID and the primary group ID of a user, given by name or number.

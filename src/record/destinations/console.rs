@@ -11,6 +11,7 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use super::sink_thread::JobHandler;
+use super::supervisord::Entry;
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
@@ -25,6 +26,8 @@ pub(in crate::record) enum Job {
     Lines(StdStream, Arc<Batch>),
     /// Writes output lines of a child unchanged.
     Raw(StdStream, Arc<Batch>),
+    /// Writes text that is already formatted.
+    Text(StdStream, Entry),
     /// Writes events.
     Facts(Arc<Vec<FactLine>>),
     /// Writes one of woodward's own diagnostics, which includes its newline.
@@ -55,6 +58,9 @@ pub(in crate::record) struct Console {
 pub const LOG: &str = "woodward.log";
 /// The size above which the log of a detached woodward is rotated.
 const MAX_LOG: u64 = 4 << 20;
+/// The output of a service that waits is written in pieces of about this size, so that an exiting daemon can tell a
+/// slow reader from a stalled one.
+const PIECE: usize = 8 << 10;
 
 /// The kinds of events that the console omits, because an adjacent event reports the same thing better.
 const HIDDEN_KINDS: [&str; 5] =
@@ -94,6 +100,21 @@ impl Console {
                 write_all(&std::io::stderr(), text);
                 self.rotate();
             }
+        }
+    }
+
+    /// Writes the text that was made of `batch`.
+    fn write_output(&self, out: StdStream, mut text: &[u8], batch: Option<&Arc<Batch>>) {
+        let Some(backpressure) = batch.and_then(|batch| batch.source.backpressure.as_ref()) else {
+            return self.write(out, text);
+        };
+
+        while !text.is_empty() {
+            let newline = text.get(PIECE..).and_then(|rest| memchr::memchr(b'\n', rest));
+            let (piece, rest) = text.split_at(newline.map_or(text.len(), |at| PIECE + at + 1));
+            self.write(out, piece);
+            backpressure.note_progress();
+            text = rest;
         }
     }
 
@@ -163,21 +184,25 @@ impl JobHandler for Console {
 
 impl Console {
     fn write_job(&mut self, job: &Job) {
-        let (out, text) = match job {
-            Job::Lines(out, batch) => (*out, self.format_lines(batch)),
+        match job {
+            Job::Lines(out, batch) => self.write_output(*out, &self.format_lines(batch), Some(batch)),
             Job::Raw(out, batch) if self.raw.is_whole(batch.source.token, batch.offset, &batch.bytes) => {
-                return self.write(*out, &batch.bytes);
+                self.write_output(*out, &batch.bytes, Some(batch));
             }
-            Job::Raw(out, batch) => (*out, self.raw.push(batch.source.token, batch.offset, &batch.bytes)),
+            Job::Raw(out, batch) => {
+                let text = self.raw.push(batch.source.token, batch.offset, &batch.bytes);
+                self.write_output(*out, &text, Some(batch));
+            }
+            Job::Text(out, entry) => self.write_output(*out, &entry.text, entry.repeats.as_ref()),
             Job::Facts(lines) => {
                 let shown = lines.iter().filter(|line| is_shown(line));
-                (StdStream::Error, shown.flat_map(|line| self.format_event(line)).collect())
+                let text: Vec<u8> = shown.flat_map(|line| self.format_event(line)).collect();
+                self.write(StdStream::Error, &text);
             }
             Job::Diagnostic(text) => {
-                (StdStream::Error, (self.timestamp(crate::os::clock::wall()) + text).into_bytes())
+                self.write(StdStream::Error, (self.timestamp(crate::os::clock::wall()) + text).as_bytes());
             }
-        };
-        self.write(out, &text);
+        }
     }
 }
 

@@ -5,3 +5,4 @@ pub(super) mod diagnostics;
 pub(super) mod journal;
 pub(super) mod sink_thread;
 pub(super) mod sinks;
+pub(super) mod supervisord;

@@ -19,6 +19,8 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::record::output::stream::Batch;
+
 /// How long the thread pauses when its queue is empty after a job with events.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -104,6 +106,16 @@ impl<J: Send + 'static> SinkThread<J> {
             self.thread.unpark();
         }
         taken
+    }
+
+    /// Like [`SinkThread::send`], for a job that writes `batch`. The output of a service that waits is bounded
+    /// at its source, so it is always accepted.
+    pub(in crate::record) fn send_output(&self, job: J, batch: &Batch) -> bool {
+        if batch.source.waits() {
+            self.queue.send(Message::Job(job, 0)).is_ok()
+        } else {
+            self.send(job, batch.bytes.len())
+        }
     }
 
     /// Resolves when all jobs queued so far are done.

@@ -12,7 +12,9 @@ use super::console::{self, Console, StdStream};
 use super::diagnostics::Diagnostics;
 use super::journal::{self, JournalWriter};
 use super::sink_thread::SinkThread;
-use crate::plan::{Output, WorkerPlan};
+use super::supervisord::{self, Entry};
+use crate::plan::supervisord::DropIn;
+use crate::plan::{Output, Stamp, WorkerPlan};
 use crate::record::fact::FactLine;
 use crate::record::files::file_writer::{self, FileWriter};
 use crate::record::files::log_file::LogFile;
@@ -54,6 +56,7 @@ pub(in crate::record) struct Sinks {
     unsent: Arc<AtomicU64>,
     /// The subscriber for woodward's own diagnostics.
     diagnostics: Dispatch,
+    pub(super) supervisord: supervisord::Destinations,
 }
 
 impl Sinks {
@@ -62,6 +65,7 @@ impl Sinks {
         places: &Places,
         logger: &Arc<Logger>,
         back: &EventCallback,
+        drop_in: Option<DropIn>,
     ) -> io::Result<Sinks> {
         let room = || space_callback(Arc::downgrade(logger));
         let settings = &places.settings;
@@ -93,6 +97,7 @@ impl Sinks {
         let to = journal.as_ref().map(|journal| (journal.clone(), unsent.clone()));
         let own = Diagnostics::new(to, looked_at, settings.log_level);
         Ok(Sinks {
+            supervisord: supervisord::Destinations::start(drop_in, queue_capacity)?,
             unsent,
             diagnostics: Dispatch::new(own),
             journal,
@@ -115,7 +120,14 @@ impl Sinks {
     pub(in crate::record) fn for_worker(&self, worker: &WorkerPlan, stream: Option<StreamName>) -> Vec<Sink> {
         let is_error_output = stream == Some(StreamName::Stderr) && worker.error_output.is_some();
         let inherited = if is_error_output { StdStream::Error } else { StdStream::Output };
+        // One thread must write each of woodward's own streams, or lines mix when the reader is slow.
+        let is_own = |file: &Path, name: &str| {
+            worker.log_waits && worker.log_file.stamp == Stamp::None && file == Path::new(name)
+        };
+
         match &worker.output {
+            Output::File { file, .. } if is_own(file, "/dev/stdout") => vec![Sink::Raw(StdStream::Output)],
+            Output::File { file, .. } if is_own(file, "/dev/stderr") => vec![Sink::Raw(StdStream::Error)],
             Output::Null => Vec::new(),
             Output::Inherit if worker.raw_output => vec![Sink::Raw(inherited)],
             Output::Inherit => vec![Sink::Console(inherited)],
@@ -124,7 +136,13 @@ impl Sinks {
             Output::Auto if self.terminal => vec![Sink::Journal, Sink::Console(StdStream::Error)],
             Output::Auto | Output::Journal => vec![Sink::Journal],
             Output::File { file, max_size, keep } => match self.get_or_open_log(file) {
-                Ok((log, device)) => vec![Sink::File(log.add_writer(worker, *max_size, *keep), device)],
+                Ok((log, device)) => {
+                    let handle = log.add_writer(worker, *max_size, *keep);
+                    if worker.supervisord.is_some() {
+                        device.send(file_writer::Job::Create(handle.clone()), 0);
+                    }
+                    vec![Sink::File(handle, device)]
+                }
                 Err(error) => {
                     let text = format!("cannot start a thread for {}: {error}", file.display());
                     self.callback.note("", "output_lost", text);
@@ -195,11 +213,16 @@ impl Sinks {
         own.unwrap_or(&*self.console)
     }
 
+    /// Queues formatted text for the console.
+    pub(super) fn print(&self, out: StdStream, entry: Entry) {
+        entry.send(self.console_for(out), |entry| console::Job::Text(out, entry));
+    }
+
     /// Queues a batch for the console. Returns `false` if the queue is full.
     fn send_to_console(&self, out: StdStream, batch: &Arc<Batch>, is_raw: bool) -> bool {
         let job = if is_raw { console::Job::Raw } else { console::Job::Lines };
         self.unwritten.fetch_add(batch.lines, Ordering::Relaxed);
-        let is_taken = self.console_for(out).send(job(out, batch.clone()), batch.bytes.len());
+        let is_taken = self.console_for(out).send_output(job(out, batch.clone()), batch);
         if !is_taken {
             self.unwritten.fetch_sub(batch.lines, Ordering::Relaxed);
         }
@@ -230,7 +253,7 @@ impl Sinks {
         for sink in &batch.source.sinks {
             let taken = match sink {
                 Sink::Journal => match &self.journal {
-                    Some(journal) => journal.send(journal::Job::Lines(batch.clone()), bytes),
+                    Some(journal) => journal.send_output(journal::Job::Lines(batch.clone()), &batch),
                     None => false,
                 },
                 Sink::Console(out) => self.send_to_console(*out, &batch, false),
@@ -238,10 +261,14 @@ impl Sinks {
                 Sink::Raw(_) if batch.is_notice => self.send_to_console(StdStream::Error, &batch, false),
                 Sink::Raw(out) => self.send_to_console(*out, &batch, true),
                 Sink::File(share, device) => {
-                    device.send(file_writer::Job::Lines(share.clone(), batch.clone()), bytes)
+                    device.send_output(file_writer::Job::Lines(share.clone(), batch.clone()), &batch)
                 }
             };
             lost += if taken { 0 } else { lines };
+        }
+
+        if let Some(program) = batch.source.program.as_ref().filter(|_| bytes > 0) {
+            self.send_copies(program, &batch);
         }
         lost
     }
@@ -268,7 +295,7 @@ impl Sinks {
             self.unsent.fetch_add(count, Ordering::Relaxed);
         }
         if self.terminal || (self.owns_console && self.journal.is_none()) {
-            self.console.send(console::Job::Facts(facts), bytes);
+            self.console.send(console::Job::Facts(self.supervisord.shown(facts)), bytes);
         }
     }
 
@@ -291,6 +318,7 @@ impl Sinks {
             let _ = stdout.flushed().await;
         }
         self.files_flushed().await;
+        self.supervisord.flushed().await;
     }
 
     /// Resolves when the events queued so far have been written.

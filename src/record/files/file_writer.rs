@@ -24,6 +24,8 @@ use crate::record::{EventCallback, history};
 pub(in crate::record) enum Job {
     /// Appends lines of a child to its log file.
     Lines(Arc<LogFileHandle>, Arc<Batch>),
+    /// Creates a log file before its first line.
+    Create(Arc<LogFileHandle>),
     /// Reopens a log file if it has been moved or deleted.
     Reopen(Arc<LogFile>),
     /// Appends encoded events to the history.
@@ -177,6 +179,7 @@ impl JobHandler for FileWriter {
     fn handle(&mut self, job: Job) {
         match job {
             Job::Lines(share, batch) => self.write_lines(&share, &batch),
+            Job::Create(handle) => handle.create(),
             Job::Reopen(file) => file.reopen_if_moved(),
             Job::Facts(lines) => self.write_events(lines),
             Job::CatchUp(facts) => self.catch_up(&facts),

@@ -139,11 +139,20 @@ impl LogFile {
 }
 
 impl LogFileHandle {
+    /// Creates the file if it is missing. If that fails, the first write reports it.
+    pub(in crate::record) fn create(&self) {
+        let mut writer = self.log.writer.locked();
+        let (max_size, keep, access) = self.combined_settings();
+        writer.file.file.configure(max_size, keep, access);
+        let _ = writer.file.file.reopen_if_moved();
+    }
+
     /// Appends a batch of the service's output.
     pub(in crate::record) fn write(&self, batch: &Batch) -> AppendOutcome {
         let mut writer = self.log.writer.locked();
         let (max_size, keep, access) = self.combined_settings();
         writer.file.file.configure(max_size, keep, access);
+        writer.file.file.waits = batch.source.backpressure.is_some();
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
         writer.file.file.index = (!has_time).then(|| (self.log.spans.clone(), batch.at));
         let token = batch.source.token;

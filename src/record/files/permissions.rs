@@ -2,7 +2,7 @@
 //!
 //! Existing files, such as those created by logrotate, are left unchanged. The exception is a plain file that
 //! woodward's own user owns: it is updated, so that a change in the tree file takes effect before the next
-//! rotation.
+//! rotation. `preserve` turns that off.
 
 use std::fs::{DirBuilder, File, Metadata, Permissions};
 use std::io;
@@ -28,6 +28,8 @@ pub(in crate::record) struct LogPermissions {
     service_user: Option<String>,
     /// The group that the service runs as, if one is set.
     service_group: Option<String>,
+    /// Whether an existing file keeps its owner and mode, and passes its mode on when it is rotated.
+    preserve: bool,
 }
 
 /// A resolved user ID and group ID.
@@ -55,13 +57,26 @@ pub(crate) fn create_log_file(worker: &WorkerPlan, path: &Path) -> io::Result<()
 impl LogPermissions {
     pub(in crate::record) fn from_plan(worker: &WorkerPlan) -> LogPermissions {
         let file = &worker.log_file;
+        let service = Some(&worker.identity).filter(|_| worker.supervisord.is_none());
         LogPermissions {
             user: file.user.clone(),
             group: file.group.clone(),
             mode: file.mode,
-            service_user: worker.identity.user.clone(),
-            service_group: worker.identity.group.clone(),
+            service_user: service.and_then(|service| service.user.clone()),
+            service_group: service.and_then(|service| service.group.clone()),
+            preserve: file.preserve,
         }
+    }
+
+    /// Returns the permissions of a log that belongs to woodward, and has this mode unless it already exists.
+    pub(in crate::record) fn for_new_files(mode: u32) -> LogPermissions {
+        LogPermissions { mode: Some(mode), preserve: true, ..LogPermissions::default() }
+    }
+
+    /// Returns the mode that the tree file or the rotated file `before` determines.
+    fn chosen_mode(&self, before: Option<&Metadata>) -> Option<u32> {
+        let inherited = before.map(|file| file.mode() & 0o777);
+        if self.preserve { inherited.or(self.mode) } else { self.mode.or(inherited) }
     }
 
     /// Returns whether the tree file sets the owner, group or mode.
@@ -84,7 +99,7 @@ impl LogPermissions {
     /// Returns the mode for creating a file: the configured mode, else that of the rotated file `before`,
     /// else the default. A rotation thus never widens access.
     pub(in crate::record) fn creation_mode(&self, before: Option<&Metadata>) -> u32 {
-        self.mode.or(before.map(|file| file.mode() & 0o777)).unwrap_or(DEFAULT_MODE)
+        self.chosen_mode(before).unwrap_or(DEFAULT_MODE)
     }
 
     /// Sets the owner and mode of a newly created file. Anything that the tree file does not set is copied
@@ -100,7 +115,7 @@ impl LogPermissions {
             given?;
         }
         // Set a chosen mode explicitly, so that the umask does not affect it.
-        match self.mode.or(before.map(|file| file.mode() & 0o777)) {
+        match self.chosen_mode(before) {
             Some(mode) => file.set_permissions(Permissions::from_mode(mode)),
             None => Ok(()),
         }
@@ -111,7 +126,7 @@ impl LogPermissions {
         let (there, named) = (file.metadata()?, std::fs::symlink_metadata(path)?);
         let own = nix::unistd::geteuid().as_raw();
         let same = (there.dev(), there.ino()) == (named.dev(), named.ino());
-        if !there.is_file() || !same || there.nlink() != 1 || there.uid() != own {
+        if self.preserve || !there.is_file() || !same || there.nlink() != 1 || there.uid() != own {
             return Ok(());
         }
         let owner = self.owner()?;

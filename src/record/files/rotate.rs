@@ -5,11 +5,13 @@
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use woodward_engine::Time;
 
 use super::permissions::{self, LogPermissions};
@@ -39,6 +41,8 @@ pub(in crate::record) struct RotatingFile {
     missing_since: Option<Time>,
     /// The index in which writes are recorded, and the time of the lines that are written next.
     pub(in crate::record) index: Option<(Arc<Mutex<Spans>>, u64)>,
+    /// Whether a write waits for a full FIFO or device, instead of failing.
+    pub(in crate::record) waits: bool,
 }
 
 #[derive(Debug)]
@@ -99,6 +103,7 @@ impl RotatingFile {
             device_id,
             missing_since: None,
             index: None,
+            waits: false,
         }
     }
 
@@ -201,6 +206,7 @@ impl RotatingFile {
     fn append_some(&mut self, lines: &[u8], goes_on: bool) -> Result<usize, (usize, io::Error)> {
         let (max_size, again_at) = (self.max_size, self.retry_at_size);
         let index = self.index.clone();
+        let waits = self.waits;
         let open = self.ensure_open(goes_on).map_err(|error| (0, error))?;
         let goes_on = goes_on && open.ends_mid_line;
         if open.ends_mid_line && !goes_on {
@@ -228,6 +234,10 @@ impl RotatingFile {
                     open.ends_mid_line = lines[written - 1] != b'\n';
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if waits && error.kind() == io::ErrorKind::WouldBlock => {
+                    let _ =
+                        poll(&mut [PollFd::new(open.file.as_fd(), PollFlags::POLLOUT)], PollTimeout::NONE);
+                }
                 Err(error) => return Err(open.discard_partial_line(&lines[..written], error)),
             }
         }

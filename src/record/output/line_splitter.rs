@@ -10,6 +10,8 @@
 //! * there is no space for the segment;
 //! * there was no space while the keeper was draining the pipe.
 //!
+//! A service with `log_overflow = "wait"` waits for a slow sink and for the next daemon instead.
+//!
 //! Each loss is counted immediately, and reported in the stream itself at most once a second.
 
 use std::sync::Arc;
@@ -19,13 +21,15 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use woodward_engine::Time;
 
+use super::backpressure::Backpressure;
 use super::rate::TokenBucket;
-use super::stream::{Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, Source, split_lines};
+use super::stream::{Batch, CONTINUATION_MARK, MAX_LINE, OutputOrigin, PipeReader, Source, split_lines};
 use crate::os::clock;
 use crate::os::pipe::LogPipe;
 use crate::plan::RateLimit;
 use crate::record::Line;
 use crate::record::destinations::sinks::Sinks;
+use crate::record::destinations::supervisord::strip_ansi;
 use crate::record::files::log_file;
 use crate::util::sync::Locked;
 
@@ -132,13 +136,14 @@ impl LineSplitter {
     pub(in crate::record) fn poll(&mut self) -> PollResult {
         let source = self.source.clone();
         let mut intake = source.reader.locked();
-        let moved = match intake.pipe.pump() {
-            Ok(moved) if moved > 0 || !intake.pipe.is_full().unwrap_or(false) => moved,
-            _ => {
-                let generation = intake.write_origin().generation;
-                self.free_space(&mut intake.pipe, generation)
-            }
-        };
+        let window = source.backpressure.as_deref().filter(|window| window.applies());
+        if window.is_some_and(Backpressure::is_full) {
+            // A written batch ends this wait, so it has no deadline.
+            self.flow = Flow::Free;
+            return PollResult::Blocked;
+        }
+
+        let moved = self.pump(&mut intake, window);
         let fill = intake.pipe.fill(moved);
         if intake.read_origin() != self.origin {
             let turn = intake.read_origin();
@@ -169,6 +174,32 @@ impl LineSplitter {
         self.process_bytes(bytes, piece.position);
         source.reader.locked().pending = !self.unfinished.is_empty() || self.report_at.is_some();
         PollResult::Progress(fill)
+    }
+
+    /// Moves output from the FIFO into the segment, and returns the number of bytes taken from the FIFO.
+    fn pump(&mut self, intake: &mut PipeReader, window: Option<&Backpressure>) -> usize {
+        if intake.is_sealed || window.is_some() && intake.pipe.unread().unwrap_or(0) > 0 {
+            return 0;
+        }
+
+        match intake.pipe.pump() {
+            Ok(moved) if moved > 0 || !intake.pipe.is_full().unwrap_or(false) => moved,
+            // Writing the earlier batches frees space.
+            _ if window.is_some_and(Backpressure::has_unwritten) => 0,
+            _ => {
+                let generation = intake.write_origin().generation;
+                self.free_space(&mut intake.pipe, generation)
+            }
+        }
+    }
+
+    /// Passes on the remaining output of a removed service.
+    pub(in crate::record) fn read_to_end(&mut self) {
+        if let Some(backpressure) = &self.source.backpressure {
+            self.source.reader.locked().seal();
+            backpressure.lift();
+        }
+        while let PollResult::Progress(_) = self.poll() {}
     }
 
     /// Accounts for the output that the keeper had to discard.
@@ -209,10 +240,10 @@ impl LineSplitter {
     }
 
     fn has_to_wait(&mut self) -> bool {
-        let patience = match self.sinks.have_space(&self.source.sinks) {
-            false => Some(FULL_SINK_TIMEOUT),
-            true if !self.source.may_write() => Some(log_file::LONG_LINE_TIMEOUT),
-            true => None,
+        let patience = if !self.source.waits() && !self.sinks.have_space(&self.source.sinks) {
+            Some(FULL_SINK_TIMEOUT)
+        } else {
+            (!self.source.may_write()).then_some(log_file::LONG_LINE_TIMEOUT)
         };
         self.flow = match (self.flow, patience) {
             (_, None) => Flow::Free,
@@ -257,7 +288,9 @@ impl LineSplitter {
     /// First, everything that was read is marked as consumed. If that is not enough, the contents of the
     /// FIFO, which `generation` wrote, are discarded.
     fn free_space(&mut self, pipe: &mut LogPipe, generation: u64) -> usize {
-        let read = pipe.position().saturating_sub(self.unfinished.len() as u64);
+        // The unfinished line is in memory too. Giving up its copy lets the segment be truncated.
+        let kept = if self.source.waits() { 0 } else { self.unfinished.len() as u64 };
+        let read = pipe.position().saturating_sub(kept);
         let _ = pipe.consumed(read, self.seq);
         if let Ok(moved) = pipe.pump()
             && (moved > 0 || !pipe.is_full().unwrap_or(false))
@@ -376,6 +409,10 @@ impl LineSplitter {
 
     /// Passes on output of the child. `dropped` lines follow the batch, which leaves a gap in the line numbers.
     fn emit_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
+        // The pieces of a long line keep their length, by which the sinks join them.
+        let strips = self.source.program.as_ref().is_some_and(|program| program.strips_ansi);
+        let bytes = if strips && bytes.ends_with(b"\n") { strip_ansi(&bytes) } else { bytes };
+
         let batch = self.next_batch(bytes, offset, lines, dropped, position);
         self.send(batch);
     }
@@ -387,6 +424,9 @@ impl LineSplitter {
         self.seq = next_seq;
         let source = self.source.clone();
         let _ = source.first_line.compare_exchange(0, at, Ordering::Relaxed, Ordering::Relaxed);
+        if let Some(backpressure) = &source.backpressure {
+            backpressure.begin_batch(bytes.len());
+        }
         Batch { source, bytes, offset, lines, seq, next_seq, at, origin, position, is_notice: false }
     }
 

@@ -258,7 +258,7 @@ impl LoggerThread {
                 Command::Remove(token) => {
                     let Some(mut splitter) = self.splitters.remove(&token) else { continue };
                     self.unwatched.remove(&token);
-                    while let PollResult::Progress(_) = splitter.poll() {}
+                    splitter.read_to_end();
                     // Other services must not keep waiting for the end of its last line.
                     splitter.source.set_line_open(false);
                     let _ = self.epoll.delete(splitter.source.reader.locked().pipe.reader());

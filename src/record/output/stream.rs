@@ -18,9 +18,11 @@ use std::sync::{Arc, Mutex};
 
 use tokio::sync::oneshot;
 
+use super::backpressure::Backpressure;
 use super::logger::Logger;
 use super::ring::{ReadTime, Ring};
 use crate::os::pipe::LogPipe;
+use crate::plan::supervisord::Program;
 use crate::plan::{Probe, Stamp};
 use crate::record::Line;
 use crate::record::console::StdStream;
@@ -142,6 +144,9 @@ pub(in crate::record) struct Source {
     pub(in crate::record) first_line: AtomicU64,
     /// The destinations, each of which gets every line.
     pub(in crate::record) sinks: Vec<Sink>,
+    /// The window of a service with `log_overflow = "wait"`.
+    pub(in crate::record) backpressure: Option<Box<Backpressure>>,
+    pub(in crate::record) program: Option<Arc<Program>>,
 }
 
 /// A destination for output lines.
@@ -178,6 +183,8 @@ pub(in crate::record) struct PipeReader {
     began: i64,
     /// The generation that exited last, and the positions between which its output is.
     finished: (u64, i64, i64),
+    /// Whether no more output is taken from the FIFO.
+    pub(in crate::record) is_sealed: bool,
 }
 
 /// The last lines of a generation are taken from this many bytes.
@@ -205,7 +212,20 @@ impl PipeReader {
             1.. => (OutputOrigin::default(), VecDeque::from([(began.cast_unsigned(), turn)])),
             _ => (turn, VecDeque::new()),
         };
-        PipeReader { pipe, origin, marks, pending: false, began, finished: (0, 0, 0) }
+        PipeReader { pipe, origin, marks, pending: false, began, finished: (0, 0, 0), is_sealed: false }
+    }
+
+    /// Takes the last output from the FIFO. A process that the service has left behind could write forever.
+    pub(in crate::record) fn seal(&mut self) {
+        let _ = self.pipe.pump();
+        self.is_sealed = true;
+    }
+
+    /// Counts the lines in the segment that have not been read.
+    pub(in crate::record) fn unread_lines(&self) -> u64 {
+        let from = self.pipe.position().cast_signed();
+        let to = from + self.pipe.unread().unwrap_or(0).cast_signed();
+        memchr::memchr_iter(b'\n', &self.pipe.bytes_between(from, to).unwrap_or_default()).count() as u64
     }
 
     /// Changes the origin of all further output. Returns whether the logger must poll the pipe now.
@@ -310,6 +330,11 @@ struct Waiter {
 }
 
 impl Source {
+    /// Returns whether a slow sink makes the service wait.
+    pub(in crate::record) fn waits(&self) -> bool {
+        self.backpressure.as_ref().is_some_and(|backpressure| backpressure.applies())
+    }
+
     pub(in crate::record) fn writer(&self) -> Arc<OwnedFd> {
         self.reader.locked().pipe.writer()
     }
@@ -435,6 +460,9 @@ impl Drop for Batch {
             // If the position cannot be stored, the only effect is that lines are repeated after a daemon
             // crash.
             let _ = self.source.reader.locked().pipe.consumed(self.position, self.next_seq);
+        }
+        if let Some(backpressure) = &self.source.backpressure {
+            backpressure.end_batch(self.bytes.len());
         }
     }
 }

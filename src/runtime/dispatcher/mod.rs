@@ -109,6 +109,7 @@ pub(super) async fn start(
         left_over_one_shots: super::apply_first::left_over(&config.os),
         saved,
         apply_finished: Arc::default(),
+        own_stop_signals: Arc::default(),
         faults: config.faults.clone(),
         groups: config.groups.clone(),
         directory: tokio::sync::watch::Sender::default(),
@@ -279,6 +280,12 @@ impl Dispatcher {
             engine,
             queues: TurnQueues::default(),
             context: Arc::new(WorkerContext {
+                supervisord: super::supervisord::Supervisord::start(
+                    os.clone(),
+                    record.clone(),
+                    handle.plans.clone(),
+                ),
+                shared_memory_limit: crate::os::SharedMemoryLimit::find(),
                 os,
                 notify,
                 credentials,

@@ -129,6 +129,7 @@ impl Dispatcher {
         let engine = &self.engine;
         let scene = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
         let mut line = FactLine::of(fact, &scene, &extras);
+        self.context.supervisord.observe(&path, fact, &extras);
         // A shutdown has no event of its own, so its reason goes on the request to stop each tree.
         if let Some(who) = extras.who.filter(|who| who.text.is_some())
             && line.is(FactKind::Asked)
@@ -211,6 +212,7 @@ impl Dispatcher {
     }
 
     pub(super) fn publish(&mut self) {
+        self.context.supervisord.follow_plans();
         let applied = self.follow_applied();
         let Dispatcher {
             engine,

@@ -18,6 +18,9 @@ pub(crate) struct Args {
     /// Permissions of the file, in octal
     #[arg(long, value_parser = |text: &str| u32::from_str_radix(text, 8))]
     mode: Option<u32>,
+    /// Leave an existing file unchanged
+    #[arg(long)]
+    preserve: bool,
     /// User that the service runs as
     #[arg(long, value_name = "USER")]
     service_user: Option<String>,
@@ -30,9 +33,9 @@ pub(crate) struct Args {
 
 /// Runs `woodward units log-file`.
 pub(crate) fn run(args: Args) -> Result<Code, Failure> {
-    let Args { user, group, mode, service_user, service_group, file } = args;
+    let Args { user, group, mode, preserve, service_user, service_group, file } = args;
     let worker = WorkerPlan {
-        log_file: LogFile { user, group, mode, ..LogFile::default() },
+        log_file: LogFile { user, group, mode, preserve, ..LogFile::default() },
         identity: Identity { user: service_user, group: service_group, ..Identity::default() },
         ..WorkerPlan::default()
     };

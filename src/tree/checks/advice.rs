@@ -25,6 +25,19 @@ use crate::util::diagnostic::source::Span;
 use crate::util::input::hang;
 use crate::util::values::durations;
 
+/// Returns whether every service at or below a child is parked by a limit of its own.
+fn parks_every_failure(child: &spec::Child) -> bool {
+    match &child.kind {
+        Kind::Worker(worker) => {
+            worker.limit.as_ref().is_some_and(|limit| limit.exhausted == spec::Exhausted::Park)
+        }
+        Kind::Supervisor(below) => match &below.children {
+            spec::Children::List(children) => children.iter().all(parks_every_failure),
+            spec::Children::Template(template) => parks_every_failure(template),
+        },
+    }
+}
+
 /// Warns about a supervisor and its children.
 pub fn supervisor(
     report: &mut Report,
@@ -48,7 +61,7 @@ pub fn supervisor(
     let restarted = made.iter().filter(|made| {
         let own_limit =
             matches!(&made.child.kind, Kind::Worker(worker) if worker.limit.is_some() || worker.oneshot);
-        made.child.restart != Restart::Temporary && !own_limit
+        made.child.restart != Restart::Temporary && !own_limit && !parks_every_failure(&made.child)
     });
     let restarted = restarted.count();
     if spec.strategy == Strategy::OneForOne && spec.intensity > 0 && restarted > spec.intensity as usize {

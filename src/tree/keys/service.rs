@@ -369,6 +369,14 @@ pub const INHERITED: &[Key] = &[
     )
     .means(Apply::Restart, Unit::InFile, Container::OnHost)
     .sample("'separate'"),
+    key(
+        "log_overflow",
+        Kind::Choice(&["drop", "wait"]),
+        "drop",
+        "If the destination of the output is too slow, drop and count lines, or make the service wait.",
+    )
+    .means(Apply::Restart, Unit::InFile, Container::OnHost)
+    .sample("'wait'"),
     key("log_rate_limit", Kind::Table(&[RATE]), "", "Output lines beyond this rate are dropped and counted.")
         .means(Apply::Restart, Unit::InFile, Container::OnHost),
     key(

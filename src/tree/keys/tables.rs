@@ -246,6 +246,9 @@ pub const OUTPUT: &[Key] = &[
         .sample("'adm'")
         .beside("file = '${dir}/log'"),
     key("mode", Kind::Octal, "0640", "The mode of the file.").sample("'0644'").beside("file = '${dir}/log'"),
+    key("preserve", Kind::Boolean, "false", "Leave the owner, group and mode of an existing file unchanged.")
+        .sample("true")
+        .beside("file = '${dir}/log'"),
     key(
         "stamp",
         Kind::Choice(&["none", "time", "stream", "both"]),

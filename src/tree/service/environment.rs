@@ -158,9 +158,15 @@ pub fn is_private(name: &str) -> bool {
             | "JOURNAL_STREAM"
             | "SYSTEMD_EXEC_PID"
             | "WOODWARD_FENCING_TOKEN"
-    ) || name.starts_with("LISTEN_")
-        || name.starts_with("MEMORY_PRESSURE_")
-        || name.starts_with("WATCHDOG_")
+            | "LISTEN_FDS"
+            | "LISTEN_FDNAMES"
+            | "LISTEN_PID"
+            | "LISTEN_PIDFDID"
+            | "MEMORY_PRESSURE_WATCH"
+            | "MEMORY_PRESSURE_WRITE"
+            | "WATCHDOG_PID"
+            | "WATCHDOG_USEC"
+    )
 }
 
 /// Returns whether a variable describes the user who started woodward. A service with a `user` gets that

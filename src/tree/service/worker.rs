@@ -64,7 +64,8 @@ pub fn worker(
         decode::entries(&mut reader.vars, own.span, merged.iter().map(|entry| &**entry), at, &context);
     // Workers share equal environments, so an environment counts only where a copy of it is kept.
     let expanded = reader.vars.expanded;
-    let mut environment = build_environment(reader, own, &settings, level, &context);
+    let program = reader.vars.programs.remove(&path);
+    let mut environment = build_environment(reader, own, &settings, level, &context, program.is_none());
     console::set_term(&settings, &mut environment);
     credentials::check(&mut reader.vars, &settings, &mut environment, &path);
     reader.vars.expanded = expanded;
@@ -85,6 +86,9 @@ pub fn worker(
         contained::read(&settings, &reader.own_environment, &mut reader.environments, &environment);
     let engines = contained.as_ref().map_or(&environment, |(_, engines)| engines);
     let mut plan = build_plan(reader, &settings, path.clone(), oneshot, engines, own.span);
+    if let Some(program) = program {
+        program.apply_to(&mut plan);
+    }
     if let Some((container, _)) = &contained {
         container.enclose(&mut plan);
         if settings.table("container").is_some_and(|table| table.boolean("keep")) {
@@ -215,9 +219,10 @@ fn build_environment(
     settings: &DecodedTable,
     level: &Level,
     context: &Context<'_>,
+    user_logs_in: bool,
 ) -> Environment {
     let passes = passes(settings);
-    let has_user = settings.get("user").is_some() && !matches!(passes, Passes::Names(_));
+    let has_user = user_logs_in && settings.get("user").is_some() && !matches!(passes, Passes::Names(_));
     let oneself = settings.text("user").is_some_and(|user| reader.own_environment.get("USER") == Some(&user));
     let selection = Selection { passes, drops_login: has_user, drops_session: has_user && !oneself };
     let mut environment = reader.environments.inherit(&reader.own_environment, selection);
@@ -313,6 +318,8 @@ fn build_plan(
             lines: table.integer("lines").unwrap_or(u32::MAX),
             per: table.duration("per").unwrap_or(Duration::from_secs(1)),
         }),
+        log_waits: settings.keyword("log_overflow") == Some("wait"),
+        supervisord: None,
         calm_ends: if lazy { statuses(settings, "success_exit_status") } else { Vec::new() },
         lazy,
         resources: Resources::of(settings),
@@ -363,6 +370,7 @@ fn identity(settings: &DecodedTable) -> Identity {
             .and_then(|text| quantities::cpus(&text).ok())
             .unwrap_or_default(),
         scheduling: scheduling::read(settings),
+        skips_login: false,
     }
 }
 
@@ -428,6 +436,7 @@ fn log_file(table: &DecodedTable) -> LogFile {
             Some(TypedValue::Mask(mode)) => Some(*mode),
             _ => None,
         },
+        preserve: table.boolean("preserve"),
         stamp: match table.keyword("stamp") {
             Some("time") => Stamp::Time,
             Some("stream") => Stamp::Stream,

@@ -49,6 +49,11 @@ pub(crate) struct Foreign {
     pub(super) format: Format,
 }
 
+fn is_supervisord_section(line: &str) -> bool {
+    let headers = ["[supervisord]", "[program:", "[include]", "[eventlistener:", "[unix_http_server]"];
+    headers.iter().any(|header| line.trim_start().starts_with(header))
+}
+
 impl Foreign {
     /// Returns the tool that a file belongs to, unless the file may be a tree.
     pub(crate) fn of(path: &Path, text: &str) -> Option<Foreign> {
@@ -57,7 +62,7 @@ impl Foreign {
             Some("toml") => return None,
             _ if path.file_stem().is_some_and(|stem| stem == "Procfile") => ("a Procfile", Format::Procfile),
             Some("yaml" | "yml") if has_line("services:") => ("a Compose file", Format::Compose),
-            _ if has_line("[supervisord]") || has_line("[program:") => {
+            _ if text.lines().any(is_supervisord_section) => {
                 ("a supervisord configuration", Format::Supervisord)
             }
             _ => return None,

@@ -55,6 +55,8 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
         // The lines of diagnostics are not those of the file.
         name += " (converted)";
     }
+    vars.programs.extend(crate::plan::supervisord::Program::all_in(&text));
+
     let dir = source::directory(path);
     let file = vars.report.sources.add(Source { name, dir, text, scope });
     Some(value::parse(&mut vars.report, file))

@@ -37,6 +37,7 @@ pub fn unit(service: &mut Unit, plan: &WorkerPlan, options: &Options) -> Option<
             ("service-group", identity.and_then(|identity| identity.group.clone())),
         ];
         words.extend(flags.into_iter().filter_map(|(flag, value)| Some(format!("--{flag}={}", value?))));
+        words.extend(access.preserve.then(|| "--preserve".to_owned()));
         words.extend(["--".to_owned(), file.display().to_string()]);
         let rule = "creates the file with the owner and mode that `woodward run` would give it";
         unit.set(Section::Service, "ExecStart", escape::command("", &words), "output.file", rule);

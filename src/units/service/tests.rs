@@ -4,6 +4,7 @@ use crate::tree::{self, keys::samples};
 use crate::units::{self, Mode, Options};
 
 /// The keys that do not affect how a unit runs. Only woodward shows a `runbook`.
+/// A unit writes to its destination itself, so it always waits for it.
 /// External children, `health.memory` and `limit.min_uptime` are refused as native units,
 /// the deviations of `max_size` and of a `busy` probe also cover their options, and the other keys are resolved when the tree is planned.
 const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
@@ -16,6 +17,7 @@ const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "ready.device",
     "health.memory",
     "limit.min_uptime",
+    "log_overflow",
     "output.keep",
     "stderr.keep",
     "busy.status",

@@ -489,8 +489,7 @@ impl Group {
     pub fn signal(&self, signal: i32) {
         for pid in self.all_processes().into_iter().filter(|&pid| signal == libc::SIGKILL || !is_warden(pid))
         {
-            // SAFETY: the call takes no pointers.
-            unsafe { libc::kill(pid, signal) };
+            woodward_keeper::kill(pid, signal, false);
         }
     }
 

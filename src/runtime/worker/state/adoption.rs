@@ -169,6 +169,7 @@ impl WorkerState {
         }
         if !matches!(step, Step::AfterStopHook(_)) {
             self.adopt_terminal();
+            self.adopt_listener();
         }
     }
 }

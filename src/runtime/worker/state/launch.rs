@@ -75,7 +75,14 @@ impl WorkerState {
         let output = match plan.console.as_ref().map(|_| self.open_terminal()) {
             None => {
                 descriptors.extend(self.error_descriptor());
-                self.log_pipe()
+                match self.open_output(&mut descriptors) {
+                    Ok(output) => output,
+                    Err(source) => {
+                        let step = "pipes for events".to_owned();
+                        self.lock().main = MainProcess::SpawnFailed(SpawnError::Step { step, source }.into());
+                        return;
+                    }
+                }
             }
             Some(Ok(terminal)) => {
                 descriptors.push((0, terminal.clone()));
@@ -130,6 +137,7 @@ impl WorkerState {
         let worker = self.clone();
         Box::new(move |event| {
             if let ProcessEvent::Started { pid } = event {
+                worker.context.supervisord.set_pid(&worker.child.path, worker.generation.0, pid);
                 if worker.pid().is_some_and(|former| former != pid) {
                     let text = format!("pid {pid} is its main process now, as reported by the service");
                     worker.report(WorkerEvent::MainProcess(text));
@@ -375,14 +383,26 @@ impl WorkerState {
             .rare
             .as_ref()
             .map_or((None, false), |rare| (rare.oom_kills, rare.has_container_oom_kill));
-        if !in_container && now.zip(before).is_none_or(|(now, before)| now <= before) {
-            return;
-        }
-        let (text, limit) = match self.plan().resources.memory_max.map(units::show_size) {
-            Some(max) => {
+        let is_own_limit = in_container || now.zip(before).is_some_and(|(now, before)| now > before);
+        let is_unexplained = exit == Exit::Signal(libc::SIGKILL) && self.lock().goal != super::Goal::Kill;
+        // A kill for the service's own limit may be counted in the shared cgroup too.
+        let shared = self.context.shared_memory_limit.as_ref().filter(|_| is_own_limit || is_unexplained);
+        let shared = shared.and_then(|limit| limit.explain_kill()).map(units::show_size);
+
+        let (text, limit) = match (self.plan().resources.memory_max.map(units::show_size), shared) {
+            (Some(max), _) if is_own_limit => {
                 (format!("exceeding its memory limit: memory_max is {max}"), format!("memory_max {max}"))
             }
-            None => ("running out of memory in its container".to_owned(), "in its container".to_owned()),
+            _ if is_own_limit => {
+                ("running out of memory in its container".to_owned(), "in its container".to_owned())
+            }
+            (_, Some(max)) => (
+                format!(
+                    "running out of memory, most likely: woodward's container or unit is limited to {max}"
+                ),
+                format!("most likely at the shared limit of {max}"),
+            ),
+            (_, None) => return,
         };
         self.report(WorkerEvent::Note("out_of_memory", format!("killed for {text}")));
         self.report(WorkerEvent::OutOfMemory(match exit {

@@ -11,6 +11,7 @@
 //! * `task` does the same for a generation that is a future instead of a process.
 //! * `external` has the generation of an external child, which runs nothing.
 //! * `terminal` manages the pseudo-terminal of a service that has a console.
+//! * `listener` connects an event listener of a `supervisord.conf`.
 //! * `timeouts` keeps waits for the keeper out of the timeouts of hooks and probes.
 
 mod adoption;
@@ -18,6 +19,7 @@ mod credentials;
 mod delayed_signal;
 mod external;
 mod launch;
+mod listener;
 mod steps;
 mod task;
 mod terminal;
@@ -68,6 +70,8 @@ pub(in crate::runtime) struct WorkerContext {
     pub(in crate::runtime) tasks: Tasks,
     /// The consoles of the services that have one.
     pub(in crate::runtime) consoles: Consoles,
+    pub(in crate::runtime) supervisord: Arc<crate::runtime::supervisord::Supervisord>,
+    pub(in crate::runtime) shared_memory_limit: Option<os::SharedMemoryLimit>,
     /// The [`Time`] at which a generation that had to wait last left the start queue.
     pub(in crate::runtime) queue_moved: AtomicU64,
 }

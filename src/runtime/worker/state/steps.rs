@@ -200,7 +200,7 @@ impl WorkerState {
     fn begin_stop(self: &Arc<WorkerState>) -> Step {
         self.cancel_readiness_probe();
         let aim = self.lock().goal;
-        if aim == Goal::Stop && self.type_stop_input() {
+        if aim == Goal::Stop && (self.type_stop_input() || self.drain_listener()) {
             return Step::Signalled;
         }
         if aim != Goal::Stop || self.plan().stop.command.is_none() {

@@ -88,6 +88,8 @@ pub struct Variables {
     pub is_embedded: bool,
     /// Whether the tree file is that of another tool, and was converted while it was read.
     pub is_converted: bool,
+    /// The programs of a converted `supervisord.conf` that have not been planned yet, by path.
+    pub programs: BTreeMap<String, crate::plan::supervisord::Program>,
     /// The `--var` flags, which such a conversion can depend on.
     pub flags: Vec<(String, String)>,
     /// The mapping of paths, if the tree will run from another directory.

@@ -205,6 +205,7 @@ impl ServiceImporter<'_> {
                     let value = flags.iter().find_map(|flag| flag.strip_prefix(prefix));
                     access.extend(value.map(|value| (key, string(value))));
                 }
+                access.extend(flags.contains(&"--preserve").then(|| ("preserve", "true".to_owned())));
                 break;
             }
         }

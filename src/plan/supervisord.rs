@@ -1,0 +1,172 @@
+//! Describes where supervisord's behaviour takes the place of woodward's own.
+//!
+//! The importer converts whatever the keys of a tree file can express. Every other difference follows from
+//! one of two types:
+//!
+//! * A [`Program`] belongs to each service of a `supervisord.conf` that runs without an import.
+//! * The [`DropIn`] belongs to a daemon that was started under the name `supervisord`.
+//!
+//! | Subject | woodward | supervisord |
+//! |---|---|---|
+//! | Environment with `user` | gets that user's login variables, and loses those of the session | is unchanged |
+//! | `user` is the current user | gets that user's groups | keeps the groups that it has |
+//! | Log files | appear with the first line, in the service's group | appear at the start, in the daemon's group |
+//! | A second stop signal | kills the services | is ignored |
+//! | SIGHUP and SIGUSR2 | apply the files; are forwarded | restart all programs; reopen the logs |
+//! | Changes of state | are events on standard error | go to the activity log and to event listeners |
+//! | Access to the socket | depends on the client's user | depends on the file's mode |
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::WorkerPlan;
+use crate::util::atomic_file;
+
+/// Starts the last line of a converted file. That line is a comment with the programs as JSON.
+pub(crate) const MARKER: &str = "# programs: ";
+
+/// The events that a listener can subscribe to. A name also selects the events whose names extend it.
+pub(crate) const EVENT_TYPES: &str = "EVENT PROCESS_STATE PROCESS_STATE_STARTING PROCESS_STATE_RUNNING \
+    PROCESS_STATE_BACKOFF PROCESS_STATE_STOPPING PROCESS_STATE_EXITED PROCESS_STATE_STOPPED PROCESS_STATE_FATAL \
+    PROCESS_STATE_UNKNOWN REMOTE_COMMUNICATION PROCESS_LOG PROCESS_LOG_STDOUT PROCESS_LOG_STDERR \
+    PROCESS_COMMUNICATION PROCESS_COMMUNICATION_STDOUT PROCESS_COMMUNICATION_STDERR SUPERVISOR_STATE_CHANGE \
+    SUPERVISOR_STATE_CHANGE_RUNNING SUPERVISOR_STATE_CHANGE_STOPPING TICK TICK_5 TICK_60 TICK_3600 \
+    PROCESS_GROUP PROCESS_GROUP_ADDED PROCESS_GROUP_REMOVED";
+
+/// The properties of a process of a `supervisord.conf` for which a tree file has no keys.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Program {
+    pub(crate) name: String,
+    pub(crate) group: String,
+    pub(crate) startsecs: u64,
+    pub(crate) exitcodes: Vec<u8>,
+    pub(crate) stdout: Copies,
+    pub(crate) stderr: Copies,
+    pub(crate) strips_ansi: bool,
+    /// The pool, if the process is an event listener.
+    pub(crate) listener: Option<Subscription>,
+}
+
+/// Where an output stream goes in addition to its log file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Copies {
+    pub to_listeners: bool,
+    pub to_syslog: bool,
+}
+
+/// The keys that an `[eventlistener:x]` has in addition to those of a program.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Subscription {
+    pub events: Vec<String>,
+    pub buffer_size: usize,
+    pub result_handler: ResultHandler,
+    /// The `identifier` of `[supervisord]`.
+    pub server: String,
+}
+
+/// What happens to a listener's results. supervisord calls a Python function, so the common ones are built in.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) enum ResultHandler {
+    /// Any result but `OK` rejects the event.
+    #[default]
+    Acknowledge,
+    /// The result is a log event, which is printed as for the package `supervisor-stdout`.
+    Stdout,
+    /// The result is a log event, which is printed as for the package `supervisor-stdlog`.
+    Stdlog,
+}
+
+impl Subscription {
+    pub(crate) fn includes(&self, event: &str) -> bool {
+        self.events.iter().any(|name| {
+            let rest = event.strip_prefix(name.as_str());
+            name == "EVENT" || rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('_'))
+        })
+    }
+}
+
+impl Program {
+    /// Returns the programs in the text of a tree by path. There are none unless it is a converted file.
+    pub(crate) fn all_in(text: &str) -> BTreeMap<String, Program> {
+        #[derive(Default, Deserialize)]
+        struct Comment {
+            programs: BTreeMap<String, Program>,
+        }
+
+        let json = text.lines().next_back().and_then(|line| line.strip_prefix(MARKER));
+        json.and_then(|json| serde_json::from_str::<Comment>(json).ok()).unwrap_or_default().programs
+    }
+
+    /// Makes a service behave as this program does under supervisord.
+    pub(crate) fn apply_to(self, plan: &mut WorkerPlan) {
+        plan.identity.skips_login = true;
+        plan.supervisord = Some(Arc::new(self));
+    }
+}
+
+impl WorkerPlan {
+    /// Returns whether the standard input and output of the service carry the event listener protocol.
+    pub(crate) fn is_event_listener(&self) -> bool {
+        self.supervisord.as_ref().is_some_and(|program| program.listener.is_some())
+    }
+}
+
+/// The options of a daemon that was started as `supervisord`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct DropIn {
+    pub log_file: Option<PathBuf>,
+    pub log_max_size: Option<u64>,
+    pub log_backups: u32,
+    /// The mode with which the log file is created.
+    pub log_mode: u32,
+    pub log_level: Level,
+    pub logs_to_stdout: bool,
+    pub socket: Option<Socket>,
+}
+
+/// The importance of a line of the activity log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, PartialOrd, Serialize, Deserialize)]
+pub(crate) enum Level {
+    Debug,
+    #[default]
+    Info,
+    Warn,
+    Error,
+    Critical,
+}
+
+/// The socket of `[unix_http_server]`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Socket {
+    pub(crate) file: PathBuf,
+    pub(crate) mode: u32,
+    pub(crate) uid: Option<u32>,
+    pub(crate) gid: Option<u32>,
+    /// Whether the file sets a password. woodward cannot check one, so the mode alone then admits no client.
+    pub(crate) has_password: bool,
+}
+
+impl DropIn {
+    const FILE: &str = "supervisord.json";
+
+    /// Stores the options in the run state, where each daemon of this run finds them.
+    pub(crate) fn save(&self, run: &Path) -> io::Result<()> {
+        atomic_file::replace_unsynced(&run.join(DropIn::FILE), serde_json::to_vec(self)?, 0o600)
+    }
+
+    /// Returns the stored options. A run that an earlier release has started has none.
+    pub(crate) fn load(run: &Path) -> Option<DropIn> {
+        serde_json::from_slice(&std::fs::read(run.join(DropIn::FILE)).ok()?).ok()
+    }
+}

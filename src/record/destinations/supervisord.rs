@@ -1,0 +1,236 @@
+//! The destinations that only a `supervisord.conf` has: the activity log, syslog and event listeners.
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+
+use super::console::StdStream;
+use super::sink_thread::{JobHandler, SinkThread};
+use super::sinks::Sinks;
+use crate::os::{clock, syslog};
+use crate::plan::supervisord::{DropIn, Level, Program};
+use crate::record::fact::FactLine;
+use crate::record::files::permissions::LogPermissions;
+use crate::record::files::rotate::RotatingFile;
+use crate::record::output::stream::{Batch, StreamName};
+use crate::record::{Record, format};
+use crate::util::report::print_stderr;
+
+/// The kinds of events whose place on the console the activity log takes.
+const REPLACED_KINDS: &str = "applied asked backoff daemon_started done ended killed limit_exceeded parked ready \
+    restart revision start_failed started started_by_apply started_by_hand stopped_by_apply stopped_by_hand \
+    stopping tree_ended";
+
+/// Output of a program with `stdout_events_enabled` or `stderr_events_enabled`.
+pub(crate) struct ProgramOutput {
+    pub path: Arc<str>,
+    pub generation: u64,
+    /// `stdout` or `stderr`.
+    pub channel: &'static str,
+    pub bytes: Vec<u8>,
+}
+
+/// Receives [`ProgramOutput`] on the logger's thread, so it must not block.
+type Observer = Box<dyn Fn(ProgramOutput) + Send + Sync>;
+
+/// The state of these destinations. Their threads exist only if they are used.
+#[derive(Default)]
+pub(in crate::record) struct Destinations {
+    drop_in: Option<DropIn>,
+    file: Option<SinkThread<Entry>>,
+    syslog: OnceLock<Option<SinkThread<Arc<Batch>>>>,
+    observer: OnceLock<Observer>,
+    queue_capacity: usize,
+}
+
+impl std::fmt::Debug for Destinations {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Destinations")
+    }
+}
+
+/// Text that is written as it is.
+#[derive(Clone, Debug)]
+pub(in crate::record) struct Entry {
+    pub text: Vec<u8>,
+    /// The output that the text repeats. It does not count as written until the text is.
+    pub repeats: Option<Arc<Batch>>,
+}
+
+impl Entry {
+    /// Queues the job that `job` makes of this entry. A full queue drops it, unless its service waits.
+    pub(super) fn send<J: Send + 'static>(self, thread: &SinkThread<J>, job: impl FnOnce(Entry) -> J) {
+        let size = self.text.len();
+        match self.repeats.clone() {
+            Some(batch) => thread.send_output(job(self), &batch),
+            None => thread.send(job(self), size),
+        };
+    }
+}
+
+struct ActivityFile {
+    file: RotatingFile,
+    is_failing: bool,
+}
+
+impl JobHandler for ActivityFile {
+    type Job = Entry;
+
+    fn handle(&mut self, entry: Entry) {
+        let result = self.file.append(&entry.text);
+        if let Err(failure) = &result
+            && !self.is_failing
+        {
+            print_stderr(format_args!(
+                "warning: cannot write {}: {}",
+                self.file.path().display(),
+                failure.error
+            ));
+        }
+        self.is_failing = result.is_err();
+    }
+}
+
+struct Syslog;
+
+impl JobHandler for Syslog {
+    type Job = Arc<Batch>;
+
+    fn handle(&mut self, batch: Arc<Batch>) {
+        let name = batch.source.program.as_ref().map_or("", |program| &program.name);
+        batch.for_each_line(|_, line| syslog::send(c"supervisord", [name.as_bytes(), b" ", line].concat()));
+    }
+}
+
+impl Destinations {
+    pub(super) fn start(drop_in: Option<DropIn>, queue_capacity: usize) -> io::Result<Destinations> {
+        let start_file = |options: &DropIn| {
+            let mut file = RotatingFile::for_service_log(options.log_file.clone()?);
+            let access = Arc::new(LogPermissions::for_new_files(options.log_mode));
+            file.configure(options.log_max_size, options.log_backups, access);
+            file.waits = true;
+            Some(SinkThread::start(
+                "activity",
+                queue_capacity,
+                ActivityFile { file, is_failing: false },
+                || (),
+            ))
+        };
+
+        let file = drop_in.as_ref().and_then(start_file).transpose()?;
+        Ok(Destinations { drop_in, file, queue_capacity, ..Destinations::default() })
+    }
+
+    /// Returns the events that the console shows.
+    pub(super) fn shown(&self, facts: Arc<Vec<FactLine>>) -> Arc<Vec<FactLine>> {
+        if self.drop_in.is_none() {
+            return facts;
+        }
+
+        let is_shown = |fact: &&FactLine| !REPLACED_KINDS.split(' ').any(|kind| kind == fact.kind);
+        Arc::new(facts.iter().filter(is_shown).cloned().collect())
+    }
+
+    /// Resolves when the activity log's file has all lines so far.
+    pub(super) async fn flushed(&self) {
+        if let Some(file) = &self.file {
+            let _ = file.flushed().await;
+        }
+    }
+}
+
+impl Sinks {
+    fn log_activity(&self, level: Level, message: &str, repeats: Option<&Arc<Batch>>) {
+        let Destinations { drop_in, file, .. } = &self.supervisord;
+        let Some(options) = drop_in.as_ref().filter(|options| level >= options.log_level) else { return };
+
+        let label = match level {
+            Level::Debug => "DEBG",
+            Level::Info => "INFO",
+            Level::Warn => "WARN",
+            Level::Error => "ERRO",
+            Level::Critical => "CRIT",
+        };
+        let at = clock::wall();
+        let zone = clock::zone(at);
+        let head = format!(
+            "{} {},{:03} {label} {message}",
+            format::day(at, zone),
+            format::clock(at, zone),
+            at % 1000
+        );
+        let output = repeats.map_or(&[][..], |batch| &batch.bytes);
+        let entry = Entry { text: [head.as_bytes(), output, b"\n"].concat(), repeats: repeats.cloned() };
+
+        if let Some(file) = file {
+            entry.clone().send(file, |entry| entry);
+        }
+        if options.logs_to_stdout {
+            self.print(StdStream::Output, entry);
+        }
+    }
+
+    /// Passes a program's output to the destinations that it has besides its log file.
+    pub(super) fn send_copies(&self, program: &Program, batch: &Arc<Batch>) {
+        let own = &self.supervisord;
+        let stream = batch.source.name.unwrap_or(StreamName::Stdout);
+        let copies = if stream == StreamName::Stdout { program.stdout } else { program.stderr };
+        let channel = stream.as_str();
+
+        self.log_activity(Level::Debug, &format!("'{}' {channel} output:\n", program.name), Some(batch));
+
+        let start_syslog = || SinkThread::start("syslog", own.queue_capacity, Syslog, || ()).ok();
+        if copies.to_syslog {
+            let thread = own.syslog.get_or_init(start_syslog).as_ref();
+            if !thread.is_some_and(|thread| thread.send_output(batch.clone(), batch)) {
+                batch.source.count_dropped(batch.lines);
+            }
+        }
+
+        if let Some(observer) = own.observer.get().filter(|_| copies.to_listeners) {
+            let path = batch.source.path.clone();
+            observer(ProgramOutput {
+                path,
+                generation: batch.origin.generation,
+                channel,
+                bytes: batch.bytes.clone(),
+            });
+        }
+    }
+}
+
+impl Record {
+    /// Writes a line to supervisord's activity log. Without that log, only an error is printed.
+    pub(crate) fn log_activity(&self, level: Level, message: &str) {
+        if self.0.sinks.supervisord.drop_in.is_none() && level >= Level::Error {
+            tracing::warn!("{message}");
+        }
+        self.0.sinks.log_activity(level, message, None);
+    }
+
+    /// Writes text to woodward's standard output or error without waiting.
+    pub(crate) fn print(&self, text: Vec<u8>, is_error: bool) {
+        let out = if is_error { StdStream::Error } else { StdStream::Output };
+        self.0.sinks.print(out, Entry { text, repeats: None });
+    }
+
+    /// Sets the receiver of the output that is meant for event listeners.
+    pub(crate) fn observe_program_output(&self, observer: impl Fn(ProgramOutput) + Send + Sync + 'static) {
+        self.0.sinks.supervisord.observer.get_or_init(|| Box::new(observer));
+    }
+}
+
+/// Removes the control sequences that begin with `ESC [`, for `strip_ansi`. Newlines always stay.
+pub(in crate::record) fn strip_ansi(mut bytes: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::with_capacity(bytes.len());
+    while let Some(start) = memchr::memmem::find(bytes, b"\x1b[") {
+        plain.extend_from_slice(&bytes[..start]);
+
+        let rest = &bytes[start + 2..];
+        let parameters = rest.iter().take_while(|byte| matches!(byte, b' '..=b'?')).count();
+        let has_final_byte = matches!(rest.get(parameters), Some(b'@'..=b'~'));
+        bytes = &rest[parameters + usize::from(has_final_byte)..];
+    }
+
+    plain.extend_from_slice(bytes);
+    plain
+}
