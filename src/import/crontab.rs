@@ -6,12 +6,13 @@
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
+mod names;
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::size::Totals;
-use super::{Asked, Imported, Remark, UniqueIds};
+use super::{Asked, Imported, Remark};
 use crate::plan::schedule::{Calendar, Expression, Zone};
 use crate::tree::write::{Node, id, list, string, table};
 
@@ -70,7 +71,7 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
     root.set("defaults.pass_environment", own_variables);
     root.set("defaults.stop", "{ kill = \"group\" }");
     let mut variables = BTreeMap::from([("PATH", "/usr/bin:/bin"), ("SHELL", "/bin/sh")]);
-    let mut ids = UniqueIds::default();
+    let mut commands = Vec::new();
     // The assignments that no job has used yet, by name.
     let mut unused = BTreeMap::new();
     let note_unused = |out: &mut Imported, name: &str, place: &String| {
@@ -91,7 +92,7 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
                     note_unused(&mut out, name, earlier);
                 }
             }
-            Line::Job(entry) => match convert(asked, entry, &owner, &variables, &mut ids, &mut out) {
+            Line::Job(entry) => match convert(asked, entry, &owner, &variables, &mut commands, &mut out) {
                 Ok(node) => {
                     unused.clear();
                     totals.add_service(&node).map_err(too_much)?;
@@ -108,6 +109,7 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
     if !wrong.is_empty() {
         return Err(wrong);
     }
+    root.children.iter_mut().zip(names::of_jobs(&commands)).for_each(|(job, name)| job.id = name);
     for why in [
         "cron starts a job even while its previous run is going; the tree skips that run (see `overlap`)",
         "cron lets the background processes of a job run on; the tree kills them when the job exits, so scripts must wait for them",
@@ -201,7 +203,7 @@ fn convert(
     entry: &Entry<'_>,
     owner: &Owner,
     variables: &BTreeMap<&str, &str>,
-    ids: &mut UniqueIds,
+    commands: &mut Vec<String>,
     out: &mut Imported,
 ) -> Result<Node, String> {
     let (user, rest) = match owner {
@@ -222,7 +224,8 @@ fn convert(
         let what = super::abbreviate(&command);
         out.notes.push(Remark { place: entry.place.clone(), what, why: why.to_owned() });
     };
-    let mut node = Node { id: ids.allocate(program_name(&command)), ..Node::default() };
+    commands.push(command.clone());
+    let mut node = Node::default();
     node.set("kind", string("oneshot"));
     if entry.times == "@reboot" {
         node.set("restart", string("temporary"));
@@ -387,15 +390,4 @@ fn split_input(text: &str) -> (String, Option<String>) {
     let command = parts.remove(0).trim_end().to_owned();
     let input = Some(parts.join("\n")).filter(|input| !input.is_empty());
     (command, input.map(|input| if input.ends_with('\n') { input } else { input + "\n" }))
-}
-
-/// Names a job after its program. Leading steps such as `cd /` and `test -x ...` are passed over.
-fn program_name(command: &str) -> &str {
-    let programs = command.split(['&', '|', ';', '(', '{']).filter_map(|step| {
-        let word = step.split_whitespace().find(|word| !word.contains('='))?;
-        word.rsplit('/').next()
-    });
-    let mut names =
-        programs.filter(|name| name.starts_with(|c: char| c.is_ascii_alphabetic()) && name.len() <= 64);
-    names.find(|name| !["cd", "test", "command"].contains(name)).unwrap_or("job")
 }
