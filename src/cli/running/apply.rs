@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hyper::Method;
 
-pub(in crate::cli) use super::follow::{Output, send_and_follow};
+pub(in crate::cli) use super::follow::{Output, pending_changes, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;

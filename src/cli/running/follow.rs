@@ -1,6 +1,6 @@
 //! Sends a change to a daemon, and prints its forecast, its progress and its outcome.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use http::Method;
@@ -299,7 +299,8 @@ fn final_summary(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Opt
     let Ok(rows) = client.get::<Vec<Row>>(endpoint, &format!("/v1/status/{}", encode(tree))) else {
         return String::new();
     };
-    let pending = forecast.into_iter().flat_map(|forecast| &forecast.paths).filter_map(pending_change);
+    let pending =
+        forecast.into_iter().flat_map(|it| pending_changes(client, endpoint, it)).map(|line| line + "\n");
     let down: Vec<&Row> =
         rows.iter().filter(|row| row.kind != Kind::Supervisor && !row.is_as_planned()).collect();
     let named: Vec<String> = down.iter().take(MAX_NAMED).map(|row| describe(row)).collect();
@@ -311,12 +312,31 @@ fn final_summary(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Opt
     pending.chain([summary]).collect()
 }
 
+/// Returns a line for each service that needs a restart for its changes to take effect.
+pub(in crate::cli) fn pending_changes(
+    client: &Client,
+    endpoint: &Endpoint,
+    forecast: &Forecast,
+) -> Vec<String> {
+    let pending: Vec<_> =
+        forecast.paths.iter().filter_map(|it| Some((&it.path, pending_change(it)?))).collect();
+    if pending.is_empty() {
+        return Vec::new();
+    }
+
+    // The next run of a job uses the change by itself, and a restart would kill the present run.
+    let rows = client.status(endpoint, &forecast.tree).unwrap_or_default().rows;
+    let jobs: BTreeSet<&String> =
+        rows.iter().filter(|row| row.schedule().is_some()).map(|row| &row.path).collect();
+    pending.into_iter().filter(|(path, _)| !jobs.contains(path)).map(|(_, line)| line).collect()
+}
+
 /// Returns a line that names the changed keys that take effect only after a restart, if there are any.
 fn pending_change(path: &PathForecast) -> Option<String> {
     let pending = path.changed.iter().filter(|changed| changed.change.effect != Effect::Now);
     let keys: Vec<&str> = pending.map(|changed| changed.change.key.as_str()).collect();
     (path.what == What::Stay && path.generation != 0 && !keys.is_empty())
-        .then(|| format!("not in effect until woodward restart {}: {}\n", path.path, keys.join(", ")))
+        .then(|| format!("not in effect until woodward restart {}: {}", path.path, keys.join(", ")))
 }
 
 /// Formats a forecast as four groups: stay, restart, start and stop. Each group shows its number of services,

@@ -170,6 +170,13 @@ impl<'m> Change<'m> {
         Ok(())
     }
 
+    /// Returns whether a running service has changed `keys` that systemd uses only when it starts the service.
+    fn awaits_restart(&self, fate: &Fate, keys: &[String]) -> bool {
+        fate.what == What::Reread
+            && !self.idle.contains(&fate.unit)
+            && keys.iter().any(|key| matches!(key.as_str(), "ExecStartPre" | "ExecStartPost"))
+    }
+
     fn row(&self, fate: &Fate) -> ChangeRow {
         let what = match fate.what {
             What::Stop => "stops",
@@ -180,6 +187,9 @@ impl<'m> Change<'m> {
         let because = match &fate.because {
             Because::Keys(keys) if keys.is_empty() => {
                 "a restart from an earlier apply is still pending".to_owned()
+            }
+            Because::Keys(keys) if self.awaits_restart(fate, keys) => {
+                format!("{}: not in effect until systemctl restart {}", keys.join(", "), fate.unit)
             }
             Because::Keys(keys) => {
                 format!("{} differ{}", keys.join(", "), if keys.len() == 1 { "s" } else { "" })

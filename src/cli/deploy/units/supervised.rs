@@ -5,6 +5,7 @@ use std::path::Path;
 
 use hyper::Method;
 
+use crate::cli::running::apply::pending_changes;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
 use crate::control::target::{self, invalid_response};
@@ -78,7 +79,10 @@ impl Supervised {
             forecast.paths.iter().any(|path| path.what != What::Stay || !path.changed.is_empty())
         };
         Ok(self.request(true)?.into_iter().find_map(|step| match step {
-            Step::Forecast(forecast) if changes(&forecast) => Some(forecast.count()),
+            Step::Forecast(forecast) if changes(&forecast) => {
+                let pending = pending_changes(&self.client, &self.endpoint, &forecast);
+                Some([vec![forecast.count()], pending].concat().join("; "))
+            }
             _ => None,
         }))
     }
