@@ -70,7 +70,8 @@ start, stop, restart, reload:
                 -m TEXT (the reason), --no-wait, --timeout TIME,
                 --arg NAME=VALUE (start), --only (restart),
                 --dry-run, --now (stop, restart), --save (stop)
-rollback:       -m TEXT, --dry-run, --now, --no-wait, --timeout TIME
+rollback:       -m TEXT, --dry-run, --now, --no-wait, --timeout TIME,
+                --environment stored|current
 attach, exec:   --timeout TIME
 All commands that talk to the daemon take --socket PATH. All but attach and
 exec take --json.
@@ -274,7 +275,7 @@ fn parse_events(args: Arguments) -> Result<inspect::events::Args, Failure> {
 }
 
 fn parse_revisions(args: Arguments) -> Result<inspect::revisions::Args, Failure> {
-    let line = parse_client(args, &[], &[])?;
+    let line = parse_client(args, &["state"], &[])?;
     let usage = || {
         Failure::usage("cannot read the command line: expected a tree and a number")
             .hint("woodward revisions [TREE [NUMBER]]")
@@ -284,12 +285,19 @@ fn parse_revisions(args: Arguments) -> Result<inspect::revisions::Args, Failure>
         (operands.next(), operands.next().map(|text| text.parse().map_err(|_| usage())).transpose()?);
     match operands.next() {
         Some(_) => Err(usage()),
-        None => Ok(inspect::revisions::Args { tree, number, json: line.has("json"), target: target(&line) }),
+        None => Ok(inspect::revisions::Args {
+            tree,
+            number,
+            state: line.path("state"),
+            json: line.has("json"),
+            target: target(&line),
+        }),
     }
 }
 
 fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
-    let line = parse_client(args, &["to", "message", "timeout"], &["dry-run", "no-wait", "now"])?;
+    let line =
+        parse_client(args, &["to", "environment", "message", "timeout"], &["dry-run", "no-wait", "now"])?;
     let mut operands = line.paths();
     if operands.len() > 1 {
         return Err(Failure::usage("cannot read the command line: expected one TREE")
@@ -298,6 +306,7 @@ fn parse_rollback(args: Arguments) -> Result<running::rollback::Args, Failure> {
     Ok(running::rollback::Args {
         tree: operands.pop(),
         to: line.text("to"),
+        environment: line.text("environment"),
         rollout: None,
         dry_run: line.has("dry-run"),
         now: line.has("now"),

@@ -48,6 +48,7 @@ pub(super) async fn apply<H: DaemonApi>(
         (false, None) if save && !vars.is_empty() && unset.is_empty() => {
             daemon.handle()?.check_saving_variables(file.as_deref()).await.map_err(problem)?;
             terms.save.clone_from(&vars);
+            terms.saving = vars.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
             Operation::Wanted(Wanted::File(file, vars))
         }
         (false, None) if !unset.is_empty() && vars.is_empty() && !save && !rollback => {

@@ -310,6 +310,8 @@ impl LastKnown {
         // The process of an `apply_first` one-shot has a path of its own, which is not a service of the tree.
         last.rows.retain(|row| row.pid.is_some() || !row.path.ends_with("#apply"));
         if let Some(cause) = last.cause_of_failure() {
+            // A tree that could not be read has no children by which to recognize its root.
+            last.rows[0].row.kind = Kind::Supervisor;
             last.rows[0].set_cause(Some(cause));
         }
         Some(last)

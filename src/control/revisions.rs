@@ -87,7 +87,7 @@ pub(super) async fn list<H: DaemonApi>(
     Ok(json(StatusCode::OK, &all))
 }
 
-/// `POST /v1/rollback?tree=&to=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
+/// `POST /v1/rollback?tree=&to=&environment=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
 pub(super) async fn roll_back<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,
@@ -96,8 +96,13 @@ pub(super) async fn roll_back<H: DaemonApi>(
     let (name, to) =
         (params.take("tree"), params.parsed("to", "the number of a revision", |text| text.parse().ok())?);
     let rollout = take_rollout(&mut params)?;
+    let keeps_environment = params.parsed("environment", "current or stored", |text| match text {
+        "current" => Some(true),
+        "stored" => Some(false),
+        _ => None,
+    })?;
     let (terms, wait) = parse_terms(&peer, params)?;
-    let terms = Terms { rollout, ..terms };
+    let terms = Terms { rollout, keeps_environment: keeps_environment.unwrap_or(false), ..terms };
     let tree = resolve_tree(&server.daemon, name.as_deref())?;
     let following = server.daemon.handle()?.submit(Operation::Rollback { tree, to }, terms.clone());
     respond(server.daemon, following, terms, wait).await
@@ -140,6 +145,7 @@ pub(super) async fn respond<H: DaemonApi>(
         trees: Vec::new(),
         facts: None,
         output: HashMap::new(),
+        announced: None,
         one_shot: None,
         deferred: None,
         rolls_back: terms.rollback,
@@ -158,6 +164,8 @@ struct Relay<H> {
     facts: Option<broadcast::Receiver<Arc<FactLine>>>,
     /// For each tree, the last lines of the service that has failed.
     output: HashMap<String, Vec<Line>>,
+    /// The tree of the latest notice, which may come before any tree is switched.
+    announced: Option<String>,
     /// The path and generation of the latest one-shot that has run first.
     one_shot: Option<(String, u64)>,
     /// The tree in which the change has waited for a busy service.
@@ -172,6 +180,9 @@ impl<H: DaemonApi> Relay<H> {
         let result = loop {
             match update {
                 Update::Event(event) => {
+                    if event.flag(NOTICE) {
+                        self.announced = Some(event.path.clone());
+                    }
                     if event.flag(apply_first::KEY) {
                         self.one_shot = Some((event.path.clone(), event.generation));
                     }
@@ -239,7 +250,13 @@ impl<H: DaemonApi> Relay<H> {
 
     /// Returns the outcome of a change that was refused after its response had begun.
     async fn explain(&mut self, refusal: Refusal) -> Outcome {
-        let mut tree = self.trees.first().or(self.deferred.as_ref()).cloned().unwrap_or_default();
+        let mut tree = self
+            .trees
+            .first()
+            .or(self.deferred.as_ref())
+            .or(self.announced.as_ref())
+            .cloned()
+            .unwrap_or_default();
         if let Some((path, generation)) = self.one_shot.take() {
             path.split('/').next().unwrap_or_default().clone_into(&mut tree);
             self.output.insert(tree.clone(), self.daemon.last_lines(&path, generation, LAST_LINES).await);

@@ -214,7 +214,15 @@ async fn supervise(
     let (upgrades, upgrade_requests) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
     trees_running.set(true);
+    let has_no_tree = plans.is_empty();
     let (handle, ended) = runtime::start_with_saved(kernel_config, plans, saved).await;
+    if !is_successor {
+        handle.report_invalid_trees().await;
+    }
+    if has_no_tree {
+        // This daemon runs only to record the errors and to send the alerts.
+        handle.shut_down(runtime::Who::default());
+    }
     #[cfg(feature = "full")]
     let alerts = channels.watch(&settings, &handle, &args.run);
     let mut joined = member.map(|member| member.join(handle.clone(), handle.record().clone()));
@@ -264,10 +272,13 @@ async fn supervise(
     if let (Some(directory), DaemonExit::Code(_)) = (directory, &end) {
         directory.finish().await;
     }
+    if let DaemonExit::Code(_) = end {
+        runtime::applied::erase_secrets(&args.run);
+    }
     let code = finish(end, &handle, os).await;
     #[cfg(feature = "full")]
     own_unit.stop().await;
-    Ok(code)
+    Ok(if has_no_tree { Code::Config.number() } else { code })
 }
 
 fn cannot(what: &str, error: std::io::Error) -> Failure {

@@ -8,12 +8,13 @@ use nix::unistd::Gid;
 
 use super::Args;
 use super::trees::{self, cannot_run_with_settings};
-use crate::plan::{Plan, accounts};
+use crate::plan::{Plan, accounts, external};
 use crate::runtime::applied::{Applied, Source, StartCommand};
+use crate::runtime::boot::NextStart;
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::saved::Saved;
 use crate::settings::{self, Loaded, Refused, Setting, Settings};
-use crate::tree::Options;
+use crate::tree::{Options, head};
 use crate::util::atomic_file;
 use crate::util::diagnostic::Diagnostic;
 use crate::util::report::{Code, Failure, print_stderr};
@@ -94,9 +95,19 @@ pub(super) fn load_initial_trees(
         None => trees::options(&args.trees),
     };
     let saved = Saved::open(args.history.as_deref(), &args.run);
-    let vars: Vec<_> = args.trees.files.iter().map(|file| variables_of(file, args, &saved)).collect();
-    let files = args.trees.files.iter().zip(&vars).map(|(file, vars)| (file.as_path(), vars.as_slice()));
-    let (plans, warnings) = match trees::read(files, &options) {
+
+    let mut invalid = Vec::new();
+    if let Some(settings) = settings.filter(|_| is_boot(args, &command) && !running) {
+        let options = Options { vars: args.trees.vars.clone(), ..trees::options(&args.trees) };
+        invalid = NextStart::of(command.files.clone(), options, &saved)
+            .rejected_trees(|plan| check_on_this_host(plan, settings, &saved));
+    }
+    let is_valid = |file: &&PathBuf| invalid.iter().all(|tree| tree.installed != trees::absolute(file));
+    let files: Vec<_> = args.trees.files.iter().filter(is_valid).map(|it| head::follow_pointer(it)).collect();
+
+    let vars: Vec<_> = files.iter().map(|file| variables_of(file, args, &saved)).collect();
+    let with_vars = files.iter().zip(&vars).map(|(file, vars)| (file.as_path(), vars.as_slice()));
+    let (plans, warnings) = match trees::read(with_vars, &options) {
         Ok(read) => read,
         Err(mut failure) => {
             let options = Options { vars: args.trees.vars.clone(), ..options };
@@ -114,8 +125,9 @@ pub(super) fn load_initial_trees(
         file: trees::absolute(file),
         vars,
     };
-    let sources = args.trees.files.iter().zip(&plans).zip(vars).map(of).collect();
-    let applied = Applied::new(Some(args.run.clone()), &options, sources).started_by(command);
+    let sources = files.iter().zip(&plans).zip(vars).map(of).collect();
+    let mut applied = Applied::new(Some(args.run.clone()), &options, sources).started_by(command);
+    applied.invalid = invalid;
     let applied = match &earlier {
         Some(earlier) => applied.after(earlier, &plans),
         None => applied,
@@ -130,6 +142,26 @@ pub(super) fn load_initial_trees(
         print_stderr(message);
     }
     Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
+}
+
+/// Returns whether this run starts the trees of a host. No operator is there to fix an invalid file and try
+/// again, so the other trees must start. A container should rather fail as a whole.
+fn is_boot(args: &Args, command: &StartCommand) -> bool {
+    (command.directory.is_some() || args.notified) && !args.trees.init && args.trees.at.is_none()
+}
+
+/// Fails if a valid tree cannot start with the settings and the saved decisions of this host.
+fn check_on_this_host(plan: &Plan, settings: &Settings, saved: &Saved) -> Result<(), Failure> {
+    let needs_etcd =
+        plan.failover.is_some() || plan.workers.iter().any(|it| external::provider(it).is_some());
+    if needs_etcd && settings.etcd.0.is_empty() {
+        let why = "it has [failover] or `ready.service`, but the `etcd` setting is empty";
+        return Err(Failure::new(Code::Config, why)
+            .hint("set `etcd` in woodward.toml, which needs a restart of woodward"));
+    }
+
+    saved.check_readable(&plan.tree.id)?;
+    trees::check_strict_groups(std::slice::from_ref(plan), settings)
 }
 
 /// Returns what `woodward run` was told to start.
@@ -151,8 +183,7 @@ fn variables_of(file: &Path, args: &Args, saved: &Saved) -> Vec<(String, String)
     }
     // These options are separate, so that this reading does not become part of the applied files.
     let options = Options { vars: given.clone(), ..trees::options(&args.trees) };
-    let id = crate::tree::load(file, &options).ok().map(|(plan, _)| plan.tree.id.to_string());
-    id.map_or_else(|| given.clone(), |id| saved.with_variables(&id, given))
+    head::tree_id(file, &options).map_or_else(|| given.clone(), |id| saved.with_variables(&id, given))
 }
 
 /// Falls back to the last applied configuration if the tree files have become invalid, because running

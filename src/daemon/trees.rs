@@ -6,11 +6,10 @@ use crate::plan::external::External;
 use crate::plan::failover::{self, Site};
 use crate::plan::{Plan, sockets, together};
 use crate::settings::{Refused, Settings};
+pub(crate) use crate::tree::head::{is_id, literal_tree_id};
 use crate::tree::{self, Options};
-use crate::util::diagnostic::source::is_toml;
 use crate::util::diagnostic::{Diagnostic, Severity};
 use crate::util::report::{Code, Failure, print_stderr};
-use crate::util::values::encoding;
 
 /// The options that select the trees to run.
 #[cfg_attr(feature = "full", derive(clap::Args))]
@@ -173,33 +172,14 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
     ))
 }
 
-/// Returns the ID in a tree file, if it is a literal without variables. Errors in the rest of the file are
-/// ignored, so that a tree started from an earlier version of it can still be found.
-pub(crate) fn literal_tree_id(file: &Path) -> Option<String> {
-    let text = encoding::decode(&crate::util::input::read(file).ok()?).ok()?;
-    // The keys of the root come before the first header, so the children of a large tree need not be parsed.
-    let head = text.split_once("\n[").and_then(|(head, _)| toml::de::DeTable::parse(head).ok());
-    let head = head.filter(|head| head.get_ref().contains_key("id"));
-    let table = head.unwrap_or_else(|| toml::de::DeTable::parse_recoverable(&text).0);
-    let (_, id) = table.get_ref().iter().find(|(key, _)| key.get_ref() == "id")?;
-    id.get_ref().as_str().filter(|id| is_id(id)).map(str::to_owned)
-}
-
-pub(crate) fn is_id(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
-    !text.is_empty() && text.chars().all(plain) && !text.starts_with('.')
-}
-
 /// Returns the tree files in the directory `trees`, sorted by name. Fails if there are none.
 pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let mut files = match crate::util::input::list(trees) {
+    let files = match crate::runtime::boot::tree_files_in(trees) {
         Err(error) if error.kind() == std::io::ErrorKind::TimedOut => {
             return Err(Failure::new(Code::Config, format!("cannot read {}: {error}", trees.display())));
         }
         files => files.unwrap_or_default(),
     };
-    files.retain(|file| is_toml(file));
-    files.sort();
     match files.is_empty() {
         false => Ok(files),
         true => {
@@ -212,19 +192,6 @@ pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_literal_id_is_that_of_the_root() {
-        let file = tempfile::NamedTempFile::new().expect("a file");
-        for (text, id) in [
-            ("id = 't'\n[[child]]\nid = 'a'\nbroken", Some("t")),
-            ("before_apply = [\n['true']]\nid = 't'\n[[child]]\nid = 'a'", Some("t")),
-            ("intensity = 1\n[[child]]\nid = 'a'", None),
-        ] {
-            std::fs::write(&file, text).expect("written");
-            assert_eq!(literal_tree_id(file.path()).as_deref(), id, "{text}");
-        }
-    }
 
     #[test]
     fn editor_lock_files_are_not_tree_files() {

@@ -19,13 +19,16 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::changes::store::Snapshot;
+use super::boot::InvalidTree;
+use super::changes::machine::Undo;
+use super::changes::store::{self, Snapshot};
 use super::set;
 use crate::import::supervisord::direct::Programs;
 use crate::os::clock;
 use crate::plan::{Plan, WorkerPlan, diff};
 use crate::tree::files::{Files, Seen};
 use crate::tree::{self, Options};
+use crate::util::report::print_stderr;
 use crate::util::values::encoding::{from_path, to_path};
 use crate::util::{atomic_file, input};
 
@@ -52,23 +55,12 @@ pub(crate) struct StartCommand {
     pub vars: Vec<(String, String)>,
 }
 
-impl StartCommand {
-    /// Returns whether this command would read `file` if it ran again.
-    pub(super) fn reads(&self, file: &Path) -> bool {
-        self.files.iter().any(|given| given == file)
-            || self.directory.is_some() && self.directory.as_deref() == file.parent()
-    }
-}
-
-/// The configuration that an undo restores.
+/// The configuration before the last apply, as releases up to 0.3 have stored it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct UndoState {
     sources: Vec<Source>,
     seen: Seen,
     set: BTreeMap<PathBuf, String>,
-    /// The IDs of the trees that have changed since.
-    #[serde(default)]
-    changed: Vec<String>,
 }
 
 /// The applied configuration of all running trees.
@@ -99,9 +91,12 @@ pub struct Applied {
     /// For each override layer, the text of the file on disk that it replaces.
     #[serde(default)]
     beneath: BTreeMap<PathBuf, String>,
-    /// The configuration before the last apply.
-    #[serde(default)]
+    /// It is left by an earlier release, and becomes part of the revisions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     before: Option<Box<UndoState>>,
+    /// The trees that this run was meant to start and could not.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) invalid: Vec<InvalidTree>,
     /// The path and number of each generation that still runs an earlier plan.
     outdated: BTreeSet<(String, u64)>,
     /// The command that each outdated generation was started with. Its secrets are masked.
@@ -135,6 +130,7 @@ impl Applied {
             set: BTreeMap::new(),
             beneath: BTreeMap::new(),
             before: None,
+            invalid: Vec::new(),
             outdated: BTreeSet::new(),
             reruns: BTreeMap::new(),
             commands: BTreeMap::new(),
@@ -255,11 +251,33 @@ impl Applied {
         self.sources.iter().filter_map(|source| self.snapshot(&source.id)).collect()
     }
 
-    /// Returns the files and variables that a tree had before the last apply, if that apply has changed it.
-    pub(super) fn snapshot_for_undo(&self, tree: &str) -> Option<Snapshot> {
-        let (sources, options) = self.undo_state().filter(|_| self.can_undo(tree))?;
-        let source = sources.iter().find(|source| source.id == tree)?;
-        Some(Snapshot::new(source.clone(), files_of(source, options)))
+    /// Returns each tree that the last apply of an earlier release has changed, with its files before that
+    /// apply. A tree that it has added has none.
+    pub(super) fn legacy_undo(&self) -> BTreeMap<String, Option<Snapshot>> {
+        let Some(before) = &self.before else { return BTreeMap::new() };
+        let mut trees: BTreeMap<_, _> = self.sources.iter().map(|source| (source.id.clone(), None)).collect();
+
+        for source in &before.sources {
+            let files = Files::as_seen(before.seen.clone()).with(layers(&before.set));
+            let earlier =
+                Snapshot::new(source.clone(), files_of(source, Options { files, ..self.options() }));
+            if self.snapshot(&source.id).is_some_and(|now| now.identity() == earlier.identity()) {
+                trees.remove(&source.id);
+            } else {
+                trees.insert(source.id.clone(), Some(earlier));
+            }
+        }
+        trees
+    }
+
+    /// Returns the limits before the last change of an earlier release, if that was a `woodward set`.
+    pub(super) fn legacy_undo_of_limits(&self) -> Option<Undo> {
+        let earlier = Applied { seen: self.before.as_ref()?.seen.clone(), ..Applied::default() };
+        self.sources.iter().find_map(|source| {
+            let layer = earlier.override_layer(&source.file);
+            (layer != self.override_layer(&source.file))
+                .then(|| Undo::Limits { tree: source.id.clone(), layer })
+        })
     }
 
     /// Returns the options for reading a snapshot, with `overrides` in place of its own runtime overrides.
@@ -322,44 +340,6 @@ impl Applied {
         }
     }
 
-    /// Returns the sources and read options from before the last apply, or `None` if there is nothing to
-    /// undo.
-    pub(super) fn undo_state(&self) -> Option<(&[Source], Options)> {
-        let before = self.before.as_ref()?;
-        let files = Files::as_seen(before.seen.clone()).with(layers(&before.set));
-        Some((&before.sources, Options { files, ..self.options() }))
-    }
-
-    /// Returns the override layer that a tree file had before the last apply.
-    pub(super) fn overrides_before_apply(&self, file: &Path) -> Option<&str> {
-        self.before.as_ref()?.set.get(file).map(String::as_str)
-    }
-
-    /// Makes the current state the one that an undo restores, because `tree` is about to change.
-    pub(super) fn save_for_undo(&mut self, tree: &str) {
-        let (sources, seen, set) = (self.sources.clone(), self.seen.clone(), self.set.clone());
-        self.before = Some(Box::new(UndoState { sources, seen, set, changed: vec![tree.to_owned()] }));
-    }
-
-    /// Records that the same apply changes one more tree.
-    pub(super) fn also_changes(&mut self, tree: &str) {
-        if let Some(before) =
-            self.before.as_mut().filter(|before| !before.changed.iter().any(|id| id == tree))
-        {
-            before.changed.push(tree.to_owned());
-        }
-    }
-
-    /// Records that the remembered state was given up by an undo. Only another undo returns to it, never a rollback.
-    pub(super) fn mark_undone(&mut self) {
-        self.before.iter_mut().for_each(|before| before.changed.clear());
-    }
-
-    /// Returns whether an undo would revert an apply to this tree.
-    pub(super) fn can_undo(&self, tree: &str) -> bool {
-        self.before.as_ref().is_some_and(|before| before.changed.iter().any(|id| id == tree))
-    }
-
     /// Removes a tree from the configuration.
     pub(super) fn remove(&mut self, tree: &str) {
         if let Some(at) = self.sources.iter().position(|source| source.id == tree) {
@@ -367,11 +347,12 @@ impl Applied {
             self.set.remove(&file);
             self.beneath.remove(&file);
         }
+        self.before = None;
         self.needed.remove(tree);
         self.drop_unneeded_files();
     }
 
-    /// Drops the copies of files that no tree reads any more, such as those of earlier releases. An undo has its own copies.
+    /// Drops the copies of files that no tree reads any more, such as those of earlier releases.
     fn drop_unneeded_files(&mut self) {
         for source in &self.sources {
             self.needed.entry(source.id.clone()).or_insert_with(|| self.seen.paths());
@@ -396,6 +377,9 @@ impl Applied {
 
     /// Stores a new tree, or a new plan of a known one, as it was read with `options`.
     pub(super) fn store_tree(&mut self, source: Source, options: &Options) {
+        self.before = None;
+        self.invalid.retain(|invalid| invalid.id != source.id && invalid.file != source.file);
+
         let read = options.files.used();
         self.needed.insert(source.id.clone(), read.paths());
         match self.sources.iter_mut().find(|old| old.id == source.id) {
@@ -442,6 +426,22 @@ impl Applied {
         let Some(run) = &self.run else { return Ok(()) };
         // Only the owner may read the file, because it contains the values of environment files.
         atomic_file::replace_unsynced(&run.join(FILE), serde_json::to_vec(self)?, atomic_file::PRIVATE)
+    }
+}
+
+/// Removes the values of environment files and variables from the run state of trees that have stopped. Without
+/// root, the run state may be on a disk.
+pub(crate) fn erase_secrets(run: &Path) {
+    let erase_applied = || {
+        let Some(Applied { mut sources, at, run: directory, .. }) = Applied::kept(run) else { return Ok(()) };
+        // The web console shows the files and the names of the variables as the command to start again.
+        sources.iter_mut().flat_map(|source| &mut source.vars).for_each(|(_, value)| value.clear());
+        let erased = Applied { sources, at, run: directory, ..Applied::default() };
+        erased.keep().or_else(|_| std::fs::remove_file(run.join(FILE)))
+    };
+
+    if let Err(error) = erase_applied().and(store::erase_secrets(run)) {
+        print_stderr(format_args!("warning: cannot erase the secrets in {}: {error}", run.display()));
     }
 }
 

@@ -22,6 +22,7 @@
 //! | [`apply`], [`set`], [`values`] | Read, prepare and switch the plan of a running tree. |
 //! | `waiting` | Finds the child that keeps another child from starting. |
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
+//! | `boot` | Decides which trees a cold start can run. |
 //! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
 //! | `saved` | Keeps the stops and variables that survive a reboot and a failover. |
 //! | `running_values` | Checks and reports the limits, variables and commands that are really in effect. |
@@ -33,6 +34,7 @@ mod annotations;
 pub mod applied;
 pub mod apply;
 pub(crate) mod apply_first;
+pub(crate) mod boot;
 pub(crate) mod branch;
 pub(crate) mod busy;
 pub(crate) mod changes;

@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 use woodward_engine::{Engine, PathId, Time, view};
 
+use super::boot::InvalidTree;
 use super::compact_view::{CompactRow, CompactView, ROWS_PER_CHUNK};
 use super::path_index::PathIndex;
 use crate::os::clock;
@@ -59,6 +60,8 @@ pub(super) struct Publisher {
     /// The new offset after a clock jump, until the rows have been published again.
     pending_offset: Option<i64>,
     changed: Vec<PathId>,
+    /// How many invalid trees the view has. They follow the rows of the engine, and only become fewer.
+    invalid_trees: usize,
     /// The engine's changes that [`Publisher::take_engine_changes`] has not returned yet.
     uncollected: Vec<PathId>,
     /// The changes that it returned last.
@@ -88,6 +91,7 @@ impl Publisher {
             clock_offset,
             pending_offset: None,
             changed: Vec::new(),
+            invalid_trees: 0,
             uncollected: Vec::new(),
             collected: Vec::new(),
             decaying: HashSet::new(),
@@ -156,6 +160,7 @@ impl Publisher {
     pub(super) fn publish(
         &mut self,
         engine: &mut Engine,
+        invalid: &[InvalidTree],
         print: impl Fn(&Engine, &view::Row) -> CompactRow,
         mut gone: impl FnMut(&str),
     ) {
@@ -165,13 +170,13 @@ impl Publisher {
             self.changed.extend(self.decaying.drain());
         }
         self.take_engine_changes(engine);
-        if self.changed.is_empty() {
+        let mut moved = std::mem::replace(&mut self.invalid_trees, invalid.len()) != invalid.len();
+        if self.changed.is_empty() && !moved {
             return;
         }
         let mut changed = std::mem::take(&mut self.changed);
         changed.sort();
         changed.dedup();
-        let mut moved = false;
         for id in changed.drain(..) {
             let row = engine.row(id).map(|row| print(engine, &row));
             if let Some(limit) = row.as_ref().and_then(CompactRow::limit).filter(|limit| limit.used > 0) {
@@ -198,7 +203,7 @@ impl Publisher {
         }
         self.changed = changed;
         if moved {
-            self.lay_out(engine, print);
+            self.lay_out(engine, invalid, print);
         }
         self.version += 1;
         let (version, started, chunks) = (self.version, self.started.clone(), self.chunks.clone());
@@ -209,15 +214,20 @@ impl Publisher {
     }
 
     /// Rebuilds the chunks in the engine's order, reusing the existing rows.
-    fn lay_out(&mut self, engine: &Engine, print: impl Fn(&Engine, &view::Row) -> CompactRow) {
+    fn lay_out(
+        &mut self,
+        engine: &Engine,
+        invalid: &[InvalidTree],
+        print: impl Fn(&Engine, &view::Row) -> CompactRow,
+    ) {
         let rows = engine.rows();
         let print = |row: &view::Row| match self.positions.get(&row.path) {
             Some(&at) => self.chunks[at / ROWS_PER_CHUNK][at % ROWS_PER_CHUNK].clone(),
             None => print(engine, row),
         };
-        let chunks = rows
-            .chunks(ROWS_PER_CHUNK)
-            .map(|chunk| Arc::new(chunk.iter().map(print).collect::<Vec<_>>()))
+        let mut all = rows.iter().map(print).chain(invalid.iter().map(InvalidTree::row));
+        let chunks = (0..(rows.len() + invalid.len()).div_ceil(ROWS_PER_CHUNK))
+            .map(|_| Arc::new(all.by_ref().take(ROWS_PER_CHUNK).collect::<Vec<_>>()))
             .collect();
         self.positions = rows.iter().enumerate().map(|(at, row)| (row.path, at)).collect();
         self.chunks = chunks;

@@ -53,7 +53,7 @@ pub use syntax::written_keys::WrittenKey;
 #[doc(hidden)]
 pub use syntax::written_keys::WrittenKey as Said;
 pub(crate) use syntax::written_keys::{ChildKeys, TreeKeys};
-pub(crate) use syntax::{foreign, write};
+pub(crate) use syntax::{foreign, head, write};
 
 #[cfg(feature = "full")]
 pub(crate) use service::environment::is_secret_name;

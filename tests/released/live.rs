@@ -144,15 +144,16 @@ fn an_apply_survives_the_upgrade_from_a_release_and_the_way_back() {
     let apply = begin_apply(&bed, "v5", "unready");
     switch_to(&mut bed, &released(BEFORE_REVISIONS));
     let_finish(&bed, "v5.unready", apply);
-    bed.client_ok(&["apply", "--undo"]);
     bed.client_ok(&["apply", "--var", "release=v6"]);
 
     // The stored revisions know nothing of what the release did meanwhile, and must not override it.
     switch_to(&mut bed, &program());
     wait_until_live(&bed);
+    bed.client_ok(&["apply", "--undo"]);
+    bed.client_ok(&["apply", "--undo"]);
     bed.client_ok(&["apply", "--var", "release=v7"]);
     bed.client_ok(&["rollback", "t"]);
-    assert_eq!(lines(&bed, "served"), "v1 v2 v3 v4 v3 v5 v3 v6 v7 v6");
+    assert_eq!(lines(&bed, "served"), "v1 v2 v3 v4 v3 v5 v6 v5 v6 v7 v6");
     assert_eq!(lines(&bed, "migrated"), "v1 v2 v3 v4 v5 v6 v7");
     assert_eq!(bed.pid("t/db"), db);
     bed.stop();

@@ -131,7 +131,7 @@ fn a_spared_process_of_a_removed_service_can_still_write() {
 }
 
 #[test]
-fn the_run_state_keeps_only_the_files_of_the_last_two_releases() {
+fn the_applied_copy_keeps_only_the_files_of_the_running_release() {
     let bed = Bed::up(SLEEPER);
     for release in 0..4 {
         bed.write(&format!("release-{release}.env"), &format!("RELEASE={release}\n"));
@@ -141,7 +141,7 @@ fn the_run_state_keeps_only_the_files_of_the_last_two_releases() {
         bed.client_ok(&["apply", "other.toml"]);
     }
     let saved = bed.read("state/t/run/applied.json");
-    assert_eq!([0, 1, 2, 3].map(|n| saved.contains(&format!("RELEASE={n}"))), [false, false, true, true]);
+    assert_eq!([0, 1, 2, 3].map(|n| saved.contains(&format!("RELEASE={n}"))), [false, false, false, true]);
     // The next daemon and an undo must find all that they need among the copies.
     for file in ["tree.toml", "other.toml", "release-2.env", "release-3.env"] {
         fs::remove_file(bed.path().join(file)).expect("it exists");

@@ -6,6 +6,7 @@ mod apply;
 mod apply_expected;
 mod availability;
 mod bad_input;
+mod boot;
 mod busy;
 mod chaos;
 mod console;

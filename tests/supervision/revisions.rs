@@ -9,10 +9,12 @@ use serde_json::Value;
 use super::deploy::apply;
 use crate::support::bed::{Bed, kill};
 
-/// The release `bad` exits at once, and `hang` never becomes ready. `web` does not stop while the file `busy` exists.
+/// The release `bad` exits at once, as does one with a file `RELEASE.broken`,
+/// and `hang` never becomes ready. `web` does not stop while the file `busy` exists.
 const WEB: &str = r#"
     trap 'while test -e busy; do sleep 0.05; done; exit' TERM
     echo $1$LEVEL >> served
+    test -e $1.broken && exit 1
     test $1 = bad && exit 1
     test $1 = hang || echo serving
     while :; do sleep 0.05; done
@@ -122,6 +124,13 @@ fn revisions_survive_a_reboot_without_their_secrets() {
     let run_state = bed.find("applied.json");
     kill(bed.keeper_pid(), libc::SIGTERM);
     bed.wait_for_exit();
+    let found =
+        std::process::Command::new("grep").arg("-rl").arg("hunter").arg(bed.path().join("state")).output();
+    assert_eq!(
+        String::from_utf8_lossy(&found.expect("grep runs").stdout),
+        "",
+        "a shutdown erases the secrets"
+    );
     std::fs::remove_dir_all(run_state.parent().expect("a directory")).expect("a reboot clears the run state");
     for file in std::fs::read_dir(bed.path().join("state/.revisions/t")).expect("revisions").flatten() {
         assert_eq!(file.metadata().expect("a file").permissions().mode() & 0o777, 0o600);
@@ -185,7 +194,7 @@ fn undo_of_a_named_tree_leaves_the_other_trees_alone() {
     let bed = start("");
     bed.write("u.toml", &tree("u", ""));
     apply(&bed, &["u.toml"], 0);
-    assert!(apply(&bed, &["tree.toml", "--var", "r=bad"], 1).contains("woodward apply --undo t,"));
+    assert!(apply(&bed, &["tree.toml", "--var", "r=bad"], 1).contains("woodward rollback t,"));
     apply(&bed, &["u.toml", "--var", "r=v2"], 0);
     let other = bed.pid("u/web");
     assert_eq!(bed.client(&["rollback"]).status.code(), Some(64), "two trees run");
@@ -229,5 +238,97 @@ fn closing_the_terminal_applies_nothing() {
     drop(terminal);
     bed.wait("the hang-up", |bed| bed.client_ok(&["events"]).contains("the terminal was closed"));
     assert_eq!((served(&bed).as_str(), revisions(&bed).len()), ("v1", 1));
+    bed.stop();
+}
+
+fn shut_down(bed: &mut Bed) {
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
+}
+
+#[test]
+fn a_release_that_failed_and_then_served_is_the_way_back() {
+    let bed = start("");
+    let broken = bed.write("v2.broken", "");
+    apply(&bed, &["--var", "r=v2"], 1);
+    std::fs::remove_file(broken).expect("the file is there");
+    bed.client_ok(&["start", "web"]);
+    apply(&bed, &["--var", "r=bad", "--rollback"], 1);
+    assert_eq!(served(&bed), "v1 v2 v2 bad v2");
+    assert!(revisions(&bed).iter().all(|it| it["rollback_target"] == false));
+
+    bed.write("v1.broken", "");
+    assert_eq!(bed.client(&["rollback", "--to", "1"]).status.code(), Some(1));
+    let text = bed.client_ok(&["rollback"]);
+    assert!(text.starts_with("note: going back to revision 4 (r=v2"), "{text}");
+    assert!(served(&bed).ends_with("v1 v2"));
+    bed.stop();
+}
+
+#[test]
+fn a_rollback_takes_the_saved_variables_back() {
+    let mut bed = start("");
+    let saved = |bed: &Bed| {
+        serde_json::from_str::<Value>(&bed.read("state/t.saved.json")).unwrap_or_default()["var/r"]["value"]
+            .clone()
+    };
+    apply(&bed, &["--var", "r=v2", "--save"], 0);
+    for change in [&["--var", "r=bad", "--save", "--no-wait"][..], &["--unset", "r"]] {
+        apply(&bed, change, 0);
+        assert_ne!(saved(&bed), "v2");
+        bed.client_ok(&["rollback"]);
+        assert_eq!(saved(&bed), "v2");
+    }
+
+    shut_down(&mut bed);
+    run(&mut bed);
+    assert!(served(&bed).ends_with("v2 v2"));
+    bed.client_ok(&["rollback", "--to", "1"]);
+    assert_eq!(saved(&bed), Value::Null);
+    bed.stop();
+}
+
+#[test]
+fn a_rollback_names_older_passwords_and_can_keep_the_current_ones() {
+    let mut bed = prepare("environment_file = \"env\"");
+    bed.write("env", "LEVEL=-hunter1\nSAME=1\n");
+    run(&mut bed);
+    bed.write("env", "LEVEL=-hunter2\nSAME=1\n");
+    apply(&bed, &["--var", "r=v2"], 0);
+
+    let text = bed.client_ok(&["rollback", "--dry-run"]);
+    assert!(text.contains("older values of LEVEL;") && !text.contains("hunter"), "{text}");
+    bed.client_ok(&["rollback", "--environment", "current"]);
+    assert!(bed.client_ok(&["rollback"]).contains("already runs"));
+    bed.client_ok(&["rollback", "--to", "1"]);
+    assert_eq!(served(&bed), "v1-hunter1 v2-hunter2 v1-hunter2 v1-hunter1");
+
+    shut_down(&mut bed);
+    let text = words(&bed, &["revisions", "t", "2", "--state", "state"]);
+    assert!(text.contains("environment variable LEVEL differs") && !text.contains("SAME"), "{text}");
+}
+
+#[test]
+fn a_new_limit_can_be_undone_as_root() {
+    let bed = start("");
+    let has_limit = || bed.client_ok(&["status", "web"]).contains("tasks_max");
+    bed.client_ok(&["set", "web", "tasks_max=77"]);
+    for expected in [false, true] {
+        apply(&bed, &["--undo"], 0);
+        assert_eq!(has_limit(), expected);
+    }
+    assert_eq!(revisions(&bed).len(), 1);
+    bed.stop();
+}
+
+#[test]
+fn an_apply_does_not_advise_restarting_a_running_job() {
+    let bed = start(
+        "[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'env R=${r} sleep 1000'\nschedule.at = '2199-01-01'",
+    );
+    bed.client_ok(&["start", "--no-wait", "job"]);
+    bed.wait("the job", |bed| bed.row("t/job")["pid"].is_number());
+    let text = apply(&bed, &["--var", "r=v2"], 0);
+    assert!(text.contains("t/job  command") && !text.contains("woodward restart"), "{text}");
     bed.stop();
 }

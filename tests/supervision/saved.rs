@@ -199,9 +199,8 @@ fn status_shows_the_running_values_of_variables() {
     let bed = Bed::up(TREE);
     assert!(bed.client_ok(&["status", "t"]).contains("speed = \"1\""));
     bed.client_ok(&["apply", "--var", "speed=2", "--save"]);
-    bed.client_ok(&["apply", "--undo"]);
     let reason = || bed.row("t")["reason"].to_string();
-    assert!(reason().contains("speed has the tree file's value (saved value: 2"), "{}", reason());
+    assert!(reason().contains("speed=2 set by"), "{}", reason());
     bed.client_ok(&["apply", "--var", "speed=3"]);
     assert!(reason().contains("speed=3 (saved value: 2"), "{}", reason());
     kill_the_daemon(&bed);

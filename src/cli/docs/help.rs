@@ -35,7 +35,6 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("apply", "Show what an edited file would change", "shop.toml --dry-run"),
     ("apply", "Apply exactly what that dry run showed, or fail", "shop.toml --expect 9c1185a5c5e9fc54"),
     ("apply", "Apply it, and roll back if a service fails to start", "shop.toml --rollback"),
-    ("apply", "Undo the last apply of a tree", "--undo shop"),
     ("apply", "Copy a file to a group of hosts, check it on all, then apply it", "shop.toml -H shops"),
     ("revisions", "See what was changed, by whom, and with what result", "shop"),
     ("revisions", "Show how one revision differs from the one before it", "shop 13"),

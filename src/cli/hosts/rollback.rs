@@ -204,6 +204,9 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
             Some(number) => {
                 "rollback".clone_into(&mut invocation.command);
                 invocation = invocation.with("to", Some(number.to_string()));
+                if let Some(choice) = site.invocation.values("environment").next() {
+                    invocation = invocation.with("environment", Some(choice.to_owned()));
+                }
                 if let Some(id) = id {
                     invocation = invocation.with("rollout", Some(id.to_owned()));
                 }

@@ -1,13 +1,14 @@
 //! `woodward revisions`: lists the configurations that a tree has had, and shows how one differs from the one before it.
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::control::client::{Client, Endpoint, encode};
-use crate::control::target::{Target, warn_if_silent};
+use crate::control::target::{self, Target, warn_if_silent};
 use crate::os::clock;
 use crate::record::format::{self, printable};
-use crate::runtime::changes::Listed;
 use crate::runtime::changes::machine::Stage;
+use crate::runtime::changes::{Listed, stored_revisions};
 use crate::ui::page::columns;
 use crate::ui::style::{Style, blanks, width, wrap};
 use crate::util::report::{self, Code, Failure};
@@ -27,6 +28,9 @@ pub struct Args {
     /// Print a JSON array with one object per revision
     #[cfg_attr(feature = "full", arg(long))]
     pub(in crate::cli) json: bool,
+    /// The directory that was given to `run --state`
+    #[cfg_attr(feature = "full", arg(long, value_name = "DIR"))]
+    pub(in crate::cli) state: Option<PathBuf>,
     #[cfg_attr(feature = "full", command(flatten))]
     pub(in crate::cli) target: Target,
 }
@@ -36,7 +40,7 @@ pub fn run(args: Args) -> ExitCode {
     report::end(show(&args))
 }
 
-fn show(args: &Args) -> Result<Code, Failure> {
+fn ask_daemons(args: &Args) -> Result<Vec<Listed>, Failure> {
     let client = args.target.client()?;
     let mut all: Vec<Listed> = Vec::new();
     if args.tree.is_some() {
@@ -49,6 +53,32 @@ fn show(args: &Args) -> Result<Code, Failure> {
             all.extend(client.get::<Vec<Listed>>(endpoint, "/v1/revisions")?);
         }
     }
+    Ok(all)
+}
+
+/// Reads the revisions of trees that no daemon runs. Fails with the daemons' `failure` if there are none.
+fn read_stored(args: &Args, failure: Failure) -> Result<Vec<Listed>, Failure> {
+    // The default directory may belong to another daemon than that of an explicit socket.
+    let has_default =
+        !args.target.has_explicit_socket() || args.tree.is_some() && failure.code == Code::NoDaemon;
+    let state = args.state.clone().or_else(|| has_default.then(target::host)?.state);
+    let Some(state) = state.filter(|_| matches!(failure.code, Code::NoDaemon | Code::Usage)) else {
+        return Err(failure);
+    };
+
+    let all = stored_revisions(&state, args.tree.as_deref(), args.number);
+    if all.is_empty() {
+        return Err(failure);
+    }
+    report::print_stderr(format_args!(
+        "note: not running; these revisions are stored in {}",
+        state.display()
+    ));
+    Ok(all)
+}
+
+fn show(args: &Args) -> Result<Code, Failure> {
+    let all = ask_daemons(args).or_else(|failure| read_stored(args, failure))?;
     let trees: Vec<&[Listed]> = all.chunk_by(|one, next| one.tree == next.tree).collect();
     let text = match (all.first(), args.number) {
         _ if args.json => format!("{:#}\n", serde_json::json!(all)),
@@ -103,8 +133,15 @@ fn when(revision: &Listed) -> String {
     }
 }
 
+fn state(revision: &Listed) -> &'static str {
+    match revision.state {
+        Stage::Failed if revision.served => "failed, then served",
+        state => state.name(),
+    }
+}
+
 fn result(revision: &Listed) -> String {
-    let state = revision.state.name();
+    let state = state(revision);
     match &revision.error {
         Some(error) if revision.state != Stage::Superseded => format!("{state}: {}", printable(error)),
         _ => state.to_owned(),
@@ -188,12 +225,8 @@ pub(in crate::cli) fn in_effect(client: &Client, endpoint: &Endpoint, path: Opti
     all.retain(|it| it.in_effect && path.is_none_or(|path| format::is_within(path, &it.tree)));
     let lines = all.iter().filter(|it| it.number > 1 || !it.notices.is_empty()).map(|it| {
         let Listed { tree, number, by, .. } = it;
-        let line = format!(
-            "revision {number} of {tree} ({}, by {by}, {}): {}",
-            it.state.name(),
-            when(it),
-            change(it)
-        );
+        let line =
+            format!("revision {number} of {tree} ({}, by {by}, {}): {}", state(it), when(it), change(it));
         paragraph(&line) + &notices([it].into_iter())
     });
     let text: String = lines.collect();

@@ -14,6 +14,7 @@ use crate::control::offline;
 use crate::control::target::Target;
 use crate::daemon::existing::keeper_of;
 use crate::daemon::trees::{absolute, literal_tree_id, through_links, variable};
+use crate::tree::head::follow_pointer;
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
@@ -30,7 +31,7 @@ pub struct Args {
     /// Restore the configuration from before the last apply
     #[arg(long, conflicts_with = "vars")]
     undo: bool,
-    /// Undo the apply if a service fails to start or the timeout expires
+    /// Roll back if a service fails to start or the timeout expires
     #[arg(long, conflicts_with_all = ["undo", "no_wait"])]
     rollback: bool,
     /// Stop this tree and remove it from its daemon
@@ -234,7 +235,10 @@ fn uri(args: &Args, dry_run: bool) -> String {
         uri.push_str(&format!("&remove={}", encode(tree)));
     }
     if let Some(file) = args.file.as_ref().filter(|_| !args.undo) {
-        uri.push_str(&format!("&file={}", encode(&absolute(&through_links(file)).to_string_lossy())));
+        uri.push_str(&format!(
+            "&file={}",
+            encode(&absolute(&follow_pointer(&through_links(file))).to_string_lossy())
+        ));
     }
     for (name, value) in &args.vars {
         uri.push_str(&format!("&var.{}={}", encode(name), encode(value)));

@@ -1,27 +1,38 @@
 //! `woodward rollback`: returns a tree to an earlier revision.
 
+use std::io::{IsTerminal, stdin, stdout};
 use std::process::ExitCode;
+
+use http::Method;
 
 use super::follow::{Output, send_and_follow};
 use crate::cli::inspect::revisions::daemon_of;
-use crate::control::client::encode;
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::message::Step;
 use crate::control::target::Target;
+use crate::record::format::printable;
+use crate::runtime::changes::OLDER_VARIABLES;
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
 /// Return a tree to an earlier revision
 ///
-/// The daemon restores the stored files and variables of the revision, and does
-/// not change the files on disk. Repeating the command does not go back further.
+/// The daemon restores the stored files and variables of the revision, including
+/// saved variables, and does not change the files on disk. Repeating the command
+/// does not go back further.
 /// With -H, it undoes the last rollout, and restores the files on disk too.
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
     /// The tree [default: the only running tree]
     #[cfg_attr(feature = "full", arg(value_name = "TREE"))]
     pub(in crate::cli) tree: Option<String>,
-    /// The revision [default: the last earlier one that was live]
+    /// The revision [default: the last one that served and was not rolled back]
     #[cfg_attr(feature = "full", arg(long, value_name = "NUMBER"))]
     pub(in crate::cli) to: Option<String>,
+    /// Use the `stored` or the `current` values of environment files and secret
+    /// variables [default: stored; in a terminal, ask if they differ]
+    #[cfg_attr(feature = "full", arg(long, value_name = "WHICH"))]
+    pub(in crate::cli) environment: Option<String>,
     /// Show what would change, and change nothing
     #[cfg_attr(feature = "full", arg(long))]
     pub(in crate::cli) dry_run: bool,
@@ -52,11 +63,10 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn roll_back(args: &Args) -> Result<Code, Failure> {
-    let wait = WaitMonitor::start("roll back", &args.timeout);
+    let mut wait = WaitMonitor::start("roll back", &args.timeout);
     let client = args.target.client()?;
     let (endpoint, tree) = daemon_of(&client, args.tree.as_deref())?;
-    let mut uri =
-        format!("/v1/rollback?tree={}&dry_run={}&no_wait={}", encode(&tree), args.dry_run, args.no_wait);
+    let mut uri = format!("/v1/rollback?tree={}&no_wait={}", encode(&tree), args.no_wait);
     if args.to.as_deref() == Some("") {
         return Err(Failure::usage("cannot read the command line: --to needs the number of a revision"));
     }
@@ -64,6 +74,52 @@ fn roll_back(args: &Args) -> Result<Code, Failure> {
     uri.extend(args.to.iter().map(|number| format!("&to={}", encode(number))));
     uri.extend(args.message.iter().map(|text| format!("&text={}", encode(text))));
     uri.extend(args.rollout.iter().map(|id| format!("&rollout={}", encode(id))));
+
+    let can_ask = !args.json && !args.dry_run && stdin().is_terminal() && stdout().is_terminal();
+    if let Some(choice) = &args.environment {
+        uri += &format!("&environment={}", encode(choice));
+    } else if can_ask && let Some(question) = question_about_environment(&client, endpoint, &uri) {
+        // The time that the operator takes to answer does not count toward the timeout.
+        drop(wait);
+        uri += if confirm(&question)? { "&environment=current" } else { "" };
+        wait = WaitMonitor::start("roll back", &args.timeout);
+    }
+
+    uri += &format!("&dry_run={}", args.dry_run);
     let output = Output { json: args.json, wait: !args.no_wait, several_trees: false };
     send_and_follow(&client, vec![endpoint], &uri, &output, &wait)
+}
+
+/// Returns what to ask if the rollback would bring back older values, such as a password that was rotated.
+fn question_about_environment(client: &Client, endpoint: &Endpoint, uri: &str) -> Option<String> {
+    let mut number = None;
+    let mut names = None;
+    let previewed = client.stream(&Method::POST, vec![(endpoint, format!("{uri}&dry_run=true"))], |json| {
+        if let Ok(Step::Fact(fact)) = serde_json::from_str(json) {
+            number = number.or(fact.number("rollback_to"));
+            names = names.take().or(fact.word(OLDER_VARIABLES).map(str::to_owned));
+        }
+        Ok(())
+    });
+
+    // The real request reports any error.
+    previewed.ok()?;
+    Some(format!("Revision {} has older values of {}. Keep the current values?", number?, printable(&names?)))
+}
+
+fn confirm(question: &str) -> Result<bool, Failure> {
+    loop {
+        report::print(&format!("{question} [y/n]\n"));
+        let Some(Ok(answer)) = stdin().lines().next() else {
+            return Err(Failure::usage(
+                "cannot roll back: the question was not answered; nothing was changed",
+            )
+            .hint("add --environment current or --environment stored"));
+        };
+        match answer.trim().to_lowercase().as_str() {
+            "y" | "yes" => return Ok(true),
+            "n" | "no" => return Ok(false),
+            _ => {}
+        }
+    }
 }

@@ -5,6 +5,7 @@
 //!
 //! The daemon is this same program, run with the hidden command `daemon`. It loads all trees before it binds
 //! a socket or starts anything. If a tree is invalid, it prints all errors, and both processes exit with 78.
+//! At boot, it starts the valid trees instead, and reports the others as problems.
 
 use std::ffi::{CString, OsString};
 use std::os::unix::ffi::OsStringExt;
@@ -20,12 +21,13 @@ use crate::daemon::existing::{
     announce_other_trees, forget_killed_container, keeper_of, reject_copied_state,
 };
 use crate::daemon::lost_state;
-use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, plans, through_links};
+use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, options, plans, through_links};
 #[cfg(feature = "full")]
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
 use crate::os;
 use crate::settings::{self, Flag, Settings};
+use crate::tree::{Options, head};
 use crate::util::report::{Code, Failure, end, print_stderr};
 
 /// Start trees and supervise their services
@@ -178,7 +180,7 @@ fn identify(trees: &mut Trees, settings: &Settings) -> Result<(String, Option<Ve
     let ids = tree_ids(trees);
     let id = match ids.iter().flatten().next() {
         Some(first) if trees.at.is_none() => first.clone(),
-        _ => first_id(trees)?,
+        _ => first_id(trees, settings)?,
     };
     Ok((id, ids))
 }
@@ -186,7 +188,7 @@ fn identify(trees: &mut Trees, settings: &Settings) -> Result<(String, Option<Ve
 /// Returns the name used for the socket and the state directories: the ID of the first tree.
 ///
 /// For a subtree, the name is its path in the form `acs+logging`, which cannot be the ID of a tree.
-fn first_id(trees: &Trees) -> Result<String, Failure> {
+fn first_id(trees: &Trees, settings: &Settings) -> Result<String, Failure> {
     if let Some(at) = &trees.at {
         if trees.files.len() != 1 {
             return Err(Failure::usage("cannot run a subtree: --at needs exactly one tree file")
@@ -198,12 +200,19 @@ fn first_id(trees: &Trees) -> Result<String, Failure> {
         }
         return Ok(at.replace('/', "+"));
     }
-    if let Some(id) = trees.files.first().and_then(|file| literal_tree_id(file)) {
+
+    let first = trees.files.first().ok_or_else(|| Failure::usage("cannot run: no tree file given"))?;
+    let options = || Options { vars: trees.vars.clone(), ..options(trees) };
+    if let Some(id) = literal_tree_id(first).or_else(|| head::tree_id(first, &options())) {
         return Ok(id);
     }
-    let (plans, _) = plans(trees)?;
-    let first = plans.first().map(|plan| plan.tree.id.to_string());
-    first.ok_or_else(|| Failure::usage("cannot run: no tree file given"))
+
+    // At boot, the daemon must run even so, to start the other trees and to send an alert.
+    let is_installed = absolute(first).parent() == Some(&absolute(&settings.trees));
+    if !is_installed && std::env::var_os("NOTIFY_SOCKET").is_none() {
+        plans(trees)?;
+    }
+    Ok(head::name_of(first))
 }
 
 /// Returns the IDs of the trees, or `None` if one of them is not a literal.

@@ -60,6 +60,10 @@ pub(crate) enum Cause {
         essential: bool,
         last: Box<Cause>,
     },
+    /// A tree was not started, because its files or variables are invalid.
+    InvalidConfiguration {
+        detail: String,
+    },
     /// A supervisor was started again. `last` is a [`Cause::GaveUp`].
     RestartedAfter {
         last: Box<Cause>,
@@ -160,6 +164,7 @@ impl Cause {
                 | Cause::Unkillable
                 | Cause::LimitExceeded { .. }
                 | Cause::GaveUp { .. }
+                | Cause::InvalidConfiguration { .. }
                 | Cause::RestartedAfter { .. }
         )
     }

@@ -34,6 +34,7 @@ impl Display for Cause {
                 write!(f, "{last}, {} times in {period}", intensity.saturating_add(1))
             }
             Cause::GaveUp { .. } => write!(f, "gave up: {}", self.give_up_text().unwrap_or_default()),
+            Cause::InvalidConfiguration { detail } => write!(f, "invalid configuration: {detail}"),
             Cause::RestartedAfter { last } => write!(f, "restarted after it {last}"),
 
             Cause::DependencyDown { path } => write!(f, "exited when {} went down", leaf(path)),

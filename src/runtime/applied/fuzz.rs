@@ -32,13 +32,10 @@ pub(crate) fn applied_copy(json: &[u8]) {
     let identity = |applied: &Applied, tree: &str| applied.snapshot(tree).as_ref().map(Snapshot::identity);
     while let Some(tree) = applied.sources.first().map(|source| source.id.clone()) {
         let before = applied.clone();
-        applied.save_for_undo(&tree);
         applied.remove(&tree);
         for other in applied.sources.iter().filter(|source| source.id != tree) {
             assert_eq!(identity(&applied, &other.id), identity(&before, &other.id), "{}", other.id);
         }
-        let (sources, options) = applied.undo_state().expect("the removal can be undone");
-        assert_eq!((sources, options.files.seen()), (before.sources(), before.seen.clone()));
         let is_needed = |path: &String| applied.needed.values().any(|paths| paths.contains(path));
         assert!(applied.seen.paths().iter().all(is_needed));
     }

@@ -1,5 +1,7 @@
 //! Reads and validates all trees of one request.
 
+use std::collections::HashMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::task::spawn_blocking;
@@ -10,12 +12,13 @@ use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
 use crate::runtime::applied::{Applied, Source};
-use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Ledger, Revision, Stage};
+use crate::runtime::boot::{InvalidTree, NextStart};
+use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Revision};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Terms, notice};
 use crate::runtime::programs::GroupChange;
 use crate::runtime::set::Set;
-use crate::util::report::{Code, Failure};
+use crate::util::report::Failure;
 
 /// What a request asks for.
 #[cfg_attr(not(feature = "full"), allow(dead_code, reason = "the small build has no apply command"))]
@@ -24,7 +27,7 @@ pub(crate) enum Operation {
     Wanted(Wanted),
     /// An undo of the last change of this tree only.
     Undo(String),
-    /// The revision `to` of a tree, or the last earlier one that was live.
+    /// The revision `to` of a tree, or the last one that has served.
     Rollback {
         tree: String,
         to: Option<u64>,
@@ -48,10 +51,7 @@ impl Operation {
             (file, all) => all.iter().find(|source| Some(&source.file) == file.as_ref())?,
         };
         let summary = format_vars(vars.iter().map(|(name, value)| (name, value)));
-        Some((
-            source.id.clone(),
-            Configuration { identity: String::new(), cause: Cause::Apply, source: None, summary },
-        ))
+        Some((source.id.clone(), Configuration::new(String::new(), Cause::Apply, summary)))
     }
 }
 
@@ -63,10 +63,13 @@ pub(in crate::runtime) struct Batch {
     pub(super) removals: Vec<(String, Option<String>)>,
     pub(super) proposals: Vec<Proposal>,
     pub(super) cause: Cause,
-    /// The revision that a rollback restores.
-    source: Option<u64>,
-    /// Whether it restores the state of all trees before the last apply.
-    pub(super) is_undo: bool,
+    /// For a rollback or an undo, the revision that it restores in each tree.
+    pub(in crate::runtime) restores: HashMap<String, u64>,
+    /// What the client learns before anything is done.
+    pub(in crate::runtime) announcements: Vec<FactLine>,
+    /// The files that were invalid when woodward started, and that have been fixed or removed since.
+    pub(super) no_longer_invalid: Vec<PathBuf>,
+    pub(super) changes_only_limits: bool,
     pub(super) limits: Option<Set>,
     pub(super) skips_hooks: bool,
     /// The events to record when it takes effect.
@@ -101,93 +104,72 @@ impl Batch {
         self.notices.clone()
     }
 
-    /// Reads the state before the last apply. Undoing the addition of a tree removes the tree.
-    fn read_undo(&mut self, running: &[Arc<Plan>]) -> Result<Vec<String>, Refused> {
-        self.proposals = proposal::read(&Wanted::Before, &self.earlier, running)?;
-        let is_gone = |id: &String| self.proposals.iter().all(|proposal| proposal.source.id != *id);
-        let gone = self.earlier.sources().iter().map(|source| source.id.clone()).filter(is_gone);
-        self.removals = gone.map(|id| (id, None)).collect();
-        (self.cause, self.is_undo) = (Cause::Undo, true);
-        let changed =
-            self.proposals.iter().filter(|proposal| proposal.changes_anything(&self.earlier, running));
-        let changed =
-            changed.map(|proposal| &proposal.source.id).chain(self.removals.iter().map(|(id, _)| id));
-        Some(changed.cloned().collect::<Vec<_>>())
-            .filter(|trees| !trees.is_empty())
-            .ok_or(Refused::NothingBefore)
+    /// Returns the warnings about its files. They are only for the client, because each SIGHUP would repeat them.
+    pub(in crate::runtime) fn warnings(&self) -> Vec<FactLine> {
+        let all = self.proposals.iter().flat_map(|it| it.warnings.iter().map(|text| (&it.source.id, text)));
+        all.map(|(tree, text)| notice(tree, text.clone())).collect()
     }
 
-    /// Reads the stored files of a revision.
-    fn read_revision(
+    /// Reads the files of all running trees, and those that were invalid at the start and are valid now.
+    fn read_all(
         &mut self,
         handle: &Handle,
-        tree: &str,
-        revision: &Revision,
+        vars: &[(String, String)],
         running: &[Arc<Plan>],
-    ) -> Result<(), Refusal> {
-        let number = revision.number;
-        let mut snapshot = handle
-            .changes
-            .store()
-            .read_snapshot(tree, &revision.configuration.identity)
-            .map_err(|error| {
-                Failure::new(
-                    Code::Failed,
-                    format!("cannot roll back {tree}: cannot read the files of revision {number}: {error}"),
-                )
-                .hint(format!("choose another one from woodward revisions {tree}"))
-            })?;
-        let reread =
-            snapshot.restore_secrets(source_of(&self.earlier, tree).map_or(&[], |source| &source.vars));
-        if !reread.is_empty() {
-            let names = reread.join(", ");
-            let text =
-                format!("secrets are not stored over a reboot, so these have their present values: {names}");
-            self.notices.push(notice(tree, text));
+    ) -> Result<(), Refused> {
+        let earlier = self.earlier.clone();
+        let read =
+            |files: &[PathBuf]| proposal::read_proposals(&earlier, files, vars, running, &handle.saved);
+        let mut files: Vec<PathBuf> = earlier.sources().iter().map(|source| source.file.clone()).collect();
+        self.proposals = read(&files)?;
+        if earlier.invalid.is_empty() {
+            return Ok(());
         }
-        let proposal = proposal::restore(&snapshot, &self.earlier, running)?;
-        if proposal.overrides.is_some() {
-            let text =
-                format!("the limits of woodward set do not fit revision {number}, and no longer apply");
-            self.notices.push(notice(tree, text));
+
+        // A tree that is still invalid must not hold up the deploys of the others.
+        let still_invalid = NextStart::new(&earlier, &handle.saved).invalid_trees();
+        let installed = earlier.start_command().map(|command| command.files_now()).unwrap_or_default();
+        for InvalidTree { id, installed: entry, .. } in &earlier.invalid {
+            if !installed.contains(entry) {
+                self.no_longer_invalid.push(entry.clone());
+                continue;
+            }
+
+            files.push(entry.clone());
+            let invalid = still_invalid.iter().find(|it| it.installed == *entry);
+            match invalid.map_or_else(|| read(&files), |it| Err(Refused::Broken(it.error.clone()))) {
+                Ok(proposals) => {
+                    self.proposals = proposals;
+                    self.no_longer_invalid.push(entry.clone());
+                }
+                Err(why) => {
+                    files.pop();
+                    self.announcements.push(notice("", format!("{id} still cannot start: {why}")));
+                }
+            }
         }
-        (self.proposals, self.removals, self.is_undo) = (vec![proposal], Vec::new(), false);
         Ok(())
     }
 
     /// Reads the trees that `operation` affects. It blocks on the file system.
     fn read(&mut self, handle: &Handle, operation: Operation) -> Result<(), Refusal> {
-        let (running, stored, none) = (handle.plans(), handle.changes.stored(), Ledger::default());
-        let ledger = |tree: &str| stored.ledgers.get(tree).unwrap_or(&none);
+        let running = handle.plans();
         match operation {
-            Operation::Wanted(Wanted::Before) => drop(self.read_undo(&running)?),
-            Operation::Wanted(wanted) => {
-                self.proposals = proposal::read_with_saved(&wanted, &self.earlier, &running, &handle.saved)?;
-                if let Wanted::Set(set) = wanted {
-                    (self.skips_hooks, self.limits) = (set.save, Some(set));
-                }
+            Operation::Wanted(Wanted::File(None, vars)) => self.read_all(handle, &vars, &running)?,
+            Operation::Wanted(Wanted::File(Some(file), vars)) => {
+                self.proposals =
+                    proposal::read_proposals(&self.earlier, &[file], &vars, &running, &handle.saved)?;
             }
-            Operation::Undo(tree) => {
-                if !self.read_undo(&running).is_ok_and(|trees| trees == [tree.as_str()]) {
-                    // The daemon's last apply has changed other trees.
-                    self.cause = Cause::Undo;
-                    let previous = ledger(&tree).previous().ok_or(Refused::NothingBefore)?;
-                    self.read_revision(handle, &tree, previous, &running)?;
-                }
+            Operation::Wanted(Wanted::Set(set)) => {
+                let proposal = proposal::override_proposal(&self.earlier, &set, &running)?;
+                self.proposals = vec![proposal.with_old_keys(&self.earlier, &running)];
+                self.changes_only_limits = true;
+                self.skips_hooks = set.save;
+                self.limits = Some(set);
             }
-            Operation::Rollback { tree, to } => {
-                let target = rollback_target(ledger(&tree), &tree, to)?;
-                self.read_revision(handle, &tree, target, &running)?;
-                (self.cause, self.source) = (Cause::Rollback, Some(target.number));
-                let current = ledger(&tree).current().filter(|current| current.was_live());
-                if current
-                    .is_some_and(|current| current.configuration.identity == target.configuration.identity)
-                {
-                    let number = target.number;
-                    let text = format!("{tree} already runs revision {number}; choose another one with --to");
-                    self.notices.push(notice(&tree, text));
-                }
-            }
+            Operation::Wanted(Wanted::Before) => self.read_undo(handle, None, &running)?,
+            Operation::Undo(tree) => self.read_undo(handle, Some(&tree), &running)?,
+            Operation::Rollback { tree, to } => self.read_rollback(handle, &tree, to, &running)?,
             Operation::Remove(tree) => {
                 if source_of(&self.earlier, &tree).is_none() || self.earlier.sources().len() == 1 {
                     let why = "it is already being removed, or it is the only remaining tree";
@@ -203,20 +185,8 @@ impl Batch {
                 self.skips_hooks = purpose == Purpose::Set;
             }
         }
-        Ok(())
+        Ok(self.check_next_start(&handle.saved)?)
     }
-}
-
-fn rollback_target<'l>(ledger: &'l Ledger, tree: &str, to: Option<u64>) -> Result<&'l Revision, Failure> {
-    let why = match (to, to.map_or_else(|| ledger.rollback_target(), |number| ledger.get(number))) {
-        (_, Some(target)) if !matches!(target.stage, Stage::Refused | Stage::Preparing) => return Ok(target),
-        // Its migration has not succeeded, and a rollback would skip it.
-        (_, Some(target)) => format!("revision {} never took effect", target.number),
-        (Some(number), None) => format!("revision {number} does not exist, or is no longer kept"),
-        (None, None) => "no earlier revision was live".to_owned(),
-    };
-    Err(Failure::usage(format!("cannot roll back {tree}: {why}"))
-        .hint(format!("list the revisions with woodward revisions {tree}")))
 }
 
 /// What a change would do to each tree, and the files of the revisions that it would create.
@@ -244,8 +214,10 @@ impl Handle {
             removals: Vec::new(),
             proposals: Vec::new(),
             cause: Cause::Apply,
-            source: None,
-            is_undo: false,
+            restores: HashMap::new(),
+            announcements: Vec::new(),
+            no_longer_invalid: Vec::new(),
+            changes_only_limits: false,
             limits: None,
             skips_hooks: false,
             notices: Vec::new(),
@@ -285,15 +257,15 @@ impl Handle {
         Ok(trees)
     }
 
-    /// Returns what a request would do. It does not wait for other changes.
+    /// Returns the notices and forecasts of a request. It does not wait for other changes.
     pub(in crate::runtime) async fn dry_run(
         &self,
         operation: Operation,
         terms: &Terms,
-    ) -> Result<Vec<Forecast>, Refusal> {
+    ) -> Result<(Vec<FactLine>, Vec<Forecast>), Refusal> {
         let batch = self.read_batch(operation, terms.clone()).await;
         self.apply_finished.notify_one();
-        let Batch { removals, proposals, .. } = batch?;
+        let Batch { removals, proposals, announcements, .. } = batch?;
         let mut reloads = Vec::new();
         for (tree, expected) in removals {
             reloads.push(self.remove_tree(tree, true, expected, terms.who.clone()).await?);
@@ -302,7 +274,7 @@ impl Handle {
             reloads.push(self.propose(proposal, true, &terms.who).await?);
         }
         digest::publish(&mut reloads);
-        Ok(reloads.into_iter().map(|reload| reload.forecast).collect())
+        Ok((announcements, reloads.into_iter().map(|reload| reload.forecast).collect()))
     }
 
     /// Describes the trees of a request for the machine.
@@ -312,7 +284,7 @@ impl Handle {
         let (running, mut snapshots) = (self.plans(), Vec::new());
         for proposal in &batch.proposals {
             let tree = proposal.source.id.clone();
-            if batch.limits.is_some() {
+            if batch.changes_only_limits {
                 trees.push((tree, Candidate::Adjust));
                 continue;
             }
@@ -325,7 +297,9 @@ impl Handle {
                     .iter()
                     .any(|path| path.what != What::Stay);
             let snapshot = Snapshot::new(proposal.source.clone(), proposal.options.files.used());
-            let summary = match (batch.source, snapshot.summary(batch.earlier.snapshot(&tree).as_ref())) {
+            let earlier = batch.earlier.snapshot(&tree);
+            let source = batch.restores.get(&tree).copied().filter(|_| batch.cause == Cause::Rollback);
+            let summary = match (source, snapshot.summary(earlier.as_ref())) {
                 (Some(source), _) => format!("rollback to {source}"),
                 (None, summary) if batch.cause == Cause::Undo => format!("undo: {summary}"),
                 (None, summary) => summary,
@@ -333,7 +307,8 @@ impl Handle {
             let configuration = Configuration {
                 identity: snapshot.identity(),
                 cause: batch.cause,
-                source: batch.source,
+                source,
+                changed_variables: earlier.map(|it| snapshot.differing_environment(&it)).unwrap_or_default(),
                 summary,
             };
             trees.push((tree, Candidate::Configure { configuration, differs, retries }));

@@ -12,6 +12,8 @@
 
 mod batch;
 pub(super) mod digest;
+mod going_back;
+mod next_start;
 mod proposal;
 mod result;
 
@@ -23,7 +25,7 @@ use tokio::sync::oneshot;
 use tokio::task::{spawn, spawn_blocking};
 use woodward_engine::{Reply, Verb};
 
-use super::changes::machine::{Cause, Revision};
+use super::changes::machine::{Cause, Event, Revision, Undo};
 use super::changes::{Terms, notice};
 use super::inbox::{ApplyStep, Input};
 use super::set::{self, Set};
@@ -35,9 +37,9 @@ use crate::util::atomic_file;
 use crate::util::input::{READ_TIMEOUT, hang};
 pub(super) use batch::Batch;
 pub(crate) use batch::Operation;
+pub(super) use proposal::Proposal;
 pub(crate) use proposal::Purpose;
 use proposal::source_of;
-pub(super) use proposal::{Proposal, TreeChange};
 pub(super) use result::ApplyResponse;
 pub use result::{Changed, Forecast, PathForecast, Refused, Reload, What};
 
@@ -95,7 +97,12 @@ impl Handle {
     /// Returns whether the last apply has changed one of these trees.
     #[cfg(feature = "full")]
     pub(crate) fn can_undo(&self, trees: &[String]) -> bool {
-        trees.iter().any(|tree| self.applied.load().can_undo(tree))
+        let stored = self.changes.stored();
+        trees.iter().any(|tree| {
+            let current = stored.ledgers.get(tree).and_then(|ledger| ledger.current());
+            stored.undo.as_ref().is_some_and(|undo| undo.of_tree(tree).is_some())
+                && current.is_none_or(|it| !matches!(it.configuration.cause, Cause::Undo | Cause::Rollback))
+        })
     }
 
     /// Returns the paths of a tree that an apply has started and that have not come up, or `None` if the daemon is stopping.
@@ -182,14 +189,22 @@ impl Handle {
 
     /// Hands the trees of the change `id` to the dispatcher, one after the other. Returns what it does to each.
     pub(super) async fn switch(&self, id: u64, batch: Batch) -> Result<Vec<Forecast>, Refused> {
-        let Batch { earlier, removals, proposals, is_undo, limits, terms: Terms { who, .. }, .. } = batch;
+        let Batch {
+            earlier,
+            removals,
+            proposals,
+            changes_only_limits,
+            no_longer_invalid,
+            limits,
+            terms: Terms { who, .. },
+            ..
+        } = batch;
         let _trial = match limits.as_ref().zip(proposals.first()) {
             Some((set, proposal)) => self.try_limits(set, &proposal.plan).await?,
             None => None,
         };
         let running = self.plans();
         let last_generation = self.view.load().rows().map(|row| row.generation).max().unwrap_or(0);
-        let mut changed = false;
         let mut forecasts: Vec<Forecast> = Vec::new();
         let after = |refused: Refused, done: &[Forecast]| match refused {
             Refused::Outdated { .. } => {
@@ -202,28 +217,27 @@ impl Handle {
             let reload = removed.map_err(|refused| after(refused, &forecasts))?;
             forecasts.push(reload.forecast.clone());
             self.report_switch(id, reload, last_generation, false).await;
-            changed = true;
         }
         for proposal in proposals {
-            // An undo can itself be undone, so the state of all trees is saved before the first one changes.
-            let is_news = !proposal.is_joined && (is_undo || proposal.changes_anything(&earlier, &running));
-            let tree_change = match (is_news, changed) {
-                (false, _) => TreeChange::Unchanged,
-                (true, false) => TreeChange::FirstInBatch,
-                (true, true) => TreeChange::LaterInBatch,
-            };
-            changed |= is_news;
+            let undo = (changes_only_limits && proposal.changes_anything(&earlier, &running)).then(|| {
+                let layer = earlier.override_layer(&proposal.source.file);
+                Undo::Limits { tree: proposal.source.id.clone(), layer }
+            });
             if let Some(revision) = proposal.revision.as_ref().filter(|_| proposal.is_joined) {
                 let counts = format!("the same as revision {}, which is under way", revision.number);
                 self.record.fact(applied_event(&proposal.source.id, &counts, None, &who));
             }
             let is_joined = proposal.is_joined;
-            let reload = self.propose(Proposal { tree_change, ..proposal }, is_joined, &who).await;
+            let reload = self.propose(proposal, is_joined, &who).await;
             let mut reload = reload.map_err(|refused| after(refused, &forecasts))?;
             reload.forecast.digest = None;
             forecasts.push(reload.forecast.clone());
-            self.report_switch(id, reload, last_generation, limits.is_some()).await;
+            if let Some(undo) = undo {
+                self.feed(Event::Undoable(undo)).await;
+            }
+            self.report_switch(id, reload, last_generation, changes_only_limits).await;
         }
+        self.forget_invalid_trees(&no_longer_invalid)?;
         self.finish_failover(&running).await;
         if let Some(set) = limits.filter(|set| set.save) {
             self.save_overrides(&set.path).await?;

@@ -3,16 +3,18 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Refused, Wanted};
+use super::Refused;
 use crate::plan::{Plan, diff, sockets};
 use crate::runtime::applied::{Applied, Source};
+use crate::runtime::boot;
 use crate::runtime::changes::machine::Revision;
 use crate::runtime::changes::store::Snapshot;
 use crate::runtime::programs::{GroupChange, not_supervisord};
-use crate::runtime::saved::{Saved, overlay};
+use crate::runtime::saved::Saved;
 use crate::runtime::set::{self, Set};
-use crate::tree::{self, Files, Options, TreeKeys};
+use crate::tree::{self, Files, Options, TreeKeys, head};
 use crate::util::diagnostic::Severity;
+use crate::util::input;
 
 /// A tree that has been read and validated, and is ready to be applied.
 #[derive(Clone)]
@@ -31,7 +33,8 @@ pub(in crate::runtime) struct Proposal {
     pub(in crate::runtime) purpose: Purpose,
     /// See [`Terms::skips_trials`](crate::runtime::changes::Terms::skips_trials).
     pub(in crate::runtime) skips_trials: bool,
-    pub(in crate::runtime) tree_change: TreeChange,
+    /// The warnings about files that were read from disk, one line each.
+    pub(super) warnings: Vec<String>,
     /// One-shots with `apply_first` that the engine is not to run.
     pub(in crate::runtime) already_run: Vec<String>,
     /// One-shots that have run for an earlier change, and that the engine has to run for this one.
@@ -52,14 +55,6 @@ pub(crate) enum Purpose {
     Set,
 }
 
-/// Whether a proposal changes its tree. An undo restores the state before the first change among those applied together.
-#[derive(Clone, Copy)]
-pub(in crate::runtime) enum TreeChange {
-    Unchanged,
-    FirstInBatch,
-    LaterInBatch,
-}
-
 impl Proposal {
     fn new(plan: Plan, source: Source, options: Options, keys: TreeKeys, purpose: Purpose) -> Proposal {
         let (plan, keys) = (Arc::new(plan), Arc::new(keys));
@@ -73,7 +68,7 @@ impl Proposal {
             overrides: None,
             purpose,
             skips_trials: false,
-            tree_change: TreeChange::Unchanged,
+            warnings: Vec::new(),
             already_run: Vec::new(),
             not_run: Vec::new(),
             revision: None,
@@ -83,7 +78,7 @@ impl Proposal {
     }
 
     /// Returns whether the proposal changes anything. Rereading an unchanged tree, as on a SIGHUP for log
-    /// rotation, must not overwrite the undo state.
+    /// rotation, must not create a revision.
     pub(super) fn changes_anything(&self, applied: &Applied, running: &[Arc<Plan>]) -> bool {
         let Some(old) = running.iter().find(|old| old.tree.id == self.plan.tree.id) else { return true };
         let (before, after) = (&old.workers, &self.plan.workers);
@@ -94,7 +89,7 @@ impl Proposal {
 
     /// Reads the keys of the running tree from the saved files, so that the result can show the old values.
     /// Unchanged files are not parsed a second time, which is slow for a large tree.
-    fn with_old_keys(self, applied: &Applied, running: &[Arc<Plan>]) -> Proposal {
+    pub(super) fn with_old_keys(self, applied: &Applied, running: &[Arc<Plan>]) -> Proposal {
         let old = running.iter().find(|old| old.tree.id == self.plan.tree.id);
         let keys_before = match old.is_some_and(|old| self.has_same_input(applied, old)) {
             true => Some(self.keys.clone()),
@@ -111,45 +106,6 @@ impl Proposal {
         let source = applied.sources().iter().find(|source| source.id == self.source.id);
         running.version == self.plan.version && source.is_some_and(|source| source.vars == self.source.vars)
     }
-}
-
-/// Reads and validates the trees that a change affects. It blocks on the file system.
-pub(super) fn read(
-    wanted: &Wanted,
-    applied: &Applied,
-    running: &[Arc<Plan>],
-) -> Result<Vec<Proposal>, Refused> {
-    let proposals = match wanted {
-        Wanted::File(file, vars) => read_proposals(applied, file.as_deref(), vars, running)?,
-        Wanted::Before => undo_proposals(applied)?,
-        Wanted::Set(set) => vec![override_proposal(applied, set, running)?],
-    };
-    Ok(proposals.into_iter().map(|proposal| proposal.with_old_keys(applied, running)).collect())
-}
-
-/// Like [`read`], but a tree that is new to this daemon also gets its saved variables.
-pub(super) fn read_with_saved(
-    wanted: &Wanted,
-    applied: &Applied,
-    running: &[Arc<Plan>],
-    saved: &Saved,
-) -> Result<Vec<Proposal>, Refused> {
-    let proposals = read(wanted, applied, running)?;
-    if let (Wanted::File(file, given), [new]) = (wanted, proposals.as_slice())
-        && source_of(applied, &new.source.id).is_none()
-    {
-        saved.reread(&new.source.id);
-        saved.check_readable(&new.source.id).map_err(|failure| Refused::Broken(failure.to_string()))?;
-        let vars = saved.with_variables(&new.source.id, &[]);
-        if !vars.is_empty() {
-            let read = read(&Wanted::File(file.clone(), overlay(&vars, given.clone())), applied, running);
-            return read.map_err(|refused| match saved.repair_hint(&new.source.file, &new.options) {
-                Some(hint) => Refused::Broken(format!("{refused}\nhint: {hint}")),
-                None => refused,
-            });
-        }
-    }
-    Ok(proposals)
 }
 
 /// Reads the applied files of trees with the variables in `sources`.
@@ -186,30 +142,15 @@ pub(super) fn source_of<'a>(applied: &'a Applied, path: &str) -> Option<&'a Sour
     applied.sources().iter().find(|source| source.id == root)
 }
 
-/// Returns the proposals that restore every tree to its state before the last apply.
-fn undo_proposals(applied: &Applied) -> Result<Vec<Proposal>, Refused> {
-    let (sources, _) = applied.undo_state().ok_or(Refused::NothingBefore)?;
-    let read = |source: &Source| {
-        // Each tree has options of its own, which record the files that it reads.
-        let (_, options) = applied.undo_state().ok_or(Refused::NothingBefore)?;
-        let options = Options { vars: source.vars.clone(), ..options };
-        let (reading, keys) = tree::read_for_apply(&source.file, &options);
-        let errors = || reading.diagnostics.iter().map(|said| format!("{said}\n")).collect::<String>();
-        let plan = reading.plan.ok_or_else(|| Refused::Broken(errors() + "cannot undo"))?;
-        let overrides = Some(applied.overrides_before_apply(&source.file).map(str::to_owned));
-        Ok(Proposal { overrides, ..Proposal::new(plan, source.clone(), options, keys, Purpose::Undo) })
-    };
-    sources.iter().map(read).collect()
-}
-
-/// Returns the proposal that restores a revision. The limits of `woodward set` stay, unless they do not fit the revision.
+/// Returns the proposal that restores a revision. The layer `limits` of `woodward set` applies, unless it does
+/// not fit the revision.
 pub(super) fn restore(
     snapshot: &Snapshot,
+    limits: Option<String>,
     applied: &Applied,
     running: &[Arc<Plan>],
 ) -> Result<Proposal, Refused> {
     let Snapshot { source, .. } = snapshot;
-    let limits = source_of(applied, &source.id).map(|now| applied.override_layer(&now.file));
     let (mut options, mut overrides) = (applied.options_for(snapshot, limits), None);
     let (mut reading, mut keys) = tree::read_for_apply(&source.file, &options);
     if reading.plan.is_none() {
@@ -286,19 +227,16 @@ pub(super) fn override_proposal(
 /// Reads the trees to apply, and validates each one on its own and against the other trees.
 pub(super) fn read_proposals(
     applied: &Applied,
-    file: Option<&Path>,
+    files: &[PathBuf],
     vars: &[(String, String)],
     running: &[Arc<Plan>],
+    saved: &Saved,
 ) -> Result<Vec<Proposal>, Refused> {
-    let files: Vec<PathBuf> = match file {
-        Some(file) => vec![file.to_path_buf()],
-        None => applied.sources().iter().map(|source| source.file.clone()).collect(),
-    };
     let mut proposals = Vec::new();
     let mut broken = Vec::new();
     for file in files {
-        match read_proposal(applied, &file, vars, running) {
-            Ok(proposal) => proposals.push(proposal),
+        match read_proposal(applied, file, vars, running, saved) {
+            Ok(proposal) => proposals.push(proposal.with_old_keys(applied, running)),
             Err(Refused::Broken(text)) => broken.push(text),
             Err(other) => return Err(other),
         }
@@ -322,32 +260,53 @@ pub(super) fn read_proposals(
     if broken.is_empty() { Ok(proposals) } else { Err(Refused::Broken(broken.join("\n"))) }
 }
 
-/// Reads one tree file, with the tree's earlier variables and the new `vars`.
+/// Returns the path under which a file is applied. If a tree runs from a symbolic link to it, the path of the
+/// link stays, because `${dir}` would otherwise differ until the next start.
+fn path_to_apply(applied: &Applied, file: &Path) -> PathBuf {
+    let file = head::follow_pointer(file);
+    let mut running = applied.sources().iter().map(|source| &source.file);
+    if running.clone().any(|path| *path == file) {
+        return file;
+    }
+
+    let target = input::resolved(&file);
+    running.find(|path| input::resolved(path) == target && path.is_symlink()).cloned().unwrap_or(file)
+}
+
+/// Reads one tree file, with the tree's earlier variables and the new `vars`. A tree that is new to this daemon
+/// begins with its saved variables.
 fn read_proposal(
     applied: &Applied,
-    file: &Path,
+    given: &Path,
     vars: &[(String, String)],
     running: &[Arc<Plan>],
+    saved: &Saved,
 ) -> Result<Proposal, Refused> {
-    // The earlier variables belong to the tree, and a file that is new here must be read once to learn which
-    // tree it is.
-    let known = applied.sources().iter().find(|source| source.file == file);
-    let with = |known: Option<&Source>| {
-        let mut all = known.map(|source| source.vars.clone()).unwrap_or_default();
-        all.retain(|(name, _)| !vars.iter().any(|(given, _)| given == name));
-        all.extend(vars.iter().cloned());
-        Options { vars: all, ..applied.options() }
+    let file = &path_to_apply(applied, given);
+    let known = applied.sources().iter().find(|source| source.file == *file || source.file == given);
+    let without_earlier = || Options { vars: vars.to_vec(), ..applied.options() };
+
+    // The earlier variables belong to the tree, whichever file it was read from.
+    let id = known.map(|source| source.id.clone()).or_else(|| head::tree_id(file, &without_earlier()));
+    let of_tree = id.as_ref().and_then(|id| source_of(applied, id));
+    let mut all = match (of_tree, &id) {
+        (Some(source), _) => source.vars.clone(),
+        (None, Some(id)) => {
+            saved.reread(id);
+            saved.check_readable(id).map_err(|failure| Refused::Broken(failure.to_string()))?;
+            let was_due = applied.invalid.iter().any(|invalid| invalid.file == *file);
+            let command = applied.start_command().filter(|_| was_due);
+            saved.with_variables(id, command.map_or(&[], |command| &command.vars))
+        }
+        (None, None) => Vec::new(),
     };
+    all.retain(|(name, _)| !vars.iter().any(|(given, _)| given == name));
+    all.extend(vars.iter().cloned());
+
     // Diagnostics show the relative path.
     let shown = tree::relative(file);
-    let mut options = with(known);
-    let (mut reading, mut keys) = tree::read_for_apply(&shown, &options);
-    let id = reading.plan.as_ref().map(|plan| plan.tree.id.to_string());
-    let of_tree = applied.sources().iter().find(|source| Some(&source.id) == id.as_ref());
-    if known.is_none() && of_tree.is_some_and(|source| !source.vars.is_empty()) {
-        options = with(of_tree);
-        (reading, keys) = tree::read_for_apply(&shown, &options);
-    }
+    let options = Options { vars: all, ..applied.options() };
+    let (reading, keys) = tree::read_for_apply(&shown, &options);
     let errors =
         reading.diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error).count();
     let Some(plan) = reading.plan else {
@@ -355,6 +314,8 @@ fn read_proposal(
         let mut text: String =
             reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
         text += &format!("cannot apply {}: {errors} error{s}; nothing was changed", shown.display());
+        let repair = of_tree.is_none().then(|| saved.repair_hint(file, &without_earlier())).flatten();
+        text.extend(repair.map(|hint| format!("\nhint: {hint}")));
         return Err(Refused::Broken(text));
     };
     let id = plan.tree.id.to_string();
@@ -368,6 +329,11 @@ fn read_proposal(
         let running = running.iter().map(|plan| plan.tree.id.to_string()).collect();
         return Err(Refused::NotRunning { file: shown.display().to_string(), id, running });
     }
-    let source = Source { id, file: file.to_path_buf(), vars: options.vars.clone() };
-    Ok(Proposal { is_from_disk: true, ..Proposal::new(plan, source, options, keys, Purpose::Files) })
+    let source = Source { id, file: file.clone(), vars: options.vars.clone() };
+    let warnings = reading.diagnostics.iter().map(boot::one_line).collect();
+    Ok(Proposal {
+        is_from_disk: true,
+        warnings,
+        ..Proposal::new(plan, source, options, keys, Purpose::Files)
+    })
 }

@@ -38,9 +38,11 @@ fn rereading_an_unchanged_tree_is_not_a_change() {
     let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("a file");
     write("env", "COLOUR=red\n");
     write("t.toml", &(tree("t", 1000, "") + "environment_file = \"env\"\n"));
-    let (applied, plans) = running(&[file]);
+    let files = [file];
+    let (applied, plans) = running(&files);
     let is_news = |vars: &[(String, String)]| {
-        let proposals = read_proposals(&applied, None, vars, &plans).expect("it is a tree");
+        let proposals =
+            read_proposals(&applied, &files, vars, &plans, &Default::default()).expect("it is a tree");
         proposals[0].changes_anything(&applied, &plans)
     };
     assert!(!is_news(&[]), "a SIGHUP for the log files");

@@ -24,6 +24,8 @@ pub(crate) struct SavedChange {
     rollback: bool,
     save: Vec<(String, String)>,
     rollout: Option<String>,
+    #[serde(default)]
+    keeps_environment: bool,
     /// The identities of its configurations. It must not apply files that were edited while it waited.
     identities: Vec<String>,
 }
@@ -66,10 +68,18 @@ impl Handle {
             SavedRequest::Rollback(tree, to) => Operation::Rollback { tree, to },
             SavedRequest::Remove(tree) => Operation::Remove(tree),
         };
-        let SavedChange { rollback, save, rollout, identities, .. } = change;
+        let SavedChange { rollback, save, rollout, keeps_environment, identities, .. } = change;
         drop(self.submit(
             operation,
-            Terms { who, rollback, save, rollout, resumes: Some(identities), ..Terms::default() },
+            Terms {
+                who,
+                rollback,
+                save,
+                rollout,
+                keeps_environment,
+                resumes: Some(identities),
+                ..Terms::default()
+            },
         ));
     }
 
@@ -101,6 +111,7 @@ impl Handle {
             rollback: terms.rollback,
             save: terms.save.clone(),
             rollout: terms.rollout.clone(),
+            keeps_environment: terms.keeps_environment,
             identities: batch.identities(),
         };
         let (change, mut earlier, mut over) = (request.map(saved), earlier.into_iter(), Vec::new());

@@ -1,19 +1,20 @@
 //! Describes revisions for clients.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::machine::{Cause, Machine, Revision, Stage};
 use super::report;
-use super::store::{Snapshot, Store, digest_of};
+use super::store::{Snapshot, Store, digest_of, revisions_directory};
 use crate::record::condition::Externals;
 use crate::record::format::rfc3339;
 use crate::runtime::applied::Applied;
 use crate::runtime::{Handle, values};
 use crate::tree;
-use crate::util::input::hang;
+use crate::util::input::{self, hang};
 use crate::util::secrets::hide_value;
 
 /// How long a query waits for a step that is being stored.
@@ -43,6 +44,12 @@ pub(crate) struct Listed {
     pub rolled_back_by: Option<u64>,
     /// The revision that undoes this one. It is `None` if the tree did not run before.
     pub fallback: Option<u64>,
+    /// Whether its services have run, even if they failed at first.
+    #[serde(default)]
+    pub served: bool,
+    /// Whether a plain rollback would change the tree to this revision.
+    #[serde(default)]
+    pub rollback_target: bool,
     pub rollout: Option<String>,
     /// For the revision in effect, what would be lost or different after a reboot.
     pub notices: Vec<String>,
@@ -62,6 +69,11 @@ pub(crate) struct Difference {
 
 fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
     let Revision { number, configuration, origin, fault, .. } = revision.clone();
+    let target = machine.ledgers.get(tree).and_then(|ledger| {
+        let current = ledger.current()?;
+        ledger.rollback_target().filter(|target| !target.is_same(current) || current.stage == Stage::Failed)
+    });
+
     Listed {
         tree: tree.to_owned(),
         number,
@@ -80,6 +92,8 @@ fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
             .then(|| fault.as_ref().map_or(0, |fault| report::code_of(fault).number())),
         rolled_back_by: revision.rolled_back_by,
         fallback: revision.fallback,
+        served: revision.has_served(),
+        rollback_target: target.is_some_and(|target| target.number == number),
         rollout: origin.rollout,
         notices: Vec::new(),
         difference: Vec::new(),
@@ -87,8 +101,13 @@ fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
 }
 
 /// Compares the stored files of two revisions. It blocks on the file system.
-fn compare(store: &Store, applied: &Applied, tree: &str, identities: [&str; 2]) -> Option<Vec<Difference>> {
-    let [old, new] = identities.map(|identity| store.read_snapshot(tree, identity).ok());
+fn compare(
+    store: &Store,
+    applied: &Applied,
+    tree: &str,
+    revisions: [&Revision; 2],
+) -> Option<Vec<Difference>> {
+    let [old, new] = revisions.map(|it| store.read_snapshot(tree, &it.configuration.identity).ok());
     let (mut old, mut new) = (old?, new?);
     let running = applied.sources().iter().find(|source| source.id == tree).map_or(&[][..], |it| &it.vars);
     old.restore_secrets(running);
@@ -102,11 +121,37 @@ fn compare(store: &Store, applied: &Applied, tree: &str, identities: [&str; 2]) 
         all.push(of_tree(format!("--var {name}"), shown(from.get(name)), shown(to.get(name))));
     }
     all.extend(new.differing_files(&old).into_iter().map(|path| of_tree(format!("file {path}"), None, None)));
+    let variables = &revisions[1].configuration.changed_variables;
+    all.extend(variables.iter().map(|name| of_tree(format!("environment variable {name}"), None, None)));
+
     let keys = |it: &Snapshot| tree::read(&it.source.file, &applied.options_for(it, None)).said;
     for (path, value) in values::between(&keys(&old), &keys(&new)) {
         all.push(Difference { path, key: value.key, from: value.from, to: value.to });
     }
     Some(all)
+}
+
+/// Reads the revisions of one tree, or of all trees, from a state directory. No revision is in effect, because
+/// no daemon runs these trees.
+pub(crate) fn stored_revisions(state: &Path, only: Option<&str>, number: Option<u64>) -> Vec<Listed> {
+    let store = Store::new(None, Some(state.to_owned()), None);
+    let applied = Applied::new(None, &tree::Options::of_this_process(), Vec::new());
+    let mut directories = input::list(&revisions_directory(state, "")).unwrap_or_default();
+    directories.sort();
+
+    let mut all = Vec::new();
+    let trees = directories.iter().filter_map(|it| Some(it.file_name()?.to_str()?.replace('+', "/")));
+    for tree in trees.filter(|tree| only.is_none_or(|only| only == tree)) {
+        let ledger = store.read_ledger(&tree).unwrap_or_default();
+        for revision in ledger.revisions.iter().rev().filter(|it| number.is_none_or(|n| n == it.number)) {
+            let mut listed = describe(&Machine::default(), &tree, revision);
+            if let Some(earlier) = ledger.before(revision.number).next().filter(|_| number.is_some()) {
+                listed.difference = compare(&store, &applied, &tree, [earlier, revision]).unwrap_or_default();
+            }
+            all.push(listed);
+        }
+    }
+    all
 }
 
 impl Handle {
@@ -150,10 +195,8 @@ impl Handle {
                     );
                 }
             }
-            let earlier =
-                ledger.revisions.iter().rfind(|it| it.number < revision.number && it.stage != Stage::Refused);
-            if let Some(earlier) = earlier.filter(|_| number.is_some()) {
-                let [old, new] = [earlier, revision].map(|it| it.configuration.identity.clone());
+            if let Some(earlier) = ledger.before(revision.number).next().filter(|_| number.is_some()) {
+                let [old, new] = [earlier, revision].map(Revision::clone);
                 let (store, applied, tree) =
                     (self.changes.store.clone(), self.applied.load_full(), tree.to_owned());
                 let compare = move || compare(&store, &applied, &tree, [&old, &new]);

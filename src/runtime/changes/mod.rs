@@ -9,6 +9,7 @@ pub(crate) mod machine;
 mod next_start;
 mod progress;
 mod report;
+mod served;
 pub(crate) mod store;
 mod watch;
 
@@ -33,9 +34,9 @@ use crate::record::format::span;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sync::Locked;
 pub(crate) use deferral::SavedChange;
-pub(crate) use list::Listed;
+pub(crate) use list::{Listed, stored_revisions};
 use machine::{
-    Cause, Change, Configuration, Effect, Event, Fault, Machine, Order, Origin, Phase, Role, Subject,
+    Cause, Change, Configuration, Effect, Event, Fault, Machine, Order, Origin, Phase, Role, Subject, Undo,
 };
 pub(crate) use report::{Outcome, Refusal};
 use store::{Snapshot, Store};
@@ -47,6 +48,8 @@ pub(crate) const EVENT: &str = "revision";
 pub(crate) const FOLLOWED: &str = "followed";
 /// The field that marks an event which is meant for the client of a change.
 pub(crate) const NOTICE: &str = "notice";
+/// The field of a notice that names the variables to which a rollback gives older values.
+pub(crate) const OLDER_VARIABLES: &str = "older_variables";
 /// The least time that a new daemon has to look at a change whose timeout expired while no daemon watched it.
 const GRACE_AFTER_RESTART: u64 = 3000;
 
@@ -62,6 +65,10 @@ pub(crate) struct Terms {
     pub timeout: Option<Duration>,
     /// The variables to save if the change succeeds.
     pub save: Vec<(String, String)>,
+    /// How the request changes the saved variables, whenever it does so. `None` removes a variable.
+    pub saving: Vec<(String, Option<String>)>,
+    /// Whether a rollback keeps the current environment files and secret variables.
+    pub keeps_environment: bool,
     /// The ID of the rollout to store with the revisions.
     pub rollout: Option<String>,
     /// Whether to interrupt busy services.
@@ -184,6 +191,8 @@ struct Pending {
     /// What the preparation is waiting for.
     waits_for: Option<String>,
     refusal: Option<Refusal>,
+    /// For a rollback or an undo, the revision that it restores in each tree.
+    restores: HashMap<String, u64>,
 }
 
 /// The machine and everything that is needed to carry out its effects.
@@ -287,8 +296,10 @@ impl Handle {
         spawn(async move {
             if terms.dry || handle.applied.load().sources().is_empty() {
                 let previewed = handle.dry_run(operation, &terms).await;
-                let result =
-                    previewed.map(|forecasts| drop(follower.send(Update::forecasts(forecasts, Vec::new()))));
+                let result = previewed.map(|(notices, forecasts)| {
+                    notices.into_iter().for_each(|notice| drop(follower.send(Update::Event(notice))));
+                    drop(follower.send(Update::forecasts(forecasts, Vec::new())));
+                });
                 // The client may have disconnected.
                 return drop(follower.send(Update::Finished(result.map(|()| Vec::new()))));
             }
@@ -325,44 +336,45 @@ impl Handle {
         let is_cold = !applied.is_continued();
         let (cause, by) = if is_cold { (Cause::Run, "run") } else { (Cause::Found, "an earlier version") };
         let origin = Origin { by: by.to_owned(), at: clock::wall(), ..Origin::default() };
-        let describe = |snapshot: &Snapshot| Configuration {
-            identity: snapshot.identity(),
-            cause,
-            source: None,
-            summary: snapshot.summary(None),
-        };
+        let describe = |it: &Snapshot| Configuration::new(it.identity(), cause, it.summary(None));
         let trees: Vec<_> = snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
         for (tree, running) in &trees {
-            match machine.ledgers.get(tree).map(machine::Ledger::last_live) {
-                Some(Some(last)) if is_cold && last.configuration.identity != running.identity => {
-                    let number = last.number;
-                    print_stderr(format_args!(
-                        "note: {tree} differs from revision {number}, which was live last; to get that back, run woodward rollback {tree} --to {number}"
-                    ));
-                }
-                // A version without revisions has kept one earlier configuration.
-                None => {
-                    if let Some(earlier) = applied.snapshot_for_undo(tree) {
-                        let ledger = machine::Ledger::of_one(describe(&earlier), origin.clone());
-                        machine.ledgers.insert(tree.clone(), ledger);
-                        snapshots.push(earlier);
-                    }
-                }
-                Some(_) => {}
+            let last = machine.ledgers.get(tree).and_then(machine::Ledger::last_live);
+            if let Some(last) = last.filter(|last| is_cold && last.configuration.identity != running.identity)
+            {
+                let number = last.number;
+                print_stderr(format_args!(
+                    "note: {tree} differs from revision {number}, which was live last; to get that back, run woodward rollback {tree} --to {number}"
+                ));
             }
         }
+
+        // Releases up to 0.3 kept the configuration before the last apply outside the revisions.
+        let mut earlier_revisions = std::collections::BTreeMap::new();
+        for (tree, earlier) in applied.legacy_undo() {
+            let number = earlier.as_ref().map(|earlier| {
+                machine.ledgers.entry(tree.clone()).or_default().adopt(describe(earlier), origin.clone())
+            });
+            earlier_revisions.insert(tree, number);
+            snapshots.extend(earlier);
+        }
+        let undo = Some(earlier_revisions).filter(|trees| !trees.is_empty()).map(Undo::Revisions);
+        let undo = undo.or_else(|| applied.legacy_undo_of_limits());
+
+        self.watch_for_recovery(&Machine::default(), &machine);
         let soon = clock::now().0 + GRACE_AFTER_RESTART;
         machine
             .changes
             .iter_mut()
             .for_each(|it| it.order.deadline = it.order.deadline.map(|at| at.max(soon)));
         let mut events = vec![Event::Started { trees, origin, is_cold }];
+        events.extend(undo.map(Event::Undoable));
         events.extend(self.fail_lost_deploys(&machine));
         let handle = self.clone();
         spawn(async move { handle.advance(machine, events, snapshots).await });
     }
 
-    async fn feed(&self, event: Event) {
+    pub(super) async fn feed(&self, event: Event) {
         self.advance(self.changes.machine.clone().lock_owned().await, vec![event], Vec::new()).await;
     }
 
@@ -382,6 +394,7 @@ impl Handle {
         self.record.keep();
         self.changes.stored.store(Arc::new(machine.clone()));
         self.changes.waits_for.locked().retain(|tree, _| machine.ledgers.contains_key(tree));
+        self.watch_for_recovery(&before, &machine);
         effects.into_iter().for_each(|effect| self.perform(effect));
     }
 
@@ -408,6 +421,7 @@ impl Handle {
     }
 
     async fn check(&self, id: u64) {
+        self.review_revisions().await;
         let stored = self.changes.stored();
         let request = self.changes.with_pending(id, |pending| pending.request.take());
         let Some((operation, terms)) = request.or_else(|| rollback_request(&stored, stored.change(id)?))
@@ -434,7 +448,12 @@ impl Handle {
             events.extend(ledger.map(|ledger| Event::Recalled { tree: tree.clone(), ledger }));
         }
         events.push(Event::Checked { id, trees });
-        self.changes.with_pending(id, |pending| pending.batch = Some(batch));
+
+        batch.announcements.iter().for_each(|it| self.changes.notify(id, Update::Event(it.clone())));
+        self.changes.with_pending(id, |pending| {
+            pending.restores.clone_from(&batch.restores);
+            pending.batch = Some(batch);
+        });
         self.advance(self.changes.machine.clone().lock_owned().await, events, snapshots).await;
     }
 
@@ -459,20 +478,23 @@ impl Handle {
         let stored = self.changes.stored();
         let Some(change) = stored.change(id) else { return };
         let (facts, notices) = (self.record.follow_facts(), batch.notices());
+        let all_notices = [&batch.announcements[..], &notices].concat();
+        let warnings = batch.warnings();
         let forecasts = match self.switch(id, batch).await {
             Ok(forecasts) => forecasts,
             Err(refused) => return self.refuse(id, refused.into(), None).await,
         };
         let mut events: Vec<FactLine> =
             change.parts.iter().filter_map(|part| report::followed(&stored, part)).collect();
-        events.extend(notices.iter().cloned());
+        events.extend(notices.into_iter().chain(warnings));
         if let Some((tree, failed)) = &change.reverts {
-            self.changes.notify_all(tree, *failed, || Update::forecasts(forecasts.clone(), notices.clone()));
+            self.changes
+                .notify_all(tree, *failed, || Update::forecasts(forecasts.clone(), all_notices.clone()));
         }
         let revisions =
             change.parts.iter().filter_map(|part| Some((part.tree.clone(), part.revision()?))).collect();
         self.changes.notify(id, Update::Switched { forecasts, revisions, events, facts: Some(facts) });
-        notices.into_iter().for_each(|notice| self.record.fact(notice));
+        all_notices.into_iter().for_each(|notice| self.record.fact(notice));
         self.apply_finished.notify_one();
         self.feed(Event::Committed { id }).await;
     }
@@ -526,10 +548,7 @@ impl Handle {
 
     /// Saves the variables of a change that has succeeded, and reports its outcome.
     async fn finish(&self, change: &Change, pending: Pending, machine: &Machine) {
-        #[cfg_attr(
-            not(feature = "full"),
-            allow(unused_mut, reason = "the small build cannot save variables")
-        )]
+        let who = Who { by: change.order.origin.by.clone(), text: change.order.origin.message.clone() };
         let mut result: Result<Vec<Outcome>, Refusal> = match (&change.refusal, pending.refusal) {
             (Some(Fault::Refused { .. }), Some(refusal)) => Err(refusal),
             (Some(fault), _) => Err(report::refusal(fault).into()),
@@ -537,10 +556,24 @@ impl Handle {
         };
         #[cfg(feature = "full")]
         if let (Ok(outcomes), false) = (&mut result, change.order.save.is_empty()) {
-            let who = Who { by: change.order.origin.by.clone(), text: change.order.origin.message.clone() };
             self.save_after_success(&change.order.save, &who, outcomes).await;
         }
+
+        let mut notices = Vec::new();
+        for outcome in result.iter_mut().flatten().filter(|outcome| outcome.failure.is_none()) {
+            let Some(ledger) = machine.ledgers.get(&outcome.tree) else { continue };
+            // A change that an earlier daemon has begun is known only by its revision.
+            let stored = || ledger.restored_by(ledger.get(outcome.revision?)?);
+            let Some(number) = pending.restores.get(&outcome.tree).copied().or_else(stored) else { continue };
+
+            match self.restore_saved(&outcome.tree, ledger.saved_since(number), &who).await {
+                Ok(text) => notices.extend(text.map(|text| notice(&outcome.tree, text))),
+                Err(failure) => outcome.failure = Some(failure),
+            }
+        }
+
         let Some(follower) = pending.follower else { return };
+        notices.into_iter().for_each(|notice| drop(follower.send(Update::Event(notice))));
         for outcome in result.iter().flatten().filter(|outcome| outcome.failure.is_none()) {
             let revision = outcome.revision.and_then(|number| machine.revision(&outcome.tree, number));
             let Some(revision) = revision else { continue };

@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::machine::Stage;
 use super::store::Snapshot;
 use crate::runtime::applied::Applied;
+use crate::runtime::boot::NextStart;
 use crate::runtime::{Handle, set};
 use crate::tree::files::Files;
 use crate::tree::{self, Options};
@@ -85,17 +86,27 @@ impl Handle {
         let (Some(command), Some(running)) = (applied.start_command(), applied.snapshot(tree)) else {
             return Vec::new();
         };
-        if !command.reads(&running.source.file) {
-            let file = running.source.file.display();
-            return vec![format!(
-                "the next start will not read {file}; to keep it, add it to the files of woodward run, or to the `trees` directory"
-            )];
-        }
-        let inputs = std::sync::Arc::new((running, self.saved.with_variables(tree, &command.vars)));
+        let next = self.saved.with_variables(tree, &command.vars);
+        let inputs = std::sync::Arc::new((running, next, command.clone(), self.saved.clone()));
+
         let compare = move || {
-            let (running, next) = &*inputs;
-            let mut all = differing_variables(&applied, running, next, stage);
-            all.extend(compares_files.then(|| differing_files(running)).flatten());
+            let (running, next, command, saved) = &*inputs;
+            let mut all = Vec::new();
+            if command.reads(&running.source.file) {
+                all.extend(differing_variables(&applied, running, next, stage));
+                all.extend(compares_files.then(|| differing_files(running)).flatten());
+            } else {
+                let file = running.source.file.display();
+                all.push(format!(
+                    "the next start will not read {file}; to keep it, add it to the files of woodward run, or write include = \"{file}\" into a file in the `trees` directory"
+                ));
+            }
+
+            if !all.is_empty() {
+                let mut invalid = NextStart::new(&applied, saved).invalid_trees();
+                invalid.retain(|it| it.id == running.source.id || it.file == running.source.file);
+                all.extend(invalid.iter().map(|it| format!("the next start will fail: {}", it.error)));
+            }
             all
         };
         tokio::time::timeout(TIMEOUT, hang::in_background("next start", &[], compare))

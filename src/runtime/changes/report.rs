@@ -173,9 +173,8 @@ impl Handle {
                 }
                 None if change.order.rollback => failure.message.push_str("; no rollback was done"),
                 None if fault.is_revertible() && revision.is_some() && !is_going_back => {
-                    let undo = format!(
-                        "go back with woodward apply --undo {tree}, or fix the cause and apply again"
-                    );
+                    let undo =
+                        format!("go back with woodward rollback {tree}, or fix the cause and apply again");
                     failure.hint = Some(undo);
                 }
                 None => {}

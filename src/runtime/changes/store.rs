@@ -3,7 +3,7 @@
 //! | Place | Contents |
 //! |---|---|
 //! | `RUN/changes.json` | The whole machine, for the next daemon |
-//! | `RUN/revisions/TREE/IDENTITY.json` | The files and variables of a revision |
+//! | `RUN/revisions/TREE/IDENTITY.json` | The files and variables of a revision, with secrets until the shutdown |
 //! | `STATE/.revisions/TREE/index.json` | The revisions of a tree, for the next boot |
 //! | `STATE/.revisions/TREE/IDENTITY.json` | As in the run state, but without secrets |
 //!
@@ -12,6 +12,7 @@
 
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
+mod snapshot;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,129 +24,22 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::machine::{Ledger, Machine};
-use crate::record::format::leaf;
+#[cfg(feature = "full")]
 use crate::runtime::applied::Source;
-use crate::runtime::set;
-use crate::tree::files::{Files, Seen};
 use crate::util::atomic_file::{self, PRIVATE};
+#[cfg(feature = "full")]
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input::{self, READ_TIMEOUT, hang};
 use crate::util::report::print_stderr;
-use crate::util::secrets::hide_value;
 use crate::util::sync::Locked;
-use crate::util::values::encoding::{from_path, to_path};
-use crate::util::values::fnv1a;
+use crate::util::values::encoding::from_path;
+#[cfg(feature = "full")]
+use crate::util::values::encoding::to_path;
+pub(in crate::runtime) use snapshot::{Snapshot, digest_of, format_vars};
 
 const MACHINE: &str = "changes.json";
 const INDEX: &str = "index.json";
 const IN_RUN: &str = "revisions";
-
-/// The files and variables of a revision.
-#[derive(Clone, Serialize, Deserialize)]
-pub(in crate::runtime) struct Snapshot {
-    pub source: Source,
-    pub seen: Seen,
-    /// The files that were left out because they may contain secrets.
-    #[serde(default)]
-    withheld_files: Vec<String>,
-    /// The variables that were left out because they are secrets.
-    #[serde(default)]
-    withheld_vars: Vec<String>,
-}
-
-/// Returns the part of an identity that is the same on every host.
-pub(in crate::runtime) fn digest_of(identity: &str) -> &str {
-    identity.split('-').next().unwrap_or_default()
-}
-
-/// Formats variables as `a=1 b=2`, with secrets masked.
-pub(in crate::runtime) fn format_vars<'v>(vars: impl Iterator<Item = (&'v String, &'v String)>) -> String {
-    vars.map(|(name, value)| format!("{name}={}", hide_value(name, value))).collect::<Vec<_>>().join(" ")
-}
-
-impl Snapshot {
-    pub(in crate::runtime) fn new(source: Source, seen: Seen) -> Snapshot {
-        Snapshot { source, seen, withheld_files: Vec::new(), withheld_vars: Vec::new() }
-    }
-
-    /// Returns the variables by name. The last of several values applies.
-    pub(super) fn vars(&self) -> BTreeMap<&String, &String> {
-        self.source.vars.iter().map(|(name, value)| (name, value)).collect()
-    }
-
-    /// Returns the contents by path, without the limits of `woodward set`, which belong to no revision.
-    pub(super) fn files(&self) -> BTreeMap<&str, &[u8]> {
-        let overrides = from_path(&set::layer_of(&self.source.file));
-        self.seen.contents().filter(|(path, _)| *path != overrides).collect()
-    }
-
-    /// Returns a digest of the contents and variables, followed by one of the paths.
-    pub(in crate::runtime) fn identity(&self) -> String {
-        let files = self.files();
-        let mut parts: Vec<u64> = files.values().map(|content| fnv1a(content.iter().copied())).collect();
-        parts.sort_unstable();
-        parts.extend(self.vars().iter().map(|(name, value)| fnv1a(format!("{name}={value}").bytes())));
-        let places = files.iter().flat_map(|(path, content)| path.bytes().chain(content.iter().copied()));
-        format!("{:016x}-{:016x}", fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())), fnv1a(places))
-    }
-
-    /// Returns the variables and the names of the files that differ from `earlier`.
-    pub(in crate::runtime) fn summary(&self, earlier: Option<&Snapshot>) -> String {
-        let (vars, old_vars) = (self.vars(), earlier.map(Snapshot::vars).unwrap_or_default());
-        let changed = vars.iter().filter(|(name, value)| old_vars.get(*name) != Some(*value));
-        let mut parts = vec![format_vars(changed.map(|(name, value)| (*name, *value)))];
-        parts.extend(
-            old_vars.keys().filter(|name| !vars.contains_key(*name)).map(|name| format!("unset {name}")),
-        );
-        match earlier {
-            Some(earlier) => {
-                parts.extend(self.differing_files(earlier).iter().map(|path| leaf(path).to_owned()))
-            }
-            None => parts.push(leaf(&from_path(&self.source.file)).to_owned()),
-        }
-        parts.retain(|part| !part.is_empty());
-        if parts.is_empty() { "another attempt".to_owned() } else { parts.join(", ") }
-    }
-
-    /// Returns the paths of the files that were edited, added or removed since `earlier`.
-    pub(super) fn differing_files(&self, earlier: &Snapshot) -> Vec<String> {
-        let (new, old) = (self.files(), earlier.files());
-        let edited =
-            new.iter().filter(|(path, content)| old.get(*path) != Some(*content)).map(|(path, _)| path);
-        let removed = old.keys().filter(|path| !new.contains_key(*path));
-        let mut paths: Vec<&str> = edited.chain(removed).copied().collect();
-        paths.dedup_by_key(|path| leaf(path));
-        paths.into_iter().map(str::to_owned).collect()
-    }
-
-    /// Returns a copy without environment files and secret variables.
-    fn without_secrets(&self) -> Snapshot {
-        let mut copy = self.clone();
-        let is_tree_file = |path: &Path| is_toml(path) || path == self.source.file;
-        let others = self.seen.contents().map(|(path, _)| path).filter(|path| !is_tree_file(&to_path(path)));
-        copy.withheld_files = others.map(str::to_owned).collect();
-        let withheld = copy.withheld_files.clone();
-        copy.seen.retain(&|path| !withheld.iter().any(|other| other == path));
-        let (public, secret): (Vec<_>, Vec<_>) =
-            self.source.vars.iter().cloned().partition(|(name, value)| hide_value(name, value) == *value);
-        copy.source.vars = public;
-        copy.withheld_vars = secret.into_iter().map(|(name, _)| name).collect();
-        copy
-    }
-
-    /// Fills in what was withheld, from the disk and from the `running` variables. Returns the names of those files and
-    /// variables.
-    pub(in crate::runtime) fn restore_secrets(&mut self, running: &[(String, String)]) -> Vec<String> {
-        let disk = Files::default();
-        // Reading the tree reports a file that is missing and needed.
-        self.withheld_files.iter().for_each(|path| drop(disk.read(&to_path(path))));
-        self.seen.go_on(disk.seen());
-        self.source
-            .vars
-            .extend(running.iter().filter(|(name, _)| self.withheld_vars.contains(name)).cloned());
-        [std::mem::take(&mut self.withheld_files), std::mem::take(&mut self.withheld_vars)].concat()
-    }
-}
 
 /// The directories in which revisions are stored. It is cheap to clone.
 #[derive(Clone, Default)]
@@ -156,6 +50,8 @@ pub(in crate::runtime) struct Store {
     at: Option<String>,
     /// For each tree whose revisions cannot be read or stored, the reason.
     errors: Arc<Mutex<BTreeMap<String, String>>>,
+    /// The files of the revisions by identity, if there is no run state.
+    in_memory: Arc<Mutex<BTreeMap<String, Snapshot>>>,
 }
 
 /// The contents of `changes.json`.
@@ -196,6 +92,20 @@ pub(crate) fn revisions_directory(state: &Path, tree: &str) -> PathBuf {
     state.join(".revisions").join(directory_name(tree))
 }
 
+/// Removes the secrets from the revisions in a run state.
+pub(in crate::runtime) fn erase_secrets(run: &Path) -> io::Result<()> {
+    let entries = |directory: PathBuf| std::fs::read_dir(directory).into_iter().flatten().flatten();
+    let files: Vec<_> = entries(run.join(IN_RUN)).flat_map(|tree| entries(tree.path())).collect();
+
+    for file in files.iter().map(std::fs::DirEntry::path) {
+        let rewritten = read_json::<Snapshot>(&file).and_then(|snapshot| {
+            atomic_file::replace_unsynced(&file, serde_json::to_vec(&snapshot.without_secrets())?, PRIVATE)
+        });
+        rewritten.or_else(|_| std::fs::remove_file(&file))?;
+    }
+    Ok(())
+}
+
 fn directory_name(path: &str) -> String {
     path.replace('/', "+")
 }
@@ -225,7 +135,7 @@ fn write_snapshots(
     }
     for (identity, snapshot) in snapshots {
         let file = snapshot_file(directory, identity);
-        if needed.contains(&file) && !file.exists() {
+        if needed.contains(&file) {
             replace(&file, serde_json::to_vec(snapshot)?)?;
         }
     }
@@ -234,7 +144,7 @@ fn write_snapshots(
 
 impl Store {
     pub(super) fn new(run: Option<PathBuf>, state: Option<PathBuf>, at: Option<String>) -> Store {
-        Store { run, state, at, errors: Arc::default() }
+        Store { run, state, at, ..Store::default() }
     }
 
     fn name<'n>(&'n self, tree: &'n str) -> &'n str {
@@ -284,6 +194,9 @@ impl Store {
 
     /// Reads the files of a revision. It blocks on the file system.
     pub(in crate::runtime) fn read_snapshot(&self, tree: &str, identity: &str) -> io::Result<Snapshot> {
+        if let Some(snapshot) = self.in_memory.locked().get(identity) {
+            return Ok(snapshot.clone());
+        }
         let read = |directory: Option<PathBuf>| {
             read_json(&snapshot_file(&directory.ok_or(io::ErrorKind::NotFound)?, identity))
         };
@@ -339,7 +252,14 @@ impl Store {
     }
 
     fn write_run_state(&self, machine: &Machine, snapshots: &[Snapshot]) -> io::Result<()> {
-        let Some(run) = &self.run else { return Ok(()) };
+        let Some(run) = &self.run else {
+            let revisions = || machine.ledgers.values().flat_map(|ledger| &ledger.revisions);
+            let mut in_memory = self.in_memory.locked();
+            in_memory.extend(snapshots.iter().map(|snapshot| (snapshot.identity(), snapshot.clone())));
+            in_memory.retain(|identity, _| revisions().any(|it| it.configuration.identity == *identity));
+            return Ok(());
+        };
+
         let replace = |file: &Path, json: Vec<u8>| atomic_file::replace_unsynced(file, json, PRIVATE);
         let state = self.state.as_deref().map(from_path);
         replace(&run.join(MACHINE), serde_json::to_vec(&RunFile { machine, state })?)?;

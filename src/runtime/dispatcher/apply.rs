@@ -12,8 +12,7 @@ use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, 
 use super::super::Who;
 use super::super::applied::Source;
 use super::super::apply::{
-    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, TreeChange, What,
-    applied_event, digest,
+    ApplyResponse, Changed, Forecast, PathForecast, Proposal, Purpose, Refused, What, applied_event, digest,
 };
 use super::super::changes::machine::Revision;
 use super::super::groups::Happening;
@@ -57,7 +56,6 @@ impl Dispatcher {
             overrides,
             purpose,
             skips_trials,
-            tree_change,
             already_run,
             not_run,
             expected,
@@ -108,18 +106,6 @@ impl Dispatcher {
             return Ok((forecast, None));
         }
         let mut applied = (*self.configuration.applied.load_full()).clone();
-        // A release that never came up is not worth going back to: after several failed attempts an undo restores the last good one.
-        let follows_failure = purpose == Purpose::Files
-            && applied.can_undo(&id)
-            && forecast.paths.iter().any(|path| self.has_failed_trial(&path.path));
-        match tree_change {
-            TreeChange::FirstInBatch if !follows_failure => applied.save_for_undo(&id),
-            TreeChange::FirstInBatch | TreeChange::LaterInBatch => applied.also_changes(&id),
-            TreeChange::Unchanged => {}
-        }
-        if purpose == Purpose::Undo {
-            applied.mark_undone();
-        }
         if let Some(set) = overrides {
             applied.set_overrides(&source.file, set);
         }

@@ -130,7 +130,6 @@ impl Dispatcher {
         forecast.digest = digest::check_tree(expected, dry, || self.digest(&forecast, None))?;
         if !dry {
             let mut applied = (*self.configuration.applied.load_full()).clone();
-            applied.save_for_undo(id);
             applied.remove(id);
             applied.keep()?;
             self.configuration.applied.store(Arc::new(applied));

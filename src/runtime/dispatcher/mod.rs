@@ -376,7 +376,9 @@ impl Dispatcher {
                 None => break,
             }
         }
-        let any = !self.trees.running.is_empty() || self.has_groups() || self.saved.is_used();
+        let any = !self.trees.running.is_empty()
+            || self.has_groups()
+            || self.saved.is_used() && !self.configuration.plans.load().is_empty();
         let settled = self.queues.effects.is_empty() && any;
         // Readiness is derived from the state, because a new keeper must be notified even if no tree has just
         // become ready.

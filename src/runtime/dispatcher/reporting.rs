@@ -231,6 +231,7 @@ impl Dispatcher {
         let mut vanished = Vec::new();
         publisher.publish(
             engine,
+            &applied.invalid,
             |engine, row| {
                 let live = live.get(&row.generation);
                 let running = RuntimeDetails {

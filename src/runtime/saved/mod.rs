@@ -6,6 +6,7 @@
 
 mod files;
 mod repair;
+mod restore;
 #[cfg(feature = "full")]
 mod variables;
 

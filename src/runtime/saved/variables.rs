@@ -140,6 +140,7 @@ impl Handle {
         if let Some(name) = unknown.first() {
             return Err(cannot(format!("{name} was not set with --var; nothing was changed")));
         }
+        let terms = Terms { saving: names.iter().map(|name| (name.clone(), None)).collect(), ..terms };
         let mut following = self.submit(Operation::Variables(sources, Purpose::Files), terms);
         following.switched().await?;
         for (tree, keys) in

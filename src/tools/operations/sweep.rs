@@ -12,8 +12,11 @@ pub(crate) fn terminate_leftovers(state: &Path, within: Duration) -> Result<usiz
     let cannot = |why: String| Failure::new(Code::Failed, format!("cannot sweep {}: {why}", state.display()));
     reject_copied_state(state, "sweep")?;
     let swept = woodward_keeper::sweep(state, within, || os::sweep(state));
-    swept.map_err(|e| cannot(e.to_string()))?.map_err(|pid| {
+    let count = swept.map_err(|e| cannot(e.to_string()))?.map_err(|pid| {
         Failure::new(Code::TryAgain, cannot(format!("woodward is still running, pid {pid}")).message)
             .hint("run woodward shutdown, or send SIGTERM to that process")
-    })
+    })?;
+
+    crate::runtime::applied::erase_secrets(state);
+    Ok(count)
 }

@@ -95,10 +95,25 @@ fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -
     None
 }
 
-/// Reads a tree file with its layers.
+/// Reads a tree file with its layers. At the root, it follows a pointer file.
 pub fn read_tree(vars: &mut Variables, path: &Path, scope: usize, named: Option<Span>) -> Option<Table> {
     let mut tree = read_file(vars, path, scope, named)?;
-    for layer in vars.files.layers(path) {
+    let mut layers = vars.files.layers(path);
+
+    if let (Some(include), [entry], None) = (tree.text("include"), &tree.entries[..], named) {
+        let target = super::head::target_of(path, include);
+        let span = entry.value.span;
+        for layer in layers {
+            let message = format!("{} is ignored, because this file only points to another", layer.display());
+            vars.report
+                .warning(span, message)
+                .hint(format!("move it to {}", target.with_extension("d").display()));
+        }
+        tree = read_file(vars, &target, scope, Some(span))?;
+        layers = vars.files.layers(&target);
+    }
+
+    for layer in layers {
         if vars.report.is_stopped() {
             break;
         }

@@ -4,6 +4,7 @@ pub(super) mod decode;
 pub(super) mod decoded;
 pub mod files;
 pub(crate) mod foreign;
+pub(crate) mod head;
 pub(super) mod layers;
 pub(super) mod value;
 pub(crate) mod write;

@@ -271,6 +271,9 @@ impl<'a> Forest<'a> {
             let verb = if row.state == State::Stopping { "is being" } else { "was" };
             return Verdict::new(Stopped, format!("It {verb} {why}."));
         }
+        if let Some(Cause::InvalidConfiguration { detail }) = row.cause() {
+            return Verdict::new(Failed, sentence("Its configuration is invalid", detail));
+        }
         if row.manual {
             return Verdict::new(Stopped, "It only runs when an operator starts it.");
         }

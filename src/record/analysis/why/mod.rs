@@ -102,7 +102,8 @@ pub(in crate::record) fn explain_with(known: &Known<'_>, lines: impl FnOnce(&str
     if left_out > 0 {
         facts.drain(FIRST_STEPS..FIRST_STEPS + left_out);
     }
-    Why {
+
+    let why = Why {
         path: known.path.to_owned(),
         answer: answer::answer(known, &chain),
         facts,
@@ -112,6 +113,24 @@ pub(in crate::record) fn explain_with(known: &Known<'_>, lines: impl FnOnce(&str
         lines: chain.last_lines(lines),
         at: known.now,
         zone: known.zone,
+    };
+    let Some((detail, hint)) = invalid_configuration(known) else { return why };
+
+    // The events and the output of an earlier run explain nothing.
+    let answer = format!("{} was not started because its configuration is invalid: {detail}", known.path);
+    Why { answer, facts: Vec::new(), left_out: 0, now: None, next: hint, lines: Vec::new(), ..why }
+}
+
+/// Returns the error and the way to fix it, if the path is a tree whose last start found it invalid.
+fn invalid_configuration(known: &Known<'_>) -> Option<(String, Option<String>)> {
+    let mut own = known.facts.iter().filter(|fact| fact.path == known.path);
+    let last = own.rfind(|fact| fact.is(FactKind::Starting) || fact.is(FactKind::TreeEnded))?;
+
+    match crate::record::condition::tree_failure(last)? {
+        crate::record::state::Cause::InvalidConfiguration { detail } => {
+            Some((detail, last.word("hint").map(str::to_owned)))
+        }
+        _ => None,
     }
 }
 

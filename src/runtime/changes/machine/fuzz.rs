@@ -61,12 +61,7 @@ pub(in crate::runtime::changes) fn run(stored: Option<Machine>, script: &[u8]) {
 }
 
 fn release(number: u8) -> Configuration {
-    Configuration {
-        identity: format!("v{number}"),
-        cause: Cause::Apply,
-        source: None,
-        summary: String::new(),
-    }
+    Configuration::new(format!("v{number}"), Cause::Apply, String::new())
 }
 
 fn timed_out() -> Fault {

@@ -1,5 +1,7 @@
 //! The revisions of one tree.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 /// How many of the revisions that took effect are kept.
@@ -101,6 +103,16 @@ pub(crate) struct Configuration {
     pub source: Option<u64>,
     /// How it differs from the configuration before it, for people.
     pub summary: String,
+    /// The variables of environment files that it has changed. Their values do not survive a reboot, so they
+    /// cannot be compared later.
+    #[serde(default)]
+    pub changed_variables: Vec<String>,
+}
+
+impl Configuration {
+    pub(crate) fn new(identity: String, cause: Cause, summary: String) -> Configuration {
+        Configuration { identity, cause, source: None, summary, changed_variables: Vec::new() }
+    }
 }
 
 /// A numbered configuration and its outcome.
@@ -115,11 +127,27 @@ pub(crate) struct Revision {
     pub fallback: Option<u64>,
     /// The automatic rollback that followed its failure.
     pub rolled_back_by: Option<u64>,
+    /// Whether its services were seen running although it did not go live, for example after a retry.
+    #[serde(default)]
+    pub has_recovered: bool,
+    /// The variables whose value in this revision was also the saved one.
+    #[serde(default)]
+    pub saved_variables: BTreeSet<String>,
 }
 
 impl Revision {
-    pub(crate) fn was_live(&self) -> bool {
-        matches!(self.stage, Stage::Live | Stage::Replaced)
+    /// Returns whether its services have run, whatever its first outcome was.
+    pub(crate) fn has_served(&self) -> bool {
+        matches!(self.stage, Stage::Live | Stage::Replaced) || self.has_recovered
+    }
+
+    pub(crate) fn took_effect(&self) -> bool {
+        !matches!(self.stage, Stage::Refused | Stage::Preparing)
+    }
+
+    /// Returns whether both revisions have the same files and variables.
+    pub(crate) fn is_same(&self, other: &Revision) -> bool {
+        self.configuration.identity == other.configuration.identity
     }
 
     pub(crate) fn is_under_way(&self) -> bool {
@@ -136,12 +164,19 @@ pub(crate) struct Ledger {
 }
 
 impl Ledger {
-    /// Returns a ledger with one revision, which is live.
-    pub(crate) fn of_one(configuration: Configuration, origin: Origin) -> Ledger {
-        let mut ledger = Ledger::default();
-        ledger.in_effect = Some(ledger.add(configuration, origin));
-        ledger.revisions.iter_mut().for_each(|revision| revision.stage = Stage::Live);
-        ledger
+    /// Returns the number of a configuration that an earlier release has replaced, and adds it if necessary.
+    pub(crate) fn adopt(&mut self, configuration: Configuration, origin: Origin) -> u64 {
+        let known = self.before(u64::MAX).find(|it| it.configuration.identity == configuration.identity);
+        if let Some(known) = known {
+            return known.number;
+        }
+
+        let number = self.add(configuration, origin);
+        let is_in_effect = *self.in_effect.get_or_insert(number) == number;
+        if let Some(added) = self.get_mut(number) {
+            added.stage = if is_in_effect { Stage::Live } else { Stage::Replaced };
+        }
+        number
     }
 
     pub(crate) fn get(&self, number: u64) -> Option<&Revision> {
@@ -161,28 +196,74 @@ impl Ledger {
     }
 
     pub(crate) fn last_live(&self) -> Option<&Revision> {
-        self.revisions.iter().rfind(|revision| revision.was_live())
+        self.served().next()
     }
 
-    /// Returns the revision that `woodward rollback` restores. After a rollback it is the same one again, so that
-    /// repeating the command is safe.
-    pub(crate) fn rollback_target(&self) -> Option<&Revision> {
-        let current = self.current()?;
-        match current.configuration.source {
-            Some(source) => self.get(source).or(Some(current)),
-            None => self.previous(),
+    /// Returns the revisions that took effect before `number`, newest first.
+    pub(crate) fn before(&self, number: u64) -> impl Iterator<Item = &Revision> {
+        self.revisions.iter().rev().filter(move |earlier| earlier.number < number && earlier.took_effect())
+    }
+
+    /// Returns the number of the revision that a rollback or an undo has restored.
+    pub(crate) fn restored_by(&self, revision: &Revision) -> Option<u64> {
+        match revision.configuration.cause {
+            Cause::Undo => self.before(revision.number).find(|it| it.is_same(revision)).map(|it| it.number),
+            _ => revision.configuration.source,
         }
     }
 
-    /// Returns the last revision that worked and that differs from the one in effect.
+    /// Returns whether a revision has given up later ones. The undo of a step back is a step forward.
+    fn goes_back(&self, revision: &Revision) -> bool {
+        match revision.configuration.cause {
+            Cause::Rollback => true,
+            Cause::Undo => self.before(revision.number).next().is_none_or(|undone| !self.goes_back(undone)),
+            Cause::Run | Cause::Found | Cause::Apply => false,
+        }
+    }
+
+    /// Returns the revisions that have served and were not rolled back, newest first. A rollback that has
+    /// failed rolls nothing back.
+    fn served(&self) -> impl Iterator<Item = &Revision> {
+        let mut newest = u64::MAX;
+        self.revisions.iter().rev().filter(move |revision| {
+            let counts = revision.has_served() && revision.number <= newest;
+            if counts && self.goes_back(revision) {
+                newest = self.restored_by(revision).unwrap_or(newest);
+            }
+            counts
+        })
+    }
+
+    /// Returns the revision that `woodward rollback` restores. After a successful rollback it is the same one
+    /// again, so that repeating the command is safe.
+    pub(crate) fn rollback_target(&self) -> Option<&Revision> {
+        let current = self.current()?;
+        if !self.goes_back(current) {
+            return self.previous();
+        }
+        if !current.has_served() && !current.is_under_way() {
+            return self.last_live();
+        }
+
+        // If the rollback has kept newer passwords, its source would bring the older ones back.
+        let source = self.restored_by(current).and_then(|number| self.get(number));
+        source.filter(|source| source.is_same(current)).or(Some(current))
+    }
+
+    /// Returns the last revision that has served, was not rolled back, and differs from the one in effect.
     pub(crate) fn previous(&self) -> Option<&Revision> {
         let current = self.current()?;
-        let differs = |other: &&Revision| other.configuration.identity != current.configuration.identity;
-        let live = self.revisions.iter().filter(differs).rfind(|revision| revision.was_live());
-        // A tree can be changed before its first start has finished.
-        live.or_else(|| {
-            self.get(current.fallback?).filter(differs).filter(|revision| revision.stage != Stage::Failed)
-        })
+        let differs = |other: &&Revision| !other.is_same(current);
+
+        // A tree can be changed before its first start has finished, or while one of its services is broken.
+        let first_start = self.get(current.fallback.unwrap_or(0)).filter(|it| !it.has_served());
+        self.served().find(differs).or(first_start.filter(differs))
+    }
+
+    /// Returns the variables that were saved in revision `number` or in a later one.
+    pub(crate) fn saved_since(&self, number: u64) -> BTreeSet<String> {
+        let since = self.revisions.iter().filter(|revision| revision.number >= number);
+        since.flat_map(|revision| revision.saved_variables.iter().cloned()).collect()
     }
 
     /// Adds a revision in the stage `Preparing`, and returns its number.
@@ -196,6 +277,8 @@ impl Ledger {
             fault: None,
             fallback: None,
             rolled_back_by: None,
+            has_recovered: false,
+            saved_variables: BTreeSet::new(),
         };
         self.revisions.push(revision);
         self.prune();
@@ -208,12 +291,20 @@ impl Ledger {
             return Some(new.number);
         }
         let current = self.current()?;
-        let differs = current.configuration.identity != new.configuration.identity;
-        new.configuration.source.or(match current.stage {
-            Stage::Live if differs => Some(current.number),
-            Stage::Live => current.fallback.or(Some(current.number)),
-            _ => current.fallback,
-        })
+
+        if new.configuration.source.is_some() {
+            new.configuration.source
+        } else if current.has_served() && (!current.is_same(new) || self.goes_back(current)) {
+            Some(current.number)
+        } else if current.has_served() {
+            current.fallback.or(Some(current.number))
+        } else if current.stage == Stage::Failed && self.goes_back(current) {
+            self.last_live().map(|served| served.number).or(current.fallback)
+        } else if self.goes_back(current) {
+            self.restored_by(current).or(current.fallback)
+        } else {
+            current.fallback
+        }
     }
 
     /// Drops old revisions. However many attempts fail, the way back is kept.
@@ -224,7 +315,7 @@ impl Ledger {
             self.previous().map(|revision| revision.number),
             self.last_live().map(|revision| revision.number),
         ];
-        let took_effect = |revision: &&Revision| !matches!(revision.stage, Stage::Refused | Stage::Preparing);
+        let took_effect = |revision: &&Revision| revision.took_effect();
         let number = |revision: Option<&Revision>| revision.map_or(0, |revision| revision.number);
         let oldest = number(self.revisions.iter().filter(took_effect).nth_back(KEPT - 1));
         let oldest_refused = number(self.revisions.iter().nth_back(KEPT - 1));

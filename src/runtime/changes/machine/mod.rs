@@ -17,12 +17,14 @@ pub(super) mod fuzz;
 mod ledger;
 #[cfg(test)]
 mod tests;
+mod undo;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 pub(crate) use ledger::{Cause, Configuration, Fault, Ledger, Origin, Revision, Stage};
+pub(crate) use undo::Undo;
 
 pub(crate) type Verdict = Result<(), Fault>;
 
@@ -108,6 +110,9 @@ pub(crate) struct Change {
     expired: Option<Fault>,
     /// The revisions that failed while it was queued. If it asks for the same, it is not a second attempt.
     witnessed: Vec<(String, u64)>,
+    /// Whether an undo would revert the trees that it has switched so far.
+    #[serde(default)]
+    is_undoable: bool,
 }
 
 /// What a change would do to a tree, as read from its files.
@@ -177,6 +182,18 @@ pub(crate) enum Event {
         id: u64,
         fault: Fault,
     },
+    /// The services of a revision that did not go live are running.
+    Recovered {
+        tree: String,
+        number: u64,
+    },
+    /// These variables of the revision in effect have their saved values.
+    Saved {
+        tree: String,
+        names: BTreeSet<String>,
+    },
+    /// The last change is not one that this machine has given a revision.
+    Undoable(Undo),
 }
 
 /// Work for the caller.
@@ -207,6 +224,9 @@ pub(crate) struct Machine {
     /// The trees that have a ledger but no revision in effect, in the order of their removal.
     #[serde(default)]
     removed: Vec<String>,
+    /// What `apply --undo` restores.
+    #[serde(default)]
+    pub undo: Option<Undo>,
 }
 
 impl Machine {
@@ -277,6 +297,18 @@ impl Machine {
                 self.refuse(id, &fault, &mut effects);
             }
             Event::Observed { tree, subject, verdict } => self.observed(&tree, subject, verdict),
+            Event::Recovered { tree, number } => {
+                let ledger = self.ledgers.get_mut(&tree).filter(|ledger| ledger.in_effect == Some(number));
+                if let Some(revision) = ledger.and_then(|ledger| ledger.get_mut(number)) {
+                    revision.has_recovered = true;
+                }
+            }
+            Event::Saved { tree, names } => {
+                if let Some(revision) = self.ledgers.get_mut(&tree).and_then(|it| it.get_mut(it.in_effect?)) {
+                    revision.saved_variables.extend(names);
+                }
+            }
+            Event::Undoable(undo) => self.undo = Some(undo),
             Event::Expired { id, fault } => {
                 if let Some(change) = self.change_mut(id) {
                     change.expired = Some(fault.clone());
@@ -295,7 +327,17 @@ impl Machine {
     fn new_change(&mut self, order: Order, reverts: Option<(String, u64)>) -> Change {
         self.last_id += 1;
         let (id, phase, parts) = (self.last_id, Phase::Queued, Vec::new());
-        Change { id, order, reverts, phase, parts, refusal: None, expired: None, witnessed: Vec::new() }
+        Change {
+            id,
+            order,
+            reverts,
+            phase,
+            parts,
+            refusal: None,
+            expired: None,
+            witnessed: Vec::new(),
+            is_undoable: false,
+        }
     }
 
     fn change_mut(&mut self, id: u64) -> Option<&mut Change> {
@@ -388,6 +430,7 @@ impl Machine {
             return;
         };
         let (role, reverts) = (part.role, change.reverts.clone());
+        self.prepare_undo(id, tree, role);
         match role {
             Role::Creates(number) => self.put_into_effect(tree, Some(number)),
             Role::Removes => self.put_into_effect(tree, None),
@@ -592,6 +635,7 @@ impl Machine {
             |tree: &str| trees.iter().find(|(id, _)| id == tree).map(|(_, running)| &running.identity);
         if is_cold {
             self.changes.clear();
+            self.undo = None;
         }
         for change in self.changes.clone() {
             self.recover(&change, &identity_of, &fault);

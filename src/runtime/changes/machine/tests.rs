@@ -54,7 +54,7 @@ struct World {
 }
 
 fn configuration(release: &str, cause: Cause, source: Option<u64>) -> Configuration {
-    Configuration { identity: release.to_owned(), cause, source, summary: String::new() }
+    Configuration { source, ..Configuration::new(release.to_owned(), cause, String::new()) }
 }
 
 fn not_up() -> Fault {
@@ -109,7 +109,7 @@ impl World {
         };
         let fallback = self.ledger().get(*failed).and_then(|failed| self.ledger().get(failed.fallback?));
         let fallback = fallback.expect("going back is always possible");
-        assert!(fallback.was_live(), "a rollback goes to a revision that worked");
+        assert!(fallback.has_served(), "a rollback goes to a revision that worked");
         configuration(&fallback.configuration.identity, Cause::Rollback, Some(fallback.number))
     }
 
@@ -164,7 +164,7 @@ impl World {
         let revision =
             change.parts.first().and_then(Part::revision).and_then(|number| self.ledger().get(number));
         let (was_live, has_failed) =
-            (revision.is_none_or(Revision::was_live), revision.is_some_and(|it| it.stage == Stage::Failed));
+            (revision.is_none_or(Revision::has_served), revision.is_some_and(|it| it.stage == Stage::Failed));
         let Some(client) = self.clients.iter_mut().find(|client| client.id == Some(change.id)) else {
             return;
         };
@@ -395,4 +395,55 @@ fn a_cold_start_creates_a_revision_only_if_it_differs_from_the_live_one() {
         (ledger.in_effect, ledger.rollback_target().map(|revision| revision.number)),
         (Some(3), Some(2))
     );
+}
+
+/// Plays steps such as `v1`, `to 2`, `undo v1` and `recovers` after revision 1. A step that ends in `!` fails.
+fn ledger_after(steps: &str) -> Ledger {
+    let mut machine = live_machine();
+    for step in steps.split(", ") {
+        let ledger = machine.ledgers[TREE].clone();
+        let verdict = if step.ends_with('!') { Err(not_up()) } else { Ok(()) };
+        let step = step.trim_end_matches('!');
+
+        let next = match step.split_once(' ') {
+            Some(("undo", release)) => configuration(release, Cause::Undo, None),
+            Some((_, number)) => {
+                let source = ledger.get(number.parse().unwrap()).unwrap();
+                configuration(&source.configuration.identity, Cause::Rollback, Some(source.number))
+            }
+            None if step == "recovers" => {
+                machine.step(Event::Recovered { tree: TREE.to_owned(), number: ledger.last_number() });
+                continue;
+            }
+            None => configuration(step, Cause::Apply, None),
+        };
+        deploy(&mut machine, next, verdict);
+    }
+    machine.ledgers[TREE].clone()
+}
+
+#[test]
+fn a_rollback_goes_to_the_last_revision_that_served_and_was_not_rolled_back() {
+    for (steps, expected) in [
+        ("v1, v2", "v1"),
+        ("v1!, bad!", "v0"),
+        ("v1!, recovers, bad!", "v1"),
+        ("v1, v2, to 1!", "v2"),
+        ("v1, v2, to 1!, bad!", "v2"),
+        ("v1, v2, to 1!, recovers", "v0"),
+        ("v1, v2!, to 2!", "v1"),
+        ("v1, v2, undo v1", "v1"),
+        ("v1, v2, to 2, undo v2", "v1"),
+        ("v1, v2, to 2, v3, undo v1", "v1"),
+        ("v1, v2, to 2, v1", "v0"),
+        ("v1, v2, to 2, v2, bad!", "v2"),
+    ] {
+        let ledger = ledger_after(steps);
+        assert_eq!(ledger.rollback_target().unwrap().configuration.identity, expected, "{steps}");
+
+        if steps.ends_with("bad!") {
+            let automatic = ledger.get(ledger.current().unwrap().fallback.unwrap()).unwrap();
+            assert_eq!(automatic.configuration.identity, expected, "{steps}");
+        }
+    }
 }

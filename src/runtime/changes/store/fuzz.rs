@@ -1,6 +1,9 @@
 //! The properties that the fuzz target checks for the stored files of revisions.
 
-use super::{Ledger, Machine, RunFile, Snapshot, digest_of, hide_value, is_toml, to_path};
+use super::{Ledger, Machine, RunFile, Snapshot, digest_of};
+use crate::util::diagnostic::source::is_toml;
+use crate::util::secrets::hide_value;
+use crate::util::values::encoding::to_path;
 
 /// Reads `changes.json` or an `index.json`, and checks that it survives a round trip.
 pub(in crate::runtime::changes) fn machine(json: &[u8]) -> Option<Machine> {
@@ -26,6 +29,7 @@ pub(in crate::runtime::changes) fn snapshot(json: &[u8]) {
     assert_eq!(digest_of(&snapshot.identity()).len(), 16);
     assert_eq!(again.summary(Some(&snapshot)), "another attempt");
 
+    let snapshot = Snapshot::new(snapshot.source, snapshot.seen);
     let public = snapshot.without_secrets();
     assert!(public.source.vars.iter().all(|(name, value)| hide_value(name, value) == *value));
     assert_eq!(public.source.vars.len() + public.withheld_vars.len(), snapshot.source.vars.len());

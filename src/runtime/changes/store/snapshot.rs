@@ -1,0 +1,181 @@
+//! The files and variables of one revision, and the secrets among them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::format::leaf;
+use crate::runtime::applied::{Applied, Source};
+use crate::runtime::set;
+use crate::tree::files::{Files, Seen};
+use crate::tree::{self, environment_file};
+use crate::util::diagnostic::source::is_toml;
+use crate::util::secrets::hide_value;
+use crate::util::values::encoding::{from_bytes, from_path, to_path};
+use crate::util::values::fnv1a;
+
+/// The files and variables of a revision.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::runtime) struct Snapshot {
+    pub source: Source,
+    pub seen: Seen,
+    /// The files that were left out because they may contain secrets.
+    #[serde(default)]
+    pub(super) withheld_files: Vec<String>,
+    /// The variables that were left out because they are secrets.
+    #[serde(default)]
+    pub(super) withheld_vars: Vec<String>,
+}
+
+/// Returns the part of an identity that is the same on every host.
+pub(in crate::runtime) fn digest_of(identity: &str) -> &str {
+    identity.split('-').next().unwrap_or_default()
+}
+
+/// Formats variables as `a=1 b=2`, with secrets masked.
+pub(in crate::runtime) fn format_vars<'v>(vars: impl Iterator<Item = (&'v String, &'v String)>) -> String {
+    vars.map(|(name, value)| format!("{name}={}", hide_value(name, value))).collect::<Vec<_>>().join(" ")
+}
+
+fn is_secret((name, value): &(String, String)) -> bool {
+    hide_value(name, value) != *value
+}
+
+impl Snapshot {
+    pub(in crate::runtime) fn new(source: Source, seen: Seen) -> Snapshot {
+        Snapshot { source, seen, withheld_files: Vec::new(), withheld_vars: Vec::new() }
+    }
+
+    /// Returns the variables by name. The last of several values applies.
+    pub(in crate::runtime) fn vars(&self) -> BTreeMap<&String, &String> {
+        self.source.vars.iter().map(|(name, value)| (name, value)).collect()
+    }
+
+    /// Returns the contents by path, without the limits of `woodward set`, which belong to no revision.
+    pub(in crate::runtime) fn files(&self) -> BTreeMap<&str, &[u8]> {
+        let overrides = from_path(&set::layer_of(&self.source.file));
+        self.seen.contents().filter(|(path, _)| *path != overrides).collect()
+    }
+
+    /// Returns a digest of the contents and variables, followed by one of the paths.
+    pub(in crate::runtime) fn identity(&self) -> String {
+        let files = self.files();
+        let mut parts: Vec<u64> = files.values().map(|content| fnv1a(content.iter().copied())).collect();
+        parts.sort_unstable();
+        parts.extend(self.vars().iter().map(|(name, value)| fnv1a(format!("{name}={value}").bytes())));
+        let places = files.iter().flat_map(|(path, content)| path.bytes().chain(content.iter().copied()));
+        format!("{:016x}-{:016x}", fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())), fnv1a(places))
+    }
+
+    /// Returns the variables and the names of the files that differ from `earlier`.
+    pub(in crate::runtime) fn summary(&self, earlier: Option<&Snapshot>) -> String {
+        let (vars, old_vars) = (self.vars(), earlier.map(Snapshot::vars).unwrap_or_default());
+        let changed = vars.iter().filter(|(name, value)| old_vars.get(*name) != Some(*value));
+        let mut parts = vec![format_vars(changed.map(|(name, value)| (*name, *value)))];
+        parts.extend(
+            old_vars.keys().filter(|name| !vars.contains_key(*name)).map(|name| format!("unset {name}")),
+        );
+        match earlier {
+            Some(earlier) => {
+                parts.extend(self.differing_files(earlier).iter().map(|path| leaf(path).to_owned()))
+            }
+            None => parts.push(leaf(&from_path(&self.source.file)).to_owned()),
+        }
+        parts.retain(|part| !part.is_empty());
+        if parts.is_empty() { "another attempt".to_owned() } else { parts.join(", ") }
+    }
+
+    /// Returns the paths of the files that were edited, added or removed since `earlier`.
+    pub(in crate::runtime) fn differing_files(&self, earlier: &Snapshot) -> Vec<String> {
+        let (new, old) = (self.files(), earlier.files());
+        let edited =
+            new.iter().filter(|(path, content)| old.get(*path) != Some(*content)).map(|(path, _)| path);
+        let removed = old.keys().filter(|path| !new.contains_key(*path));
+        let mut paths: Vec<&str> = edited.chain(removed).copied().collect();
+        paths.dedup_by_key(|path| leaf(path));
+        paths.into_iter().map(str::to_owned).collect()
+    }
+
+    /// Returns the paths and contents of the files that are not tree files.
+    fn environment_files(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        let is_tree_file = |path: &Path| is_toml(path) || path == self.source.file;
+        self.seen.contents().filter(move |(path, _)| !is_tree_file(&to_path(path)))
+    }
+
+    /// Returns the values of each variable in the environment files. A file that is not a list of assignments
+    /// counts as one variable, which is named after it.
+    fn environment(&self) -> BTreeMap<String, Vec<String>> {
+        let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (path, content) in self.environment_files() {
+            let values =
+                environment_file::values_of(content).filter(|it| !it.values().any(|it| it.contains('\0')));
+            let whole = || [(path.to_owned(), from_bytes(content))].into();
+            for (name, value) in values.unwrap_or_else(whole) {
+                all.entry(name).or_default().push(value);
+            }
+        }
+        all
+    }
+
+    /// Returns the names of the variables that differ in the environment files.
+    pub(in crate::runtime) fn differing_environment(&self, other: &Snapshot) -> Vec<String> {
+        let [own, other] = [self, other].map(Snapshot::environment);
+        let names: BTreeSet<&String> = own.keys().chain(other.keys()).collect();
+        names.into_iter().filter(|name| own.get(*name) != other.get(*name)).cloned().collect()
+    }
+
+    /// Returns a copy with the environment files as they are on disk, and with the secret variables that are in
+    /// effect. It blocks on the file system.
+    pub(in crate::runtime) fn with_current_secrets(&self, applied: &Applied) -> Snapshot {
+        let running = applied.snapshot(&self.source.id).unwrap_or_else(|| self.clone());
+        let mut copy = self.clone();
+
+        // An optional file may have been created since. A file that no longer exists keeps its stored contents.
+        let disk = Files::default();
+        for (path, _) in self.environment_files().chain(running.environment_files()) {
+            drop(disk.read(&to_path(path)));
+        }
+        copy.seen.go_on(disk.seen());
+
+        // The running tree may have files that this revision does not read.
+        if copy.seen.paths() != self.seen.paths() {
+            let options = applied.options_for(&copy, None);
+            drop(tree::load(&copy.source.file, &options));
+            let needed = &options.files.used().paths() | &self.seen.paths();
+            copy.seen.retain(&|path| needed.contains(path));
+        }
+
+        for variable in copy.source.vars.iter_mut().filter(|variable| is_secret(variable)) {
+            if let Some(now) = running.source.vars.iter().rfind(|(name, _)| *name == variable.0) {
+                variable.clone_from(now);
+            }
+        }
+        copy
+    }
+
+    /// Returns a copy without environment files and secret variables.
+    pub(super) fn without_secrets(&self) -> Snapshot {
+        let mut copy = self.clone();
+
+        copy.withheld_files.extend(self.environment_files().map(|(path, _)| path.to_owned()));
+        copy.seen.retain(&|path| self.environment_files().all(|(withheld, _)| withheld != path));
+
+        let secrets = copy.source.vars.extract_if(.., |variable| is_secret(variable));
+        copy.withheld_vars.extend(secrets.map(|(name, _)| name));
+        copy
+    }
+
+    /// Fills in what was withheld, from the disk and from the `running` variables. Returns the names of those files and
+    /// variables.
+    pub(in crate::runtime) fn restore_secrets(&mut self, running: &[(String, String)]) -> Vec<String> {
+        let disk = Files::default();
+        // Reading the tree reports a file that is missing and needed.
+        self.withheld_files.iter().for_each(|path| drop(disk.read(&to_path(path))));
+        self.seen.go_on(disk.seen());
+        self.source
+            .vars
+            .extend(running.iter().filter(|(name, _)| self.withheld_vars.contains(name)).cloned());
+        [std::mem::take(&mut self.withheld_files), std::mem::take(&mut self.withheld_vars)].concat()
+    }
+}
