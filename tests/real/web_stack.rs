@@ -24,7 +24,8 @@ fn the_stack_serves_survives_a_restart_of_its_database_and_stops_cleanly() {
     let postgres = versions.flatten().map(|version| version.path().join("bin")).max().expect("a version");
     let (mut bed, port) = (Bed::new(), free_port());
     chown(bed.path(), Some(NOBODY), Some(NOBODY)).expect("the tests run as root");
-    for name in ["shop.toml", "app.py", "nginx.conf"] {
+    fs::create_dir_all(bed.path().join("releases/v1")).expect("a directory");
+    for name in ["shop.toml", "releases/v1/app.py", "nginx.conf"] {
         bed.write(name, &read(&format!("examples/web-stack/{name}")));
     }
     let variables = [format!("--var=port={port}"), format!("--var=postgres={}", postgres.display())];
@@ -48,6 +49,10 @@ fn the_stack_serves_survives_a_restart_of_its_database_and_stops_cleanly() {
     wait_until_up(&bed);
     order(2);
     assert_eq!((bed.pid("shop/app"), bed.pid("shop/proxy")), (app, proxy));
+
+    let other_port = free_port();
+    bed.client_ok(&["apply", &format!("--var=port={other_port}")]);
+    std::net::TcpStream::connect(("127.0.0.1", other_port)).expect("nginx has moved");
 
     bed.client_ok(&["start", "backup"]);
     bed.wait("the backup", |bed| bed.read("data/backup.sql").contains("database dump complete"));

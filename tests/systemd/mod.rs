@@ -1,6 +1,7 @@
 //! Tests of woodward under a real systemd, which runs in throwaway namespaces.
 
 mod journal;
+mod journey;
 mod packages;
 mod sessions;
 mod supervised;

@@ -1,0 +1,130 @@
+//! Follows the guides from the installation to a new password, with a reboot after each step.
+//!
+//! The commands come from the pages themselves. A reboot powers systemd off and boots a new one in new
+//! namespaces. Only the directories in [`DISK`] survive it.
+
+use std::ffi::OsStr;
+use std::fs;
+
+use super::{Systemd, text};
+use crate::support::bed::{program, repository};
+
+const DISK: [&str; 3] = ["/home", "/usr/local", "/var/lib/systemd/linger"];
+
+/// Returns the commands in the first shell block of a guide that contains `words`.
+fn block(guide: &str, words: &str) -> Vec<String> {
+    let page = fs::read_to_string(repository(&format!("docs/guides/{guide}.md"))).expect("the guide exists");
+    let mut blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let block = blocks.find(|block| block.contains(words)).unwrap_or_else(|| panic!("{guide} lacks {words}"));
+    block.lines().map(|line| line.split(" # ").next().unwrap_or(line).trim().to_owned()).collect()
+}
+
+/// Returns the first command of the deploying guide that contains `words`.
+fn deploying(words: &str) -> String {
+    block("deploying", words).into_iter().find(|line| line.contains(words)).expect("a command")
+}
+
+struct Host(Systemd);
+
+impl Host {
+    fn new() -> Host {
+        let disk = tempfile::tempdir().expect("a temporary directory");
+        let host = Host(Systemd { name: format!("woodward-{}-journey", std::process::id()), _dir: disk });
+        host.boot();
+        host
+    }
+
+    fn boot(&self) {
+        let mut args = Vec::new();
+        for (from, to) in [(repository(""), "/mnt/checkout"), (program(), "/mnt/woodward")] {
+            args.extend(["--bind-ro".to_owned(), format!("{}:{to}", from.display())]);
+        }
+        for directory in DISK {
+            let stored = format!("{}{directory}", self.0._dir.path().display());
+            fs::create_dir_all(&stored).expect("a directory");
+            args.extend(["--bind".to_owned(), format!("{stored}:{directory}")]);
+        }
+        let output = self.0.bed("up", args.iter().map(OsStr::new));
+        assert!(output.status.success(), "{}", text(&output));
+
+        // The harness boots without logind, which starts the service manager of each user who lingers.
+        self.0.sh("chmod 755 /home /usr/local && useradd -m -u 4711 ana");
+        self.0.sh("systemctl start systemd-logind systemd-user-sessions");
+    }
+
+    /// Runs commands in a login of the user, in the project's directory.
+    fn run(&self, commands: &str) -> String {
+        self.0.sh(&format!(
+            "cat >/run/script <<'END'\ncd shop\n{commands}\nEND\nchmod 644 /run/script; su - ana -c 'sh -e /run/script' 2>&1"
+        ))
+    }
+
+    fn assert_serves(&self, answer: &str) {
+        let response = self.0.sh("curl -sS http://127.0.0.1:8080/");
+        assert!(response.starts_with(answer), "expected {answer}: {response}");
+    }
+
+    /// Asserts that the shop gives this answer, both now and after a reboot without a login.
+    fn assert_serves_across_a_reboot(&self, answer: &str) {
+        self.assert_serves(answer);
+        let status = self.run("woodward status");
+        assert!(!status.contains("note:"), "{status}");
+
+        self.0.bed("down", ["--timeout", "120"].map(OsStr::new));
+        self.boot();
+        self.0.wait("cd /; runuser -u ana -- woodward is-up --wait 60s");
+        self.assert_serves(answer);
+    }
+}
+
+#[test]
+fn the_guides_lead_from_the_installation_to_a_new_password() {
+    let host = Host::new();
+    host.0.sh("make -C /mnt/checkout install PROGRAM=/mnt/woodward");
+    host.0.sh("cp -r /mnt/checkout/examples/web-stack /home/ana/shop && chown -R ana /home/ana/shop");
+    host.run(r#"sed -i "s|/usr/lib/postgresql/15|$(ls -d /usr/lib/postgresql/* | tail -n 1)|" shop.toml"#);
+
+    // The packages are installed already.
+    let start = block("web-stack", "woodward run");
+    assert!(start[0].starts_with("sudo apt-get install"));
+    assert!(host.run(&start[1..].join("\n")).contains("order 1"));
+
+    let (as_root, as_user): (Vec<_>, Vec<_>) =
+        block("install", "systemctl --user").into_iter().partition(|line| line.starts_with("sudo "));
+    host.0.sh(&format!("USER=ana; {}", as_root.join(" && ").replace("sudo ", "")));
+    host.run(&format!("{}\nwoodward is-up --wait 5m", as_user.join("\n")));
+    host.assert_serves_across_a_reboot("order");
+
+    let release = |name: &str, edit: &str| {
+        host.run(&format!(
+            "mkdir -p releases/{name}; sed '{edit}' releases/v1/app.py >releases/{name}/app.py"
+        ));
+    };
+    let database = || host.run("head -n 1 data/db/postmaster.pid");
+    let before = database();
+    release("v2", r#"s/f"order/f"v2/"#);
+    host.run(&[deploying("--dry-run"), deploying("new checkout")].join("\n"));
+    assert_eq!(database(), before);
+    host.assert_serves_across_a_reboot("v2");
+
+    release("v3", "s/def application/def misspelled/");
+    assert!(host.run(&format!("! {}", deploying("--rollback"))).contains("; rolled back"));
+    host.assert_serves_across_a_reboot("v2");
+
+    // This release starts, and is found to be wrong only after a reboot.
+    release("v3", r#"s/f"order/f"wrong/"#);
+    host.run(&deploying("--rollback"));
+    host.assert_serves_across_a_reboot("wrong");
+    host.run(&[deploying("woodward revisions"), deploying("woodward rollback")].join("\n"));
+    host.assert_serves_across_a_reboot("v2");
+
+    let new_password = block("web-stack", "ALTER ROLE").join("\n");
+    host.run(&new_password);
+    host.assert_serves_across_a_reboot("v2");
+    host.run("! psql -w -h $PWD/data -c '' postgres");
+
+    host.run(&[new_password, deploying("--rollback")].join("\n"));
+    assert!(host.run("woodward rollback --to 2 --dry-run").contains("older values of PGPASSWORD"));
+    host.run(&deploying("--environment current"));
+    host.assert_serves_across_a_reboot("v2");
+}
