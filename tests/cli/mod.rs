@@ -11,6 +11,7 @@ mod init;
 mod logs;
 mod options;
 mod projects;
+mod readme;
 mod refusing;
 mod secrets;
 mod several;
