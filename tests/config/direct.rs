@@ -23,6 +23,7 @@ fn a_supervisord_conf_is_run_and_applied_without_an_import() {
     assert!(output_of(&bed, &["plan", "site.conf"]).1.contains("web"));
     bed.run(&["site.conf"]);
     bed.wait_until_up();
+    assert!(!bed.client_ok(&["status"]).contains("differs from what runs"));
     let web = row(&bed, "web")["pid"].clone();
     bed.write(
         "queue.ini",

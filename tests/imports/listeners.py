@@ -168,8 +168,9 @@ def surroundings(side: Side) -> None:
     side.close()
     side.note(sorted(file.name for file in directory.glob("daemon.log*")))
 
-    start(side, "", head="[include]\nfiles=*.ini\n")
+    start(side, "", "-e", "critical", "-u", str(os.geteuid()), "-l", "quiet.log", head="[include]\nfiles=*.ini\n")
     side.close()
+    side.note((directory / "quiet.log").exists())
     side.note(f"AUTO logs after a second start: {len(list(directory.glob('work/web-*.log')))}")
 
 

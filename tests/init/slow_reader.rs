@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use crate::support::bed::{Bed, kill};
 use crate::support::wait;
 
-/// More lines of 100 bytes than a pipe, its segment and the queue can hold together.
+/// More lines of 100 bytes than a pipe, its segment and a small queue can hold together.
 const FLOOD: usize = 60_000;
 
 /// A woodward whose standard output is a pipe that is not read yet.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::machine::Stage;
 use super::store::Snapshot;
+use crate::import::supervisord::direct::Programs;
 use crate::runtime::applied::Applied;
 use crate::runtime::boot::NextStart;
 use crate::runtime::{Handle, set};
@@ -65,7 +66,10 @@ fn differing_variables(
 
 fn differing_files(running: &Snapshot) -> Option<String> {
     let (file, files) = (&running.source.file, running.files());
-    let is_edited = |path: &str, content: &[u8]| input::read(&to_path(path)).ok().as_deref() != Some(content);
+    let is_edited = |path: &str, content: &[u8]| {
+        // The snapshot of a `supervisord.conf` has the converted text, which is never that of the file.
+        Programs::from_text(content).is_none() && input::read(&to_path(path)).ok().as_deref() != Some(content)
+    };
     let edited =
         files.iter().find(|(path, content)| is_edited(path, content)).map(|(path, _)| (*path).to_owned());
     let added = || {
