@@ -21,6 +21,7 @@
 //! | `GET /v1/logs?path=A,B&n=&follow=` | An array of output lines, or JSON lines with `follow` |
 //! | `GET /v1/logs/stores?path=A,B` | Where the output of each service is stored |
 //! | `GET /v1/up?path=` | Whether everything is up, and which paths are not |
+//! | `GET /v1/wait?path=` | JSON lines until everything is up, or something will not come up |
 //! | `GET /v1/settings` | The settings in effect, with their origins |
 //! | `GET /v1/availability?path=&since=` | The availability figures of each path |
 //! | `GET /v1/stretches?path=&since=` | The intervals in which a path was up, down or down on purpose, with reasons |
@@ -97,6 +98,7 @@ mod upgrade;
 mod uptime;
 #[cfg(feature = "full")]
 pub mod usage;
+pub(crate) mod wait;
 
 pub(crate) use crate::runtime::waiting;
 /// The name of [`DaemonApi`] in version 0.1.

@@ -1,9 +1,6 @@
 //! Determines from the plan which siblings a manual restart or stop affects, so that this can be reported in
 //! advance.
 
-use std::collections::HashMap;
-use std::time::Duration;
-
 use woodward_engine::spec::{Children, Kind, Restart, Supervisor, after, dependents};
 
 use crate::plan::Plan;
@@ -24,34 +21,6 @@ pub(super) fn stopped_by_restart(plan: Option<&Plan>, path: &str) -> Vec<String>
 /// running when it is stopped manually.
 pub(super) fn unaffected_dependents(plan: Option<&Plan>, path: &str) -> Vec<String> {
     siblings(plan, path, false, |supervisor, at| dependents(at, &after(supervisor.list())))
-}
-
-/// Returns the `min_uptime` of each service that has one, by path.
-pub(super) fn min_uptimes(plan: Option<&Plan>) -> HashMap<String, Duration> {
-    fn collect(path: &str, supervisor: &Supervisor, into: &mut HashMap<String, Duration>) {
-        let Children::List(children) = &supervisor.children else { return };
-        for child in children {
-            let own = || format!("{path}/{}", child.id);
-            match &child.kind {
-                Kind::Supervisor(below) => collect(&own(), below, into),
-                Kind::Worker(worker) => {
-                    let least = worker.limit.as_ref().and_then(|limit| limit.min_uptime);
-                    into.extend(least.filter(|least| !least.is_zero()).map(|least| (own(), least)));
-                }
-            }
-        }
-    }
-    let mut found = HashMap::new();
-    if let Some(plan) = plan {
-        collect(&plan.tree.id, &plan.tree.root, &mut found);
-    }
-    found
-}
-
-/// Returns whether `path` is a service that is parked if it exits right after a manual start.
-pub(super) fn is_tried_on_start(plan: Option<&Plan>, path: &str) -> bool {
-    let above = || find_supervisor(plan?, path.rsplit_once('/')?.0);
-    above().is_some_and(|supervisor| supervisor.contains_failures)
 }
 
 /// Returns the paths of the siblings of `path` at the indexes that `which` returns, either the `temporary`

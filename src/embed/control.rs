@@ -5,15 +5,17 @@ use std::time::Duration;
 
 use tokio::sync::broadcast::{self, error::TryRecvError};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use woodward_engine::effect::ErrorKind;
-use woodward_engine::{Reply, Verb};
+use woodward_engine::{Reply, Verb, spec};
 
 use super::events::{Events, supervision_ended};
-use super::{AnyChild, BuildError, Event, Row, State, View, child};
+use super::{AnyChild, BuildError, Event, State, View, child};
 use crate::control::resolve;
 use crate::record::Who;
 use crate::record::format::is_within;
 use crate::runtime::busy::{Interruption, Operation};
+use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes};
 use crate::runtime::{Closed, Handle, InstanceError};
 
 /// The user name under which requests through this API appear in events.
@@ -44,6 +46,8 @@ pub struct Control {
     pub(super) root: Arc<str>,
     /// The sender is dropped when the tree is no longer supervised.
     pub(super) supervised: watch::Receiver<()>,
+    /// The runtime of the supervision thread. The caller's runtime may have no timers.
+    pub(super) runtime: tokio::runtime::Handle,
 }
 
 /// The error of a [`Control`] operation. It is displayed as, for example,
@@ -233,7 +237,8 @@ impl Control {
     ///
     /// # Errors
     /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
-    /// or if its start fails. The child is not added in that case.
+    /// or if its start fails. The child is not added in that case. A supervisor that starts although one of
+    /// its children is parked is an error too, but it stays in the tree.
     ///
     /// # Examples
     /// ```
@@ -255,9 +260,17 @@ impl Control {
             .map_err(|BuildError { path, why }| refused(path, why))?;
         let id = branch.child.as_ref().map(|child| child.id.to_string()).unwrap_or_default();
         let path = format!("{supervisor}/{id}");
+        let is_supervisor =
+            branch.child.as_ref().is_some_and(|child| matches!(child.kind, spec::Kind::Supervisor(_)));
+
         let mut facts = self.handle.record().follow_facts();
         let reply = self.handle.start_child(supervisor, branch, requester()).await;
-        self.reply_to_result("start", &path, reply, &mut facts)
+        self.reply_to_result("start", &path, reply, &mut facts)?;
+
+        if is_supervisor {
+            self.confirm_start("start", &path, Goal::start(&path, &[])).await?;
+        }
+        Ok(())
     }
 
     /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns the instance's
@@ -335,7 +348,7 @@ impl Control {
     }
 
     /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
-    /// the tree terminates first, or if a child is parked and will not be retried.
+    /// the tree terminates first, or if a child is stopped, or is parked and will not be retried.
     ///
     /// # Examples
     /// ```
@@ -349,18 +362,11 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub async fn ready(&self) -> bool {
-        let mut statuses = self.statuses();
-        loop {
-            let Some(view) = self.next_status(&mut statuses).await else { return false };
-            if has_terminated(&view)
-                || view.rows().any(|row| row.state == State::Parked && row.next.is_none())
-            {
-                return false;
-            }
-            if view.version > 0 && view.rows().all(is_settled) {
-                return true;
-            }
-        }
+        let goal = Goal::all_up(&self.root, Uptimes::default(), Retries::Until(u64::MAX));
+        matches!(
+            self.verdict(Judge::new(goal, Phase::CarriedOut), &self.root, Duration::ZERO).await,
+            Some(Ok(()))
+        )
     }
 
     /// Waits until the tree has terminated for any reason, or is no longer supervised.
@@ -512,7 +518,59 @@ impl Control {
         if let Some(operation) = Operation::of(&what) {
             self.wait_until_idle(verb, &path, operation, now).await?;
         }
-        self.request(verb, &path, &path, what).await
+
+        let is_restart = match what {
+            Verb::Start => false,
+            Verb::Restart { .. } => true,
+            _ => return self.request(verb, &path, &path, what).await,
+        };
+        let before = self.handle.states_around(&path);
+        let goal =
+            || if is_restart { Goal::restart(&path, &[], &before) } else { Goal::start(&path, &before) };
+
+        // The engine does not reply while the child waits for a dependency that stays down.
+        let judge = Judge::new(Goal { retries: Retries::Until(u64::MAX), ..goal() }, Phase::Requested);
+        tokio::select! {
+            biased;
+            reply = self.request(verb, &path, &path, what) => reply?,
+            Some(Err(unmet)) = self.verdict(judge, &path, GRACE_BEFORE_REPLY) => {
+                return Err(Refused { verb, why: unmet.describe(&path), path: path.clone() });
+            }
+        }
+        self.confirm_start(verb, &path, goal()).await
+    }
+
+    /// Checks a start that the engine has reported. A supervisor has started even if a child of it is parked.
+    async fn confirm_start(&self, verb: &'static str, path: &str, goal: Goal) -> Result<(), Refused> {
+        let mut judge = Judge::new(Goal { retries: Retries::WithinLimits, ..goal }, Phase::Requested);
+        judge.started(path);
+
+        match self.verdict(judge, path, Duration::ZERO).await {
+            Some(Err(unmet)) => Err(Refused { verb, path: path.to_owned(), why: unmet.describe(path) }),
+            // If the tree has terminated since, as it does when an essential child completes, the reply stands.
+            Some(Ok(())) | None => Ok(()),
+        }
+    }
+
+    /// Waits for a verdict, beginning after `delay`. Returns `None` if the tree is no longer supervised.
+    async fn verdict(&self, mut judge: Judge, top: &str, delay: Duration) -> Option<Result<(), Box<Unmet>>> {
+        let handle = self.handle.clone();
+        let top = top.to_owned();
+        let judging = async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            handle.await_verdict(&mut judge, &top).await
+        };
+
+        // The set aborts the task if this future is dropped.
+        let mut task = JoinSet::new();
+        task.spawn_on(judging, &self.runtime);
+        tokio::select! {
+            biased;
+            () = supervision_ended(&self.supervised) => None,
+            verdict = task.join_next() => verdict?.ok(),
+        }
     }
 
     async fn wait_until_idle(
@@ -569,13 +627,6 @@ impl Control {
         };
         Err(Refused { verb, path: path.to_owned(), why })
     }
-}
-
-/// Returns whether a child is up, done or waiting for a manual start. A service that exited with 0 and is not
-/// restarted counts as done.
-fn is_settled(row: &Row) -> bool {
-    let done = row.state == State::Stopped && row.held.is_none() && row.exit.as_deref() == Some("exit 0");
-    row.is_as_planned() || done
 }
 
 fn has_terminated(view: &View) -> bool {

@@ -133,9 +133,9 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
         run_thread(prepared, begun, unneeded, EndChannels { end, supervised });
     });
     thread.map_err(io_error("start a thread"))?;
-    let Started { handle, last_old_event, fingerprints } =
+    let Started { handle, runtime, last_old_event, fingerprints } =
         begins.await.map_err(|_| io_error("start the dispatcher")(io::Error::other("it has failed")))??;
-    let control = Control { handle, root: root.as_str().into(), supervised: life };
+    let control = Control { handle, root: root.as_str().into(), supervised: life, runtime };
     if let Some(steers) = steers {
         steers(control.clone());
     }
@@ -155,6 +155,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
 /// The message that the supervision thread sends when the dispatcher has started.
 struct Started {
     handle: Handle,
+    runtime: tokio::runtime::Handle,
     /// The sequence number of the last event from an earlier program.
     last_old_event: u64,
     /// Set if the services outlive this program.
@@ -284,7 +285,12 @@ impl Hosted {
         }
         let serve = |listener| spawn(serve(handle.clone(), listener, ServerConfig::default()));
         let server = listener.map(serve);
-        let begun = Started { handle: handle.clone(), last_old_event, fingerprints };
+        let begun = Started {
+            handle: handle.clone(),
+            runtime: tokio::runtime::Handle::current(),
+            last_old_event,
+            fingerprints,
+        };
         Ok((Hosted { os, handle, ended, server, forwarded }, begun))
     }
 
@@ -393,7 +399,7 @@ impl Running {
     }
 
     /// Waits until every child is up or has completed successfully, and returns `true`. Returns `false` if
-    /// the tree terminates first, or if a child is parked and will not be retried.
+    /// the tree terminates first, or if a child is stopped, or is parked and will not be retried.
     ///
     /// # Examples
     /// ```

@@ -20,6 +20,7 @@
 //! | `directory` | Defines what hosts tell each other through etcd about the services that they depend on. |
 //! | `changes` | Orders all changes, gives each revision its number and outcome, and stores the revisions. |
 //! | [`apply`], [`set`], [`values`] | Read, prepare and switch the plan of a running tree. |
+//! | `verdict` | Decides whether a request has succeeded, for every command. |
 //! | `waiting` | Finds the child that keeps another child from starting. |
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
 //! | `boot` | Decides which trees a cold start can run. |
@@ -73,6 +74,7 @@ pub mod task;
 #[cfg(test)]
 mod tests;
 pub mod values;
+pub(crate) mod verdict;
 pub(crate) mod waiting;
 mod worker;
 

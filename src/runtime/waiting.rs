@@ -47,6 +47,12 @@ impl<'a> RowIndex<'a> {
         self.by_path.get(path).copied()
     }
 
+    /// Returns the nearest row at or above `path` that is held.
+    pub(crate) fn nearest_held(&self, path: &str) -> Option<&'a Row> {
+        let paths = std::iter::successors(Some(path), |path| parent(path));
+        paths.filter_map(|path| self.get(path)).find(|row| row.held.is_some())
+    }
+
     /// Follows dependencies, siblings and supervisors to the child that blocks `row`. That may be `row`
     /// itself.
     pub(crate) fn find_blocker(&self, mut row: &'a Row) -> Blocker<'a> {
@@ -118,6 +124,6 @@ pub(crate) fn next_change(row: &Row) -> String {
     format!("{} {change}{}", row.path, in_parentheses(detail))
 }
 
-fn in_parentheses(text: Option<&str>) -> String {
+pub(super) fn in_parentheses(text: Option<&str>) -> String {
     text.map(|text| format!(" ({text})")).unwrap_or_default()
 }

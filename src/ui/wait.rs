@@ -12,7 +12,7 @@ use std::time::Duration;
 use http::Method;
 
 use crate::control::client;
-use crate::control::message::Problem;
+use crate::control::message::{Problem, Step};
 use crate::control::waiting::{Blocker, RowIndex, is_in_transition, next_change};
 use crate::record::format::{is_within, parent, printable, span};
 use crate::record::view::DELAYING;
@@ -49,7 +49,8 @@ enum Subject {
     /// A text that applies unless a busy service of the daemon at this socket delays an operation. The last field
     /// is the service that is known to delay this command, or is empty.
     TextOrBusy(String, PathBuf, String),
-    Paths(PathBuf, Vec<String>),
+    /// The last field is what the daemon has reported. Without it, the cause is looked up in its status.
+    Paths(PathBuf, Vec<String>, Option<String>),
 }
 
 /// Enforces the timeout of a command and reports what it is waiting for, until this value is dropped.
@@ -90,7 +91,17 @@ impl WaitMonitor {
 
     /// The command now waits for the children at and below `paths`, or for all children if `paths` is empty.
     pub(crate) fn waiting_for_paths(&self, socket: &Path, paths: Vec<String>) {
-        *self.subject.locked() = Some(Subject::Paths(socket.to_owned(), paths));
+        *self.subject.locked() = Some(Subject::Paths(socket.to_owned(), paths, None));
+    }
+
+    /// Takes note of a line of the response, in which the daemon may report what it is waiting for.
+    pub(crate) fn note(&self, step: &Step) {
+        if let Step::Fact(fact) = step
+            && fact.kind == "awaiting"
+            && let Some(Subject::Paths(_, _, reported)) = &mut *self.subject.locked()
+        {
+            *reported = fact.word("awaited").map(str::to_owned);
+        }
     }
 
     /// The command now waits for `text`, which completes the words "waiting for …".
@@ -163,7 +174,7 @@ impl Watcher {
             say(&format!("waiting for {text}"), true);
             reported.push(text.clone());
         }
-        if let Subject::Paths(socket, _) = &subject
+        if let Subject::Paths(socket, ..) = &subject
             && text == NO_ANSWER
             && let Some(problem) = stays_silent(socket)
         {
@@ -198,8 +209,10 @@ impl Subject {
                 let known_first = rows.iter().filter(|row| row.path == *known).chain(&rows);
                 describe_delay(known_first).unwrap_or_else(|| text.clone())
             }
-            Subject::Paths(socket, paths) => match status(socket) {
-                Some(rows) => printable(&describe_cause(&rows, paths)).into_owned(),
+            Subject::Paths(socket, paths, reported) => match status(socket) {
+                Some(rows) => {
+                    printable(&reported.clone().unwrap_or_else(|| describe_cause(&rows, paths))).into_owned()
+                }
                 None => NO_ANSWER.to_owned(),
             },
         }

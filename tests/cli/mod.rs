@@ -16,6 +16,7 @@ mod refusing;
 mod secrets;
 mod several;
 mod tutorial;
+mod verdicts;
 
 use std::process::Output;
 

@@ -202,6 +202,7 @@ fn send_one(
     let mut along = Vec::new();
     let streamed = client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
         let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+        wait.note(&step);
         let printed = printer.step(&step, clock::wall());
         wait::print(&if args.json { format!("{text}\n") } else { printed });
         if let Step::Fact(fact) = &step

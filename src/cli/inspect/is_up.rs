@@ -2,8 +2,8 @@
 
 use crate::cli::deploy::cluster::refuse_on_standby;
 use crate::control::target::Target;
-use crate::os::clock;
-use crate::tools::operations::is_up::{gave_up_failure, poll};
+use crate::runtime::verdict::Proof;
+use crate::tools::operations::is_up::{Wait, gave_up_failure};
 use crate::util::report::{self, Code, Failure};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -28,13 +28,15 @@ pub struct Args {
     pub(in crate::cli) target: Target,
 }
 
-/// Polls until everything is up, the time is over, or waiting is pointless.
+/// Waits until everything is up, the time is over, or waiting is pointless.
 pub fn run(args: Args) -> ExitCode {
     let paths: Vec<&str> = args.paths.iter().map(String::as_str).collect();
-    let time = args.wait.unwrap_or_default();
-    let retries_until = clock::wall().saturating_add(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
     let state = args.state.as_deref();
-    let found = poll(&paths, time, retries_until, &args.target, state, || false).map_err(|failure| {
+    let limit = Some(args.wait.unwrap_or_default());
+    let wait =
+        Wait { paths: &paths, target: &args.target, limit, proof: Proof::Uptime, state, monitor: None };
+
+    let found = wait.run(|| false).map_err(|failure| {
         if failure.code == Code::Usage
             && let Some(elsewhere) = runs_elsewhere(&paths, &args.target)
         {

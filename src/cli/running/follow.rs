@@ -103,6 +103,7 @@ impl<'a> Follower<'a> {
 
     /// Takes note of a step, and returns its text.
     fn step(&mut self, step: Step) -> String {
+        self.wait.note(&step);
         self.has_outcome |= matches!(step, Step::Outcome { .. });
         if let Step::Fact(fact) = &step
             && let (true, Some(number)) = (fact.flag(FOLLOWED), fact.number("revision"))

@@ -6,17 +6,24 @@
 #[cfg(feature = "full")]
 mod foreign_apply;
 
+use std::borrow::Cow;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
 
 use super::api::DaemonApi;
 use super::message::Problem;
 use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::condition::Encoding;
+use crate::record::format::is_within;
+use crate::record::state::Moment;
 use crate::record::state::{ChildState, older};
 use crate::runtime::Handle;
 use crate::runtime::busy::{Deferral, Interruption};
+use crate::runtime::verdict::{Judge, Proof, Uptimes, Verdict, Wake};
 use crate::runtime::view::View;
 #[cfg(feature = "full")]
 use crate::runtime::{
@@ -24,6 +31,9 @@ use crate::runtime::{
     changes::{Following, Terms},
 };
 use crate::util::report::Code;
+
+/// The released API announces no changes, so the view of another program is read at this interval.
+const FOREIGN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A daemon with all of its operations. It dereferences to the released ones.
 #[derive(Clone)]
@@ -104,6 +114,47 @@ impl<H: DaemonApi> Backend<H> {
         let lines = self.lines(&path, usize::MAX);
         let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
         own[own.len().saturating_sub(count)..].iter().map(|line| (***line).clone()).collect()
+    }
+
+    /// Returns the uptimes in the tree that contains `path`, or in all trees if `path` is empty.
+    pub(super) fn uptimes(&self, proof: Proof, path: &str) -> Uptimes {
+        if let Some(runtime) = &self.runtime {
+            return runtime.uptimes(proof, path);
+        }
+
+        let concerned =
+            self.heads().into_iter().filter(|head| path.is_empty() || is_within(path, &head.tree.id));
+        let plans: Vec<_> = concerned.filter_map(|head| self.plan_of(&head.tree.id)).collect();
+        Uptimes::new(proof, plans.iter().map(|plan| &plan.tree))
+    }
+
+    /// Shows a judge the current records at and below `top`, and those that they depend on.
+    pub(super) async fn assess(&self, judge: &mut Judge, top: &str) -> (Verdict, Wake) {
+        if let Some(runtime) = &self.runtime {
+            return runtime.assess(judge, top).await;
+        }
+
+        let now = Moment::now();
+        self.caught_up().await;
+        let verdict = judge.assess(self.states_around(top).into_iter().map(Cow::Owned), now);
+        let wake = Wake::after(&verdict, self.view().version, Instant::now());
+        (verdict, wake)
+    }
+
+    /// Waits until a pending verdict may have changed.
+    pub(super) async fn sleep(&self, wake: Wake) {
+        match &self.runtime {
+            Some(runtime) => runtime.sleep(wake).await,
+            None => sleep(FOREIGN_POLL_INTERVAL).await,
+        }
+    }
+
+    /// Waits until the view may have a version other than `version`.
+    pub(super) async fn wait_for_new_view(&self, version: u64) {
+        match &self.runtime {
+            Some(runtime) => runtime.wait_for_new_view(version).await,
+            None => sleep(FOREIGN_POLL_INTERVAL).await,
+        }
     }
 
     pub(super) fn has_saved_stop(&self, path: &str) -> bool {

@@ -2,21 +2,16 @@
 //! events are streamed to the client, and the outcome comes last. If the client disconnects, the work
 //! continues, unless it is still waiting for a busy service.
 
-mod guarantee;
+mod outcome;
+mod refusal;
 mod reload;
 
-use std::collections::HashSet;
-use std::sync::Arc;
-use std::time::Duration;
-
 use bytes::Bytes;
-use tokio::sync::broadcast::{self, error::TryRecvError};
 use tokio::sync::mpsc::Sender;
-use tokio::task::{JoinError, JoinHandle, spawn};
-use woodward_engine::effect::ErrorKind;
+use tokio::task::spawn;
 use woodward_engine::{Reply, Verb};
 
-use self::guarantee::{Progress, StartGuarantee, is_below_any, nearest_held};
+use self::outcome::{Follower, SeenEvents};
 use super::api::DaemonApi;
 use super::backend::Backend;
 use super::follow;
@@ -24,26 +19,15 @@ use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{self, ConnectInfo, Path, Peer, Response, ServerState, resolve_one};
 use super::siblings;
-use super::waiting::RowIndex;
+use crate::os::clock;
+use crate::plan::Plan;
 use crate::record::Line;
-use crate::record::fact::FactLine;
-use crate::record::format::{is_within, parent};
-use crate::record::kinds::FactKind;
+use crate::record::format::parent;
 use crate::runtime::busy::{Interruption, Operation, STOPPING, Update};
-use crate::runtime::view::{Row, State};
+use crate::runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities::{duration, signal};
-
-/// How often the view is checked while a request waits for its outcome.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a start is checked for a dependency that will not come up.
-const BLOCKED_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time the
-/// request counts as accepted.
-const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of output lines reported with a failed start.
-const LAST_LINES: usize = 5;
 
 /// A command that a client requests.
 #[derive(Debug)]
@@ -152,8 +136,8 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let path = resolve_one(&daemon, &asked)?;
     let (sender, response) = follow::json_lines_response();
     spawn(async move {
-        let asker = CommandTask { daemon, path, sender };
-        asker.serve_when_idle(command, who, wait, now).await;
+        let task = CommandTask { daemon, path, sender };
+        task.serve_when_idle(command, who, wait, now).await;
     });
     Ok(response)
 }
@@ -163,6 +147,8 @@ enum CommandError {
     Instance(InstanceError),
     ServiceAction(ServiceActionError),
     Saving(Failure),
+    /// The task that sent the request has panicked.
+    Lost,
 }
 
 impl CommandError {
@@ -189,6 +175,7 @@ impl CommandError {
                     .hint(format!("woodward start {path} --arg NAME=VALUE"))
             }
             CommandError::Saving(failure) => super::revisions::problem(failure),
+            CommandError::Lost => refusal::cannot(verb, about, "the daemon lost the request"),
         }
     }
 }
@@ -197,14 +184,6 @@ impl From<Closed> for CommandError {
     fn from(closed: Closed) -> CommandError {
         CommandError::Instance(InstanceError::Closed(closed))
     }
-}
-
-/// The events of one command.
-struct Events {
-    facts: broadcast::Receiver<Arc<FactLine>>,
-    /// The paths whose events are forwarded.
-    concerned: HashSet<String>,
-    told: OutcomeSoFar,
 }
 
 /// Runs one command and streams its progress to the client.
@@ -272,294 +251,86 @@ impl<H: DaemonApi> CommandTask<H> {
             }
             _ => Vec::new(),
         };
-        let concerned: HashSet<String> =
-            [self.path.clone()].into_iter().chain(goes_along.iter().cloned()).collect();
+        self.send(&Step::Plan { path: self.path.clone(), goes_along: goes_along.clone(), stays_up }).await;
+
         let starts = matches!(command, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
-        let promise = starts
-            .then(|| StartGuarantee::new(verb, &self.path, &goes_along, &self.daemon.view(), plan.clone()));
-        self.send(&Step::Plan { path: self.path.clone(), goes_along, stays_up }).await;
-        let is_job = || {
-            let mut workers = plan.iter().flat_map(|plan| &plan.workers);
-            workers.any(|worker| worker.schedule.is_some() && *worker.path == *self.path)
+        let is_job = |plan: &Plan| {
+            plan.workers.iter().any(|worker| worker.schedule.is_some() && *worker.path == *self.path)
         };
-        let refusal = promise
-            .as_ref()
-            .filter(|_| is_job())
-            .and_then(|promise| promise.job_refusal(&self.daemon.view()));
-        if refusal.is_some() {
-            return self.send(&self.outcome(&self.path, refusal, Vec::new())).await;
+        if starts
+            && plan.as_deref().is_some_and(is_job)
+            && let Some(problem) = refusal::of_job(verb, &self.path, &self.daemon.view())
+        {
+            return self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
         }
 
-        // Subscribe before sending the request, so that its first event is not missed.
-        let facts = self.daemon.follow_facts();
+        if starts
+            && plan.is_none()
+            && let Some(problem) = refusal::of_invalid_tree(verb, &self.daemon.states_around(&self.path))
+        {
+            return self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
+        }
+
+        let top = parent(&self.path).filter(|_| !goes_along.is_empty()).unwrap_or(&self.path);
+        let goal = self.goal(&command, top, &goes_along, plan.as_deref());
+        let follower = Follower {
+            task: &self,
+            verb,
+            // Subscribe before sending the request, so that its first event is not missed.
+            facts: self.daemon.follow_facts(),
+            concerned: goes_along.into_iter().chain([self.path.clone()]).collect(),
+            starts_instance: matches!(command, ChildCommand::Instance(_)),
+            seen: SeenEvents::default(),
+        };
+
         // Even without waiting for the services, success must mean that the stored decision has changed.
         let stores = matches!(command, ChildCommand::SavedStop)
             || (verb == "start" && self.daemon.has_saved_stop(&self.path));
         let request = spawn(command.carry_out(self.daemon.clone(), self.path.clone(), who, stores));
-        let told = OutcomeSoFar { promise, ..OutcomeSoFar::default() };
-        let mut events = Events { facts, concerned, told };
-        let reply = match self.wait_for_reply(request, &mut events, wait, stores).await {
-            Ok(reply) => reply,
-            Err(problem) => return self.send(&self.outcome(&self.path, problem, Vec::new())).await,
-        };
-        let answer = reply.as_ref().ok().and_then(|reply| reply.as_ref().ok());
-        let succeeded = matches!(answer, Some(Reply::Ok | Reply::Ignored));
-        // The supervisor is itself stopping, and takes the child down with it.
-        let stops_with_supervisor = verb == "stop" && answer == Some(&Reply::Error(ErrorKind::Noproc));
-        let broken = self.wait_for_guarantee(&mut events, wait, succeeded, stops_with_supervisor).await;
-        let told = events.told;
-        let about = told.instance.as_deref().unwrap_or(&self.path);
-        let problem = match reply {
-            Ok(Ok(_)) if stops_with_supervisor => None,
-            Ok(Ok(_)) if succeeded && verb == "release" => self.still_held(),
-            Ok(Ok(_)) if succeeded => broken,
-            Ok(Ok(reply)) => self.refusal(verb, about, &reply, &told),
-            Ok(Err(error)) => Some(error.into_problem(verb, about, &self.path)),
-            Err(_) => Some(Problem::with_code(
-                Code::Failed,
-                format!("cannot {verb} {about}: the daemon lost the request"),
-            )),
-        };
-        let lines = match (&problem, &told.failed) {
-            (Some(_), Some((path, generation))) => {
-                self.daemon.last_lines(path, *generation, LAST_LINES).await
-            }
-            _ => Vec::new(),
-        };
-        self.send(&self.outcome(about, problem, lines)).await;
-    }
 
-    /// Forwards events until the request has its reply. If the command is over earlier, returns its problem instead, which is
-    /// `None` for a request that was accepted and that the client does not wait for.
-    async fn wait_for_reply(
-        &self,
-        request: JoinHandle<Result<Reply, CommandError>>,
-        Events { facts, concerned, told }: &mut Events,
-        wait: bool,
-        stores: bool,
-    ) -> Result<Result<Result<Reply, CommandError>, JoinError>, Option<Problem>> {
-        let mut checks =
-            tokio::time::interval_at(tokio::time::Instant::now() + BLOCKED_INTERVAL, BLOCKED_INTERVAL);
-        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut blocked = None;
-        let under_way = tokio::time::sleep(REFUSAL_TIMEOUT);
-        tokio::pin!(request, under_way);
-        loop {
-            tokio::select! {
-                biased;
-                fact = facts.recv() => match fact {
-                    // A refused request produces no event, so any event means that it was accepted.
-                    Ok(fact) if !wait && is_about(&fact, concerned) && (!stores || fact.is(FactKind::Saved)) => return Err(None),
-                    Ok(fact) => self.forward_event(&fact, concerned, told).await,
-                    Err(broadcast::error::RecvError::Lagged(count)) => self.send(&Step::skipped(count)).await,
-                    Err(broadcast::error::RecvError::Closed) => return Ok(request.await),
-                },
-                reply = &mut request => return Ok(reply),
-                () = &mut under_way, if !wait && !stores => return Err(None),
-                _ = checks.tick(), if told.promise.is_some() && wait => {
-                    if self.sender.is_closed() {
-                        return Err(None);
-                    }
-                    // Require two matching checks, because one could fall between two steps of another
-                    // request.
-                    let before = blocked.take();
-                    blocked = told.promise.as_ref().and_then(|promise| promise.blocked(&self.daemon.view()));
-                    if blocked.is_some() && blocked == before {
-                        return Err(blocked);
-                    }
-                }
-            }
+        let outcome = match goal {
+            _ if !wait => follower.until_accepted(request, stores).await,
+            Some(goal) => follower.until_verdict(request, Judge::new(goal, Phase::Requested), top).await,
+            None => follower.until_reply(request).await,
+        };
+        if let Some(outcome) = outcome {
+            self.send(&outcome).await;
         }
     }
 
-    /// Forwards events until the command has achieved what it guarantees. Returns the problem if it cannot.
-    async fn wait_for_guarantee(
+    /// Returns what a command has to achieve at and below `top`, or `None` if its reply is its result.
+    ///
+    /// The engine replies as OTP does: a supervisor has started even if one of its children is parked, and the
+    /// reply to a restart does not cover the siblings that restart with the child. An operator expects more.
+    fn goal(
         &self,
-        Events { facts, concerned, told }: &mut Events,
-        wait: bool,
-        succeeded: bool,
-        stops_with_supervisor: bool,
-    ) -> Option<Problem> {
-        let generation = self.running_generation();
-        let mut broken = None;
-        loop {
-            let now = tokio::time::Instant::now();
-            self.daemon.caught_up().await;
-            let view = self.daemon.view();
-            loop {
-                match facts.try_recv() {
-                    Ok(fact) => self.forward_event(&fact, concerned, told).await,
-                    Err(TryRecvError::Lagged(count)) => self.send(&Step::skipped(count)).await,
-                    Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-                }
+        command: &ChildCommand,
+        top: &str,
+        siblings: &[String],
+        plan: Option<&Plan>,
+    ) -> Option<Goal> {
+        let before = || self.daemon.states_around(top);
+        let goal = match command {
+            ChildCommand::Engine(_, Verb::Start) => Goal::start(&self.path, &before()),
+            ChildCommand::Engine(_, Verb::Restart { .. }) => Goal::restart(&self.path, siblings, &before()),
+            // The released API does not require another program's view to show a stop.
+            ChildCommand::Engine(_, Verb::Stop { .. }) | ChildCommand::SavedStop => {
+                return self.daemon.handle().is_ok().then(|| Goal::stop(&self.path, &before()));
             }
-            if !wait || self.sender.is_closed() {
-                break;
-            }
-            let progress = match &told.promise {
-                Some(promise) if succeeded => promise.progress(&view, now),
-                _ if stops_with_supervisor
-                    && generation.is_some()
-                    && self.running_generation() == generation =>
-                {
-                    Progress::Pending
-                }
-                _ => Progress::Met,
-            };
-            // A failure counts when two checks in a row have seen it.
-            match (progress, broken.take()) {
-                (Progress::Met, _) => break,
-                (Progress::Pending, _) => {}
-                (Progress::Failed(problem), before) => {
-                    broken = Some(problem);
-                    if before.is_some() {
-                        break;
-                    }
-                }
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        broken
-    }
-
-    /// Returns the generation of the requested child while it is running.
-    fn running_generation(&self) -> Option<u64> {
-        let view = self.daemon.view();
-        let row = view.row(&self.path)?;
-        matches!(row.state, State::Starting | State::Up | State::Stopping).then_some(row.generation)
-    }
-
-    /// Returns an error if a hold further up keeps restarts suspended after a release.
-    fn still_held(&self) -> Option<Problem> {
-        let view = self.daemon.view();
-        let held = &nearest_held(parent(&self.path)?, &RowIndex::new(view.rows()))?.path;
-        let problem =
-            Problem::with_code(Code::Failed, format!("cannot release {}: {held} is still held", self.path));
-        Some(problem.hint(format!("woodward release {held}")))
-    }
-
-    /// Explains an error from the engine.
-    fn refusal(&self, verb: &str, path: &str, reply: &Reply, told: &OutcomeSoFar) -> Option<Problem> {
-        let Reply::Error(kind) = reply else { return None };
-        let view = self.daemon.view();
-        let rows = RowIndex::new(view.rows());
-        let (why, hint) = match kind {
-            ErrorKind::StartFailed => {
-                let why = told.failure.as_deref().or_else(|| rows.get(path)?.reason.as_deref());
-                (why.unwrap_or(kind.clause()).to_owned(), Some(format!("woodward why {path}")))
-            }
-            // A deploy script's restart must not undo an operator's stop.
-            ErrorKind::Held
-                if verb == "restart"
-                    && rows
-                        .get(path)
-                        .is_some_and(|row| !matches!(row.state, State::Up | State::Starting)) =>
-            {
-                ("it is stopped".to_owned(), Some(format!("woodward start {path}")))
-            }
-            ErrorKind::Held => {
-                if let Some(problem) = told.promise.as_ref().and_then(|promise| promise.refusal(&view)) {
-                    return Some(problem);
-                }
-                let is_held_below = |row: &&Row| {
-                    row.held.is_some()
-                        && matches!(row.state, State::Up | State::Starting)
-                        && is_within(&row.path, path)
-                };
-                let held = nearest_held(path, &rows).or_else(|| view.rows().find(is_held_below));
-                let held = held.map_or(path, |row| &row.path);
-                let name = if held == path { "it" } else { held };
-                (format!("{name} is held"), Some(format!("woodward release {held}")))
-            }
-            ErrorKind::Noproc if !path.contains('/') => ("the tree is not running".to_owned(), None),
-            _ => (kind.clause().to_owned(), hint(*kind, path, &rows)),
+            _ => return None,
         };
-        Some(Problem { hint, ..Problem::with_code(Code::Failed, format!("cannot {verb} {path}: {why}")) })
+
+        let uptimes = Uptimes::new(Proof::TrialUnlessOtp, plan.map(|plan| &plan.tree));
+        Some(Goal { uptimes, began: clock::now(), ..goal })
     }
 
     fn outcome(&self, path: &str, problem: Option<Problem>, lines: Vec<Line>) -> Step {
-        let row = self.daemon.view().row(path).cloned().map(Box::new);
+        let row = self.daemon.view_around(path).row(path).cloned().map(Box::new);
         Step::Outcome { path: path.to_owned(), row, problem, lines }
-    }
-
-    async fn forward_event(&self, fact: &FactLine, concerned: &HashSet<String>, told: &mut OutcomeSoFar) {
-        if is_about(fact, concerned) {
-            told.record(fact);
-            self.send(&Step::Fact(fact.clone())).await;
-        }
     }
 
     async fn send(&self, step: &Step) {
         // A client that has disconnected is not an error.
         let _ = self.sender.send(follow::json_line(step)).await;
-    }
-}
-
-/// Returns whether the event is about one of the `concerned` paths or a path below them. The set keeps this
-/// fast with ten thousand siblings.
-fn is_about(fact: &FactLine, concerned: &HashSet<String>) -> bool {
-    is_below_any(&fact.path, concerned)
-}
-
-/// What the events so far imply for the outcome.
-#[derive(Default)]
-struct OutcomeSoFar {
-    /// What a start or restart still has to achieve.
-    promise: Option<StartGuarantee>,
-    /// The path of the new instance of a template.
-    instance: Option<String>,
-    /// The path and generation of the last service that failed to start.
-    failed: Option<(String, u64)>,
-    /// The generations of the processes that have exited.
-    exited: HashSet<u64>,
-    /// The reason for the last failed start.
-    failure: Option<String>,
-}
-
-impl OutcomeSoFar {
-    fn record(&mut self, fact: &FactLine) {
-        if let Some(promise) = &mut self.promise {
-            promise.record(fact);
-        }
-        match fact.kind() {
-            FactKind::Starting
-                if self.promise.is_none() && self.instance.is_none() && fact.path.contains('#') =>
-            {
-                self.instance = Some(fact.path.clone());
-            }
-            // A service that exits right after it was ready is parked without a `start_failed` event.
-            FactKind::Parked if self.exited.remove(&fact.generation) => {
-                self.failed = Some((fact.path.clone(), fact.generation));
-            }
-            FactKind::Ended if fact.number("exit_code").or(fact.number("exit_signal")).is_some() => {
-                self.exited.insert(fact.generation);
-            }
-            FactKind::StartFailed => {
-                self.failed = Some((fact.path.clone(), fact.generation));
-                self.failure = Some(fact.outcome().to_owned());
-            }
-            _ => {}
-        }
-    }
-}
-
-/// Returns the command that helps after an error from the engine.
-fn hint(kind: ErrorKind, path: &str, rows: &RowIndex<'_>) -> Option<String> {
-    match kind {
-        ErrorKind::Overtaken => Some(format!("woodward why {path}")),
-        ErrorKind::Noproc => {
-            // Only the topmost supervisor that is down can be started.
-            let is_down = |path: &&str| {
-                rows.get(path).is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
-            };
-            let down = std::iter::successors(parent(path), |path| parent(path)).take_while(is_down);
-            let above = down.last().or(parent(path))?;
-            Some(format!(
-                "run woodward start {above}, or find out why that supervisor is down with woodward why {above}"
-            ))
-        }
-        ErrorKind::Restarting => Some(format!("woodward status {path}")),
-        ErrorKind::SimpleOneForOne => Some(format!("woodward start {path} --arg NAME=VALUE")),
-        _ => None,
     }
 }

@@ -2,9 +2,8 @@
 
 use super::super::api::DaemonApi;
 use super::super::backend::Backend;
-use super::POLL_INTERVAL;
 use crate::record::format::is_within;
-use crate::runtime::view::{Kind, State};
+use crate::runtime::view::{Kind, State, View};
 use crate::runtime::{ServiceAction, ServiceActionError, Who};
 
 /// Reloads the services at and below `path` in start order. It stops at the first failure, so that a broken configuration does not
@@ -38,15 +37,18 @@ async fn reload_when_ready<H: DaemonApi>(
     who: &Who,
 ) -> Result<(), ServiceActionError> {
     let starting =
-        || daemon.view().row(path).filter(|row| row.state == State::Starting).map(|row| row.generation);
+        |view: &View| view.row(path).filter(|row| row.state == State::Starting).map(|row| row.generation);
     daemon.caught_up().await;
-    let generation = starting();
+    let generation = starting(&daemon.view_around(path));
     let outcome = daemon.act(path, ServiceAction::Reload, who.clone()).await;
     if generation.is_none() || !outcome.as_ref().is_err_and(ServiceActionError::is_not_ready) {
         return outcome;
     }
-    while starting() == generation {
-        tokio::time::sleep(POLL_INTERVAL).await;
+
+    let mut view = daemon.view_around(path);
+    while starting(&view) == generation {
+        daemon.wait_for_new_view(view.version).await;
+        view = daemon.view_around(path);
     }
     daemon.act(path, ServiceAction::Reload, who.clone()).await
 }

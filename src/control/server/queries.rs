@@ -10,14 +10,11 @@ use super::response::raw_json;
 use super::{Path, Response, ServerState, State, json};
 use crate::control::api::DaemonApi;
 use crate::control::backend::Backend;
-use crate::control::message::{Daemon, Found, Problem, Up};
+use crate::control::message::{Daemon, Found, Problem};
 use crate::control::params::Params;
-use crate::control::{resolve, siblings};
-use crate::os::clock;
+use crate::control::resolve;
 use crate::record::condition::Encoding;
-use crate::record::format::{from_rfc3339, is_within};
 use crate::record::kinds::FactKind;
-use crate::record::view::{self, Row};
 use crate::settings::Setting;
 use crate::util::report::Code;
 
@@ -123,36 +120,6 @@ pub(in crate::control) async fn find<H: DaemonApi>(
     let asked = params.required("path")?;
     params.finish()?;
     Ok(json(StatusCode::OK, &candidates(&server.daemon, &asked)))
-}
-
-pub(in crate::control) async fn up<H: DaemonApi>(
-    State(server): State<ServerState<H>>,
-    mut params: Params,
-) -> Result<Response, Problem> {
-    let asked = params.take("path");
-    params.finish()?;
-    let top = resolve_one_or_all(&server.daemon, asked)?;
-    let view = server.daemon.view_around(&top);
-    let mut rows = view.rows().filter(|row| is_within(&row.path, &top)).peekable();
-    // A service whose last start has failed is not up again before its `min_uptime` has passed.
-    let is_unproven = |row: &Row| {
-        let has_failed = row.limit.is_some_and(|limit| limit.used > 0) && row.kind != view::Kind::Supervisor;
-        has_failed && row.state == view::State::Up && {
-            let uptime = clock::wall().saturating_sub(from_rfc3339(&row.since).unwrap_or(0));
-            let least = siblings::min_uptimes(server.daemon.plan_excerpt(&row.path).as_deref())
-                .get(&row.path)
-                .copied();
-            least.is_some_and(|least| u128::from(uptime) < least.as_millis())
-        }
-    };
-    let missing: Vec<String> = match rows.peek() {
-        None if top.is_empty() => server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
-        None => vec![top.clone()],
-        Some(_) => {
-            rows.filter(|row| !row.is_as_planned() || is_unproven(row)).map(|row| row.path.clone()).collect()
-        }
-    };
-    Ok(json(StatusCode::OK, &Up { up: missing.is_empty(), missing }))
 }
 
 pub(in crate::control) async fn settings<H: DaemonApi>(

@@ -25,7 +25,7 @@ use crate::control::bind::Listener;
 use crate::control::message::Problem;
 use crate::control::{
     apply, chaos, cluster, commands, follow, impact, incidents, programs, request_size, revisions, show,
-    shutdown, stream, test_alert, upgrade, uptime, usage,
+    shutdown, stream, test_alert, upgrade, uptime, usage, wait,
 };
 use crate::util::report::Code;
 
@@ -50,7 +50,8 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/show/{*path}", get(show::show::<H>))
         .route("/v1/find", get(queries::find::<H>))
         .route("/v1/why", get(queries::why::<H>))
-        .route("/v1/up", get(queries::up::<H>))
+        .route("/v1/up", get(wait::up::<H>))
+        .route("/v1/wait", get(wait::wait::<H>))
         .route("/v1/settings", get(queries::settings::<H>))
         .route("/v1/availability", get(uptime::availability::<H>))
         .route("/v1/stretches", get(uptime::stretches::<H>))

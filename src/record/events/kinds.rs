@@ -88,6 +88,9 @@ kinds! {
     AutoShutdown "auto_shutdown" Notice
         "A supervisor shuts down because a significant service exited"
         "The tree file marks the service as `significant` and sets `auto_shutdown` on its supervisor. The supervisor therefore stops its other services too.";
+    "awaiting" Info
+        "A command is still waiting"
+        "The message names what the command is waiting for. This event is sent only to that command, and is not in the event log.";
     Backoff "backoff" Info
         "A restart is delayed by backoff"
         "The delay before a restart grows with each consecutive crash. To start the service now, run: woodward start @WOODWARD_PATH@.";

@@ -4,10 +4,10 @@
 //! own, and passes the results to whoever follows a change. A change continues when its follower is dropped.
 
 mod deferral;
+mod first_start;
 mod list;
 pub(crate) mod machine;
 mod next_start;
-mod progress;
 mod report;
 mod served;
 pub(crate) mod store;
@@ -193,6 +193,8 @@ struct Pending {
     refusal: Option<Refusal>,
     /// For a rollback or an undo, the revision that it restores in each tree.
     restores: HashMap<String, u64>,
+    /// See [`Terms::skips_trials`].
+    skips_trials: bool,
 }
 
 /// The machine and everything that is needed to carry out its effects.
@@ -318,10 +320,13 @@ impl Handle {
             };
             let machine = handle.changes.machine.clone().lock_owned().await;
             handle.changes.with_pending(machine.next_id(), |pending| {
+                pending.skips_trials = terms.skips_trials;
                 pending.saved_request = deferral::SavedRequest::of(&operation);
                 (pending.request, pending.follower) = (Some((operation, terms)), Some(follower));
             });
-            handle.advance(machine, vec![Event::Submit(order)], Vec::new()).await;
+            let mut events = handle.accept_ready_starts(&machine);
+            events.push(Event::Submit(order));
+            handle.advance(machine, events, Vec::new()).await;
         });
         following
     }
@@ -504,6 +509,7 @@ impl Handle {
         let tree = reload.forecast.tree.clone();
         let stored = self.changes.stored();
         let part = stored.change(id).and_then(|change| change.parts.iter().find(|part| part.tree == tree));
+        let skips_trials = self.changes.with_pending(id, |pending| pending.skips_trials);
         self.feed(Event::Switched { id, tree }).await;
         let (subject, includes_unfinished) = match part.map(|part| part.role) {
             Some(Role::Creates(number)) => (Subject::Revision(number), true),
@@ -511,7 +517,7 @@ impl Handle {
             Some(Role::Removes) => (Subject::Change(id), false),
             Some(Role::Joins(_)) | None => return,
         };
-        self.watch(Watch { subject, reload, last_generation, includes_unfinished });
+        self.watch(Watch { subject, reload, last_generation, includes_unfinished, skips_trials });
     }
 
     async fn refuse(&self, id: u64, refusal: Refusal, invalid: Option<(String, Configuration)>) {

@@ -1,28 +1,26 @@
 //! Watches a tree until a change has succeeded or failed.
 
-use std::time::Duration;
+use std::collections::HashSet;
 
+use tokio::sync::oneshot;
 use tokio::task::spawn;
-use tokio::time::{Instant, sleep, timeout};
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
 use super::Update;
 use super::machine::{Cause, Event, Fault, Machine, Subject, Verdict};
-use super::progress::{ApplyExpectations, Progress, is_stopped_by_hand};
 use crate::record::Line;
-use crate::record::format::is_within;
+use crate::record::kinds::FactKind;
+use crate::record::state::ChildState;
 use crate::runtime::Handle;
-use crate::runtime::apply::{Forecast, Reload};
-use crate::runtime::view::{Kind, Row, State, View};
+use crate::runtime::apply::{Forecast, Reload, What};
+use crate::runtime::verdict::{
+    self, Announcer, GRACE, Goal, Judge, Phase, Proof, Retries, Unmet, is_below_any,
+};
+use crate::runtime::view::State;
 use crate::runtime::waiting::describe;
 use crate::util::sync::Locked;
 
-/// How often the state of the services is checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The interval for a change that has taken longer than [`SLOW_AFTER`].
-const SLOW_INTERVAL: Duration = Duration::from_millis(200);
-const SLOW_AFTER: Duration = Duration::from_secs(10);
 /// How many lines of output a failed start is reported with.
 const LAST_LINES: usize = 10;
 
@@ -35,31 +33,52 @@ pub(super) struct Watch {
     pub last_generation: u64,
     /// Whether to also wait for services that an earlier change started and that have not come up.
     pub includes_unfinished: bool,
+    /// Whether only the restart limits judge the services.
+    pub skips_trials: bool,
 }
 
 impl Watch {
     pub(super) fn resumed(tree: String, number: u64) -> Watch {
         let reload = Reload { forecast: Forecast { tree, paths: Vec::new(), digest: None }, done: None };
-        Watch { subject: Subject::Revision(number), reload, last_generation: 0, includes_unfinished: true }
+        Watch {
+            subject: Subject::Revision(number),
+            reload,
+            last_generation: 0,
+            includes_unfinished: true,
+            skips_trials: false,
+        }
     }
 }
 
-fn interrupted(why: &str) -> Option<Verdict> {
+pub(super) fn interrupted(why: &str) -> Option<Verdict> {
     Some(Err(Fault::Interrupted(why.to_owned())))
 }
 
-/// Returns whether a row is that of a service or one-shot in `tree`. Scheduled jobs come and go by themselves.
-fn is_service_of(row: &Row, tree: &str) -> bool {
-    row.kind != Kind::Supervisor && row.schedule().is_none() && is_within(&row.path, tree)
+impl From<&Unmet> for Fault {
+    fn from(unmet: &Unmet) -> Fault {
+        Fault::NotUp { why: unmet.describe(""), history: unmet.history(), path: unmet.cause.path.clone() }
+    }
 }
 
-/// Evaluates a change for which the engine will send no reply. It counts as carried out once the tree is at rest.
-fn progress_without_reply(expected: &ApplyExpectations<'_>, view: &View, tree: &str) -> Progress {
-    let is_busy = |row: &Row| {
-        is_service_of(row, tree)
-            && (matches!(row.state, State::Starting | State::Stopping) || row.delay().is_some())
-    };
-    expected.progress(view, !view.rows().any(is_busy))
+/// Waits for the engine's reply, if one is still to come, and returns the phase that follows it.
+async fn next_phase(done: &mut Option<oneshot::Receiver<Reply>>) -> Phase {
+    let Some(reply) = done else { return std::future::pending().await };
+    let reply = reply.await;
+    *done = None;
+
+    match reply {
+        // A later request, such as a new limit, has taken over what was left to do.
+        Err(_) | Ok(Reply::Error(ErrorKind::Overtaken | ErrorKind::Noproc)) => Phase::Unanswered,
+        Ok(_) => Phase::CarriedOut,
+    }
+}
+
+/// Makes a judge wait for these paths too. Returns whether any of them is new.
+fn include(judge: &mut Judge, paths: Vec<String>) -> bool {
+    let children = &mut judge.goal.affected.children;
+    let known = children.len();
+    paths.into_iter().for_each(|path| _ = children.entry(path).or_default());
+    children.len() > known
 }
 
 impl Handle {
@@ -70,10 +89,12 @@ impl Handle {
             let (tree, subject) = (watch.reload.forecast.tree.clone(), watch.subject);
             let is_first_start = matches!(subject, Subject::Revision(number)
                 if handle.changes.stored().revision(&tree, number).is_some_and(|it| it.configuration.cause == Cause::Run));
-            let verdict = match is_first_start {
-                true => handle.judge_start(&tree, subject).await,
-                false => handle.judge(watch).await,
+            let verdict = if is_first_start {
+                handle.watch_first_start(&tree, subject).await
+            } else {
+                handle.watch_change(watch).await
             };
+
             if let Some(verdict) = verdict {
                 handle.feed(Event::Observed { tree, subject, verdict }).await;
             }
@@ -102,126 +123,138 @@ impl Handle {
         events
     }
 
-    /// Waits until the forecast is fulfilled or can no longer be fulfilled. Returns `None` if no verdict is needed any more.
-    async fn judge(&self, watch: Watch) -> Option<Verdict> {
-        let Watch { subject, reload: Reload { forecast, mut done }, last_generation, includes_unfinished } =
-            watch;
+    /// Returns the judge of the children that a change starts or restarts.
+    fn judge_of(&self, watch: &Watch) -> Judge {
+        let Reload { forecast, done } = &watch.reload;
+        // A new daemon does not know whether there are trials. If there are, a failed start parks the service.
+        let has_retries = watch.skips_trials || done.is_none();
+        let proof = if watch.skips_trials { Proof::Uptime } else { Proof::Trial };
+        let mut goal = Goal {
+            uptimes: self.uptimes(proof, &forecast.tree),
+            retries: if has_retries { Retries::WithinLimits } else { Retries::None },
+            last_generation: Some(watch.last_generation),
+            grace: GRACE,
+            ..Goal::default()
+        };
+
+        for path in forecast.paths.iter().filter(|path| matches!(path.what, What::Restart | What::Start)) {
+            let replaced = (!path.supervisor && path.generation != 0).then_some(path.generation);
+            goal.affected.children.insert(path.path.clone(), replaced);
+        }
+
+        let mut judge = Judge::new(goal, if done.is_some() { Phase::Switching } else { Phase::Unanswered });
+        if let (Subject::Revision(number), None) = (watch.subject, done) {
+            include(&mut judge, self.started_by_revision(&forecast.tree, number));
+        }
+        judge
+    }
+
+    /// Returns the children that a revision has started under an earlier daemon, whose forecast is lost. The
+    /// engine knows only those that are on trial.
+    fn started_by_revision(&self, tree: &str, number: u64) -> Vec<String> {
+        let facts = self.record.facts(tree);
+        let switched = facts
+            .iter()
+            .rposition(|fact| fact.is(FactKind::Applied) && fact.number("revision") == Some(number));
+
+        let mut tops = HashSet::new();
+        let mut started = Vec::new();
+        for fact in &facts[switched.unwrap_or(facts.len())..] {
+            match fact.kind() {
+                FactKind::StartedByApply | FactKind::RestartedByApply => _ = tops.insert(fact.path.clone()),
+                FactKind::Starting if is_below_any(&fact.path, &tops) => started.push(fact.path.clone()),
+                _ => {}
+            }
+        }
+
+        started.extend(tops);
+        started
+    }
+
+    /// Waits for the verdict on a change. Returns `None` if no verdict is needed any more.
+    async fn watch_change(&self, watch: Watch) -> Option<Verdict> {
+        let mut judge = self.judge_of(&watch);
+        let Watch { subject, reload: Reload { forecast, mut done }, includes_unfinished, .. } = watch;
         let tree = &forecast.tree;
-        let is_removed = self.applied.load().sources().iter().all(|source| source.id != *tree);
-        let plan = self.plan_headers().into_iter().find(|plan| *plan.tree.id == **tree);
-        let mut expected = ApplyExpectations::new(&forecast, plan.as_deref(), last_generation);
-        let (began, mut is_carried_out, mut has_run) = (Instant::now(), false, false);
+
+        if self.applied.load().sources().iter().all(|source| source.id != *tree) {
+            let is_removed = done.is_some() && next_phase(&mut done).await == Phase::CarriedOut;
+            return if is_removed { Some(Ok(())) } else { interrupted("the daemon is stopping") };
+        }
+
+        // A standby node runs nothing, so it may never publish a view.
+        let is_group = self.is_failover_group(tree);
+        if !is_group || self.groups.epoch(tree) != 0 {
+            self.wait_for_new_view(0).await;
+        }
+
+        let mut announcer = Announcer::new();
         let mut needs_unfinished = includes_unfinished;
+        let mut has_run = false;
         loop {
-            if needs_unfinished {
+            if std::mem::take(&mut needs_unfinished) || judge.phase == Phase::Unanswered {
                 let Some(paths) = self.unfinished_paths(tree).await else {
                     return interrupted("the daemon is stopping");
                 };
-                expected.add(paths);
+                include(&mut judge, paths);
             }
-            let interval = if began.elapsed() < SLOW_AFTER { POLL_INTERVAL } else { SLOW_INTERVAL };
-            match done.as_mut() {
-                Some(reply) => {
-                    if let Ok(reply) = timeout(interval, reply).await {
-                        // A later request, such as a new limit, has taken over what was left to do.
-                        is_carried_out = !matches!(
-                            reply,
-                            Err(_) | Ok(Reply::Error(ErrorKind::Overtaken | ErrorKind::Noproc))
-                        );
-                        done = None;
-                    }
-                }
-                None => sleep(interval).await,
-            }
-            let has_no_reply = done.is_none() && !is_carried_out;
-            needs_unfinished = has_no_reply;
+
+            let (verdict, mut wake) = self.assess(&mut judge, tree).await;
             if !self.changes.stored().awaits(tree, subject) {
                 return None;
             }
-            let view = self.view();
-            let runs = view.row(tree).is_some_and(|root| matches!(root.state, State::Starting | State::Up));
-            if is_removed {
-                match (is_carried_out, has_no_reply) {
-                    (true, _) => return Some(Ok(())),
-                    (_, true) => return interrupted("the daemon is stopping"),
-                    _ => continue,
-                }
-            } else if has_run && !runs {
+
+            let root = self.root(tree);
+            let runs = root.as_ref().is_some_and(|root| matches!(root.state, State::Starting | State::Up));
+            if has_run && !runs {
                 return interrupted("the tree was stopped");
             }
             has_run |= runs;
-            // A standby node runs nothing, so it may never publish a view.
-            let is_standby =
-                plan.as_ref().is_some_and(|plan| plan.failover.is_some()) && self.groups.epoch(tree) == 0;
-            let progress = match has_no_reply {
-                _ if view.version == 0 && !is_standby => continue,
-                true => progress_without_reply(&expected, &view, tree),
-                false => expected.progress(&view, is_carried_out),
-            };
-            match progress {
-                // The children of a supervisor that an earlier change added are known only once it has started.
-                Progress::Done
-                    if includes_unfinished
-                        && expected.add(self.unfinished_paths(tree).await.unwrap_or_default()) => {}
-                Progress::Done => return Some(Ok(())),
-                Progress::Waiting(what) => drop(self.changes.waits_for.locked().insert(tree.clone(), what)),
-                Progress::TreeDown(why) => return Some(Err(Fault::TreeDown(why))),
-                Progress::Failed { why, history, path, generation } => {
+
+            let awaited = match verdict {
+                verdict::Verdict::Pending { awaited, .. } => awaited,
+                verdict::Verdict::Failed(unmet) => {
                     // A rollback may remove the service together with its output.
-                    let lines = self.last_lines(&path, generation).await;
-                    let output = || Update::Output(tree.clone(), lines.clone());
-                    match subject {
-                        Subject::Revision(number) => self.changes.notify_all(tree, number, output),
-                        Subject::Change(id) => self.changes.notify(id, output()),
-                    }
-                    return Some(Err(Fault::NotUp { why, history, path }));
+                    let lines = self.last_lines(&unmet.cause.path, unmet.generation()).await;
+                    self.notify_followers(tree, subject, || Update::Output(tree.clone(), lines.clone()));
+                    return Some(Err(Fault::from(&*unmet)));
                 }
+                verdict::Verdict::Met => {
+                    // The children of a supervisor that an earlier change added are known once it has started.
+                    if includes_unfinished
+                        && include(&mut judge, self.unfinished_paths(tree).await.unwrap_or_default())
+                    {
+                        continue;
+                    }
+                    return Some(root.filter(|_| !is_group).as_ref().and_then(tree_down).map_or(Ok(()), Err));
+                }
+            };
+
+            self.changes.waits_for.locked().insert(tree.clone(), awaited.to_string());
+            if let Some(event) = announcer.event(tree, &awaited, &mut wake) {
+                self.notify_followers(tree, subject, || Update::Event(event.clone()));
+            }
+            tokio::select! {
+                phase = next_phase(&mut done) => judge.phase = phase,
+                () = self.sleep(wake) => {}
             }
         }
     }
 
-    /// Waits for the start of a tree by `woodward run`, whose services are not on trial. It reads the compact view,
-    /// because the tree may have thousands of services.
-    async fn judge_start(&self, tree: &str, subject: Subject) -> Option<Verdict> {
-        if self.plan_headers().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some()) {
-            // The cluster decides whether the tree runs here.
-            return Some(Ok(()));
+    fn notify_followers(&self, tree: &str, subject: Subject, update: impl Fn() -> Update) {
+        match subject {
+            Subject::Revision(number) => self.changes.notify_all(tree, number, update),
+            Subject::Change(id) => self.changes.notify(id, update()),
         }
-        let mut has_run = false;
-        while self.changes.stored().awaits(tree, subject) {
-            let view = self.view.load_full();
-            let root = view.rows().find(|row| row.path == tree).map(std::borrow::Cow::into_owned);
-            match root.as_ref().map(|root| (root, root.state)) {
-                Some((_, State::Up)) => {
-                    let services = || view.rows().filter(|row| is_service_of(row, tree));
-                    if let Some(row) = services().find(|row| row.state == State::Parked) {
-                        let history =
-                            format!("{} failed ({})", row.path, row.reason.as_deref().unwrap_or("parked"));
-                        return Some(Err(Fault::NotUp {
-                            why: describe(&row),
-                            history,
-                            path: row.path.clone(),
-                        }));
-                    }
-                    if !services().any(|row| matches!(row.state, State::Starting | State::Backoff)) {
-                        return Some(Ok(()));
-                    }
-                }
-                Some((root, State::Stopped)) if is_stopped_by_hand(root) => {
-                    return if has_run { interrupted("the tree was stopped") } else { Some(Ok(())) };
-                }
-                Some((root, State::Parked | State::Stopped)) => {
-                    return Some(Err(Fault::TreeDown(describe(root))));
-                }
-                _ => {}
-            }
-            has_run |= root.is_some();
-            let version = view.version;
-            drop(view);
-            // A revision that is superseded meanwhile is noticed with the next view.
-            self.wait_for_new_view(version).await;
-        }
-        None
+    }
+
+    /// Returns whether the cluster decides where a tree runs.
+    pub(super) fn is_failover_group(&self, tree: &str) -> bool {
+        self.plan_headers().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
+    }
+
+    pub(super) fn root(&self, tree: &str) -> Option<ChildState> {
+        self.states().rows().find(|child| child.path == tree).map(std::borrow::Cow::into_owned)
     }
 
     /// Returns the last lines of one generation only, because the next one may already be writing.
@@ -232,4 +265,10 @@ impl Handle {
         let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
         own[own.len().saturating_sub(LAST_LINES)..].iter().map(|line| (***line).clone()).collect()
     }
+}
+
+/// Returns the fault of a tree that is down although no operator has stopped it.
+pub(super) fn tree_down(root: &ChildState) -> Option<Fault> {
+    let is_down = matches!(root.state, State::Parked | State::Stopped) && !root.is_stopped_by_operator();
+    is_down.then(|| Fault::TreeDown(describe(root)))
 }

@@ -13,7 +13,7 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 
 use super::diagnosis::Diagnosis;
-use super::is_up::{self, UpCheck};
+use super::is_up::{UpCheck, Wait};
 use crate::control::client::Client;
 use crate::control::cluster::sheet::Sheet;
 use crate::control::message::Up;
@@ -23,15 +23,14 @@ use crate::os::detach::detach;
 use crate::plan::Plan;
 use crate::record::console::LOG;
 use crate::record::format::{from_rfc3339, is_within, printable};
+use crate::runtime::verdict::Proof;
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
-/// How long everything must stay up before the start counts as successful.
-const SETTLE_TIME: Duration = Duration::from_millis(500);
+/// How long woodward is given to exit after a failed start. Its exit explains the failure better.
+const EXIT_TIME: Duration = Duration::from_millis(500);
 /// The number of log lines shown if woodward has already exited.
 const MAX_LOG_LINES: usize = 20;
-/// A timeout so long that it never expires.
-const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// The log file of a woodward that is starting.
 struct Log<'a> {
@@ -64,7 +63,7 @@ pub(crate) fn fork_and_wait(
     warnings.iter().for_each(report::print_stderr);
     diagnosis.expect(plans);
     let log = Log { path: &path, before, shown: &warnings };
-    let outcome = wait_and_report(Pid::from_raw(pid), places, &log, &mut diagnosis);
+    let outcome = wait_and_report(Pid::from_raw(pid), places, &log, &mut diagnosis, &wait);
     drop(wait);
     Ok(Some(report::end(outcome)))
 }
@@ -83,34 +82,26 @@ pub(crate) fn open_log(places: &Places) -> Result<(PathBuf, File), (PathBuf, std
     beside.map_or_else(|| open(&places.run), Ok)
 }
 
-/// Waits until everything at and below `path` has been up for `settle`, or will not come up.
+/// Waits until everything at and below `paths` is up, or will not come up.
 ///
 /// `end` returns woodward's exit code once it has exited. That code is then returned as the outer `Err`.
 pub(crate) fn wait_until_up(
-    path: Option<&str>,
+    paths: &[&str],
     target: &Target,
-    settle: Duration,
+    proof: Proof,
+    monitor: Option<&WaitMonitor>,
     mut end: impl FnMut() -> Option<i32>,
 ) -> Result<Result<UpCheck, Failure>, i32> {
-    loop {
-        let mut ended = None;
-        let found = is_up::wait(path, NO_TIMEOUT, target, || {
-            ended = end();
-            ended.is_some()
-        });
-        // A service without a readiness probe is up as soon as it is executed, but may exit right away.
-        Client::pause(settle);
-        if let Some(code) = ended.or_else(&mut end) {
-            return Err(code);
-        }
-        let still = || {
-            settle.is_zero()
-                || is_up::wait(path, Duration::ZERO, target, || false).is_ok_and(|found| found.up.up)
-        };
-        if !found.as_ref().is_ok_and(|found| found.up.up) || still() {
-            return Ok(found);
-        }
+    let mut ended = None;
+    let found = Wait { paths, target, limit: None, proof, state: None, monitor }.run(|| {
+        ended = end();
+        ended.is_some()
+    });
+
+    if ended.is_none() && !found.as_ref().is_ok_and(|found| found.up.up) {
+        Client::pause(EXIT_TIME);
     }
+    ended.or_else(end).map_or(Ok(found), Err)
 }
 
 /// Waits until everything is up, something will not come up, or woodward has exited, and reports the result.
@@ -119,6 +110,7 @@ fn wait_and_report(
     places: &Places,
     log: &Log<'_>,
     diagnosis: &mut Diagnosis,
+    monitor: &WaitMonitor,
 ) -> Result<Code, Failure> {
     let target = Target::at(places.socket.clone());
     let runs =
@@ -126,7 +118,7 @@ fn wait_and_report(
     let found = loop {
         // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do this.
         let mut standby = None;
-        let waited = wait_until_up(None, &target, SETTLE_TIME, || {
+        let waited = wait_until_up(&[], &target, Proof::Uptime, Some(monitor), || {
             try_exit_code(pid).or_else(|| {
                 diagnosis.while_waiting(&target);
                 standby = describe_standby(&target);

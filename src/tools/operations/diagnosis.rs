@@ -307,13 +307,27 @@ fn own_address(worker: &WorkerPlan) -> Option<SocketAddr> {
 fn failures(events: &[FactLine]) -> Vec<&FactLine> {
     let supervisors: HashSet<&str> = events.iter().filter_map(|fact| parent(&fact.path)).collect();
     let mut last: HashMap<&str, (usize, Option<&FactLine>)> = HashMap::new();
-    for (at, fact) in events.iter().enumerate().filter(|(_, fact)| !supervisors.contains(fact.path.as_str()))
+    let mut normal_exits: HashMap<&str, &FactLine> = HashMap::new();
+
+    for (at, mut fact) in
+        events.iter().enumerate().filter(|(_, fact)| !supervisors.contains(fact.path.as_str()))
     {
         let known = last.get(fact.path.as_str()).and_then(|(_, failure)| *failure);
         let has_failed = match fact.kind() {
             FactKind::StartFailed => true,
             // The event of a failed start says more than that of the exit that follows it.
             FactKind::Ended if known.is_some_and(|known| known.generation == fact.generation) => false,
+            // A normal exit is a failure only if the supervisor treats it as one.
+            FactKind::Ended if !fact.flag("asked") && fact.word("reason") == Some("normal") => {
+                normal_exits.insert(&fact.path, fact);
+                false
+            }
+            FactKind::Restart | FactKind::LimitExceeded | FactKind::Parked => {
+                let is_explained = known.is_some_and(|known| known.generation == fact.generation);
+                let exit = normal_exits.remove(fact.path.as_str()).filter(|_| !is_explained);
+                fact = exit.unwrap_or(fact);
+                exit.is_some()
+            }
             FactKind::Ended => {
                 !fact.flag("asked") || matches!(fact.word("reason"), Some("not_ready" | "sick"))
             }

@@ -6,23 +6,24 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
-use crate::control::client::{Client, encode};
+use super::verdicts::{self, CHECK_INTERVAL, Terms, Waited};
+use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Up};
 use crate::control::offline::{self, LastKnown};
 use crate::control::resolve::listed;
 use crate::control::target::{self, Target};
 use crate::os::clock;
 use crate::record::condition::{Condition, Report, Status};
-use crate::record::format::{from_rfc3339, is_within, parent};
-use crate::runtime::view::{Row, State};
+use crate::record::format::parent;
+use crate::runtime::verdict::Proof;
+use crate::runtime::view::State;
 use crate::ui::page;
 use crate::ui::style::Style;
+use crate::ui::wait::WaitMonitor;
 use crate::util::report::{Code, Failure};
 use crate::util::values::durations::compact;
 
-/// The time between two queries while waiting.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The time between two checks of whether waiting is pointless.
+/// The time between two checks of whether a daemon that cannot be reached has exited for good.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The time within which a daemon that is upgraded or restarted is expected to be back.
 const MAX_DAEMON_ABSENCE: Duration = Duration::from_secs(5);
@@ -34,66 +35,93 @@ pub(crate) struct UpCheck {
     report: Report,
     /// The ids of the running trees.
     trees: Vec<String>,
+    /// The failure of a service that keeps exiting, and happens to be up at this moment.
+    unstable: Option<Problem>,
 }
 
-/// Waits at most `time` until everything at and below `path` is up. Returns earlier if something has failed or was stopped,
-/// or if `is_over` returns true.
-pub(crate) fn wait(
-    path: Option<&str>,
-    time: Duration,
-    target: &Target,
-    is_over: impl FnMut() -> bool,
-) -> Result<UpCheck, Failure> {
-    poll(path.as_slice(), time, 0, target, None, is_over)
+/// A wait until everything at and below some paths is up.
+pub(crate) struct Wait<'a> {
+    /// No path means all trees.
+    pub paths: &'a [&'a str],
+    pub target: &'a Target,
+    /// With a limit, retries of parked services and ends of holds are awaited if they come within it.
+    pub limit: Option<Duration>,
+    pub proof: Proof,
+    /// The directory of `run --state`.
+    pub state: Option<&'a Path>,
+    pub monitor: Option<&'a WaitMonitor>,
 }
 
-/// Like [`wait`], but also waits for retries of parked services and for holds that end before `retries_until`, which is in
-/// milliseconds since 1970. `state` is the directory of `run --state`.
-pub(crate) fn poll(
-    paths: &[&str],
-    time: Duration,
-    retries_until: u64,
-    target: &Target,
-    state: Option<&Path>,
-    mut is_over: impl FnMut() -> bool,
-) -> Result<UpCheck, Failure> {
-    let begin = clock::now();
-    let end = begin + time;
-    let mut progress = Progress {
-        daemon_responded: false,
-        last_response: begin,
-        last_check: begin,
-        stuck: Vec::new(),
-        retries_until,
-    };
-    loop {
-        let now = clock::now();
-        let extent = if now >= end {
-            Some(Extent::Asked)
-        } else {
-            (now >= progress.last_check + PROGRESS_INTERVAL).then_some(Extent::Everything)
-        };
-        let answer = query_daemons(paths, target, extent);
-        let over = match &answer {
-            Ok(found) => found.up.up || progress.is_stuck(found, now),
-            // While woodward starts there may be no daemon yet, and no such path yet.
-            Err(failure) if failure.code == Code::NotPermitted => true,
-            Err(failure) if failure.code == Code::NoDaemon && time > Duration::ZERO => {
-                if let Some(ended) = progress.exit_failure(paths, target, state, now) {
-                    return Err(ended);
-                }
-                false
-            }
-            Err(_) => false,
-        };
-        if over || now >= end || is_over() {
-            return answer;
+impl Wait<'_> {
+    /// Waits for the verdict, also across restarts of a daemon. If the time is over or `is_interrupted` returns
+    /// true, returns what is up at that moment.
+    pub(crate) fn run(&self, mut is_interrupted: impl FnMut() -> bool) -> Result<UpCheck, Failure> {
+        if self.limit == Some(Duration::ZERO) {
+            return query_daemons(self.paths, self.target);
         }
-        Client::pause(POLL_INTERVAL);
+
+        let begin = clock::now();
+        let end = self.limit.map(|limit| begin + limit);
+        let mut is_over = || end.is_some_and(|end| clock::now() >= end) || is_interrupted();
+        let mut progress = Progress { daemon_responded: false, last_response: begin, last_check: begin };
+
+        loop {
+            let answer = match self.await_verdict(end, &mut progress, &mut is_over) {
+                Ok(Waited::Interrupted) => return query_daemons(self.paths, self.target),
+                Ok(Waited::Failed(path, problem)) => match query_daemons(self.paths, self.target) {
+                    Ok(found) => return Ok(found.with_failure(path, problem)),
+                    Err(failure) => Err(failure),
+                },
+                // Another daemon may have appeared, or may not have answered.
+                Ok(Waited::Met) => query_daemons(self.paths, self.target),
+                Err(failure) => Err(failure),
+            };
+
+            // While woodward starts there may be no daemon yet, and no such path yet.
+            match &answer {
+                Ok(found) if found.up.up => return answer,
+                Err(failure) if failure.code == Code::NotPermitted => return answer,
+                Err(failure) if failure.code == Code::NoDaemon => {
+                    if let Some(ended) =
+                        progress.exit_failure(self.paths, self.target, self.state, clock::now())
+                    {
+                        return Err(ended);
+                    }
+                }
+                _ => {}
+            }
+
+            if is_over() {
+                return answer;
+            }
+            Client::pause(CHECK_INTERVAL);
+        }
+    }
+
+    fn await_verdict(
+        &self,
+        end: Option<Time>,
+        progress: &mut Progress,
+        is_over: impl FnMut() -> bool,
+    ) -> Result<Waited, Failure> {
+        let client = self.target.client()?;
+        let asked = locate(&client, self.paths)?;
+        let retries_within = end.map(|end| end.since(clock::now())).unwrap_or_default();
+
+        let waited = verdicts::wait(
+            &client,
+            &asked,
+            Terms { proof: self.proof, retries_within },
+            self.monitor,
+            is_over,
+        );
+        progress.daemon_responded = true;
+        progress.last_response = clock::now();
+        Ok(waited?)
     }
 }
 
-/// Tracks whether there is still anything to wait for.
+/// Tracks whether a daemon is still worth waiting for.
 struct Progress {
     /// Whether a daemon has answered at all.
     daemon_responded: bool,
@@ -101,46 +129,9 @@ struct Progress {
     last_response: Time,
     /// When progress was last checked.
     last_check: Time,
-    /// The paths and generations that were down for good at that check.
-    stuck: Vec<(String, u64)>,
-    retries_until: u64,
 }
 
 impl Progress {
-    /// Returns whether something was failed or stopped at two checks in a row. One check is not enough, because an operator
-    /// may be starting it right now.
-    fn is_stuck(&mut self, found: &UpCheck, now: Time) -> bool {
-        (self.daemon_responded, self.last_response) = (true, now);
-        if now < self.last_check + PROGRESS_INTERVAL {
-            return false;
-        }
-        let is_due = |at: &Option<String>| {
-            at.as_deref().and_then(from_rfc3339).is_some_and(|at| at <= self.retries_until)
-        };
-        let comes_back = |row: &&Row| {
-            row.state == State::Parked && is_due(&row.next)
-                || row.held.as_ref().is_some_and(|held| is_due(&held.until))
-        };
-        let returning: Vec<&Row> =
-            found.report.rows.iter().map(|child| &child.row).filter(comes_back).collect();
-        let stays_down = |Status { row, verdict }: &Status<'_>| match row.state {
-            // A stopping service may be started again once it has stopped.
-            State::Stopping => false,
-            State::Waiting if !returning.is_empty() => false,
-            State::Backoff => row.held.is_some() && !comes_back(&&row.row),
-            _ => {
-                verdict.condition.stays_down()
-                    && !returning.iter().any(|above| is_within(&row.path, &above.path))
-            }
-        };
-        let stuck =
-            found.missing().filter(stays_down).map(|status| (status.row.path.clone(), status.row.generation));
-        let stuck: Vec<_> = stuck.collect();
-        let before: HashSet<_> = std::mem::replace(&mut self.stuck, stuck).into_iter().collect();
-        self.last_check = now;
-        self.stuck.iter().any(|row| before.contains(row))
-    }
-
     /// Returns an error if waiting for an unreachable daemon is pointless, because woodward has exited or a
     /// tree gave up and was not started again.
     fn exit_failure(
@@ -150,7 +141,6 @@ impl Progress {
         state: Option<&Path>,
         now: Time,
     ) -> Option<Failure> {
-        self.stuck.clear();
         if now < self.last_response + PROGRESS_INTERVAL || now < self.last_check + PROGRESS_INTERVAL {
             return None;
         }
@@ -192,37 +182,35 @@ pub(crate) fn gave_up_failure(paths: &[&str], target: &Target, state: Option<&Pa
     Some(Failure::new(Code::NoDaemon, message).hint(format!("woodward why {tree}{option}")))
 }
 
-/// The part of the status that is fetched if something is not up.
-#[derive(Clone, Copy, PartialEq)]
-enum Extent {
-    /// The requested paths, which is enough to report what is not up.
-    Asked,
-    /// All trees, because a service may be waiting for any other service to be retried or released.
-    Everything,
+/// Returns the daemon and the full path for each of `paths`, or every daemon with an empty path.
+fn locate<'c>(client: &'c Client, paths: &[&str]) -> Result<Vec<(&'c Endpoint, String)>, Problem> {
+    if paths.is_empty() {
+        return Ok(client.endpoints().iter().map(|endpoint| (endpoint, String::new())).collect());
+    }
+    paths.iter().map(|path| client.locate(path)).collect()
 }
 
-/// Asks the daemons whether `paths` are up. With an `extent`, also fetches the status that explains what is not up.
-fn query_daemons(paths: &[&str], target: &Target, extent: Option<Extent>) -> Result<UpCheck, Failure> {
+/// Asks the daemons whether `paths` are up, and fetches the status that explains what is not.
+fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
     let client = target.client()?;
-    let mut asked = Vec::new();
-    for path in paths {
-        asked.push(client.locate(path)?);
-    }
-    if paths.is_empty() {
-        asked.extend(client.endpoints().iter().map(|endpoint| (endpoint, String::new())));
-    }
+    let asked = locate(&client, paths)?;
+
     let (mut reported, mut listed) = (HashSet::new(), HashSet::new());
     let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
-    let mut found = UpCheck { up: Up { up: true, missing: Vec::new() }, report: Report::default(), trees };
+    let mut found = UpCheck {
+        up: Up { up: true, missing: Vec::new() },
+        report: Report::default(),
+        trees,
+        unstable: None,
+    };
     for (endpoint, path) in &asked {
         let query = if path.is_empty() { String::new() } else { format!("?path={}", encode(path)) };
         let up: Up = client.get(endpoint, &format!("/v1/up{query}"))?;
         if up.up {
             continue;
         }
-        let top = if extent == Some(Extent::Asked) { path.as_str() } else { "" };
-        if extent.is_some() && reported.insert((&endpoint.socket, top)) {
-            found.report.extend(client.status(endpoint, top)?);
+        if reported.insert((&endpoint.socket, path)) {
+            found.report.extend(client.status(endpoint, path)?);
         }
         found.up.missing.extend(up.missing.into_iter().filter(|path| listed.insert(path.clone())));
     }
@@ -240,6 +228,14 @@ fn fail_if_unknown(found: UpCheck, silent: Option<&Problem>) -> Result<UpCheck, 
 }
 
 impl UpCheck {
+    /// Adds a failed verdict, unless the status shows a failure anyway.
+    fn with_failure(self, path: String, problem: Problem) -> UpCheck {
+        if !self.up.up {
+            return self;
+        }
+        UpCheck { up: Up { up: false, missing: vec![path] }, unstable: Some(problem), ..self }
+    }
+
     fn missing(&self) -> impl Iterator<Item = Status<'_>> {
         let missing: HashSet<&str> = self.up.missing.iter().map(String::as_str).collect();
         self.report.iter().filter(move |status| missing.contains(status.row.path.as_str()))
@@ -260,6 +256,10 @@ impl UpCheck {
 
     /// Returns what is not up and why, or `None` if everything is up.
     pub fn failure(&self) -> Option<Failure> {
+        if let Some(problem) = &self.unstable {
+            return Some(problem.clone().into());
+        }
+
         let (now, style) = (clock::wall(), Style::for_stdout());
         let rows: HashMap<&str, Status<'_>> =
             self.missing().map(|status| (status.row.path.as_str(), status)).collect();
@@ -299,7 +299,10 @@ mod tests {
         let code = |missing: &[&str], silent| {
             let missing: Vec<String> = missing.iter().map(|path| (*path).to_owned()).collect();
             let up = Up { up: missing.is_empty(), missing };
-            match fail_if_unknown(UpCheck { up, report: Report::default(), trees: Vec::new() }, silent) {
+            match fail_if_unknown(
+                UpCheck { up, report: Report::default(), trees: Vec::new(), unstable: None },
+                silent,
+            ) {
                 Ok(found) => found.failure().map_or(Code::Done, |failure| failure.code),
                 Err(failure) => failure.code,
             }

@@ -41,6 +41,7 @@ use crate::record::condition::{Condition, Report, Status};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
 use crate::runtime::groups::GIVEN_TOKEN;
+use crate::runtime::verdict::Proof;
 use crate::runtime::view::{Kind, State};
 use crate::tools::operations::detach::wait_until_up;
 use crate::tools::operations::{detach, shutdown, sweep};
@@ -324,7 +325,7 @@ impl Agent {
         }
         let target = Target::any();
         let found = loop {
-            let found = wait_until_up(Some(&self.id), &target, Duration::ZERO, || {
+            let found = wait_until_up(&[&self.id], &target, Proof::Readiness, None, || {
                 let status = child.as_mut()?.try_wait().ok().flatten()?;
                 Some(status.code().unwrap_or(1))
             });

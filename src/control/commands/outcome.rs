@@ -1,0 +1,236 @@
+//! Follows a command from its request to its verdict, and streams its events to the client.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::broadcast::Receiver;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+use woodward_engine::Reply;
+use woodward_engine::effect::ErrorKind;
+
+use super::{CommandError, CommandTask, refusal};
+use crate::control::api::DaemonApi;
+use crate::control::message::{Problem, Step};
+use crate::record::fact::FactLine;
+use crate::record::kinds::FactKind;
+use crate::runtime::verdict::{Announcer, Judge, Phase, Target, Unmet, Verdict, is_below_any};
+
+/// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time the
+/// request counts as accepted.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The number of output lines reported with a failed start.
+const LAST_LINES: usize = 5;
+
+/// The task that carries a command out.
+type Request = JoinHandle<Result<Reply, CommandError>>;
+
+/// How a command has ended.
+enum Ending {
+    /// It has succeeded or, if the client does not wait, was accepted.
+    Done,
+    /// The client has disconnected.
+    Abandoned,
+    NotCarriedOut(CommandError),
+    Refused(ErrorKind),
+    Unmet(Box<Unmet>),
+}
+
+/// One command that is under way.
+pub(super) struct Follower<'a, H> {
+    pub task: &'a CommandTask<H>,
+    pub verb: &'static str,
+    pub facts: Receiver<Arc<FactLine>>,
+    /// The paths at and below which events are forwarded.
+    pub concerned: HashSet<String>,
+    pub starts_instance: bool,
+    pub seen: SeenEvents,
+}
+
+impl<H: DaemonApi> Follower<'_, H> {
+    /// Returns the outcome as soon as the work has begun. With `stores`, a saved stop must have changed too.
+    pub(super) async fn until_accepted(mut self, mut request: Request, stores: bool) -> Option<Step> {
+        let under_way = sleep(REFUSAL_TIMEOUT);
+        tokio::pin!(under_way);
+
+        let ending = loop {
+            tokio::select! {
+                biased;
+                step = next_event(&mut self.facts, &self.concerned) => match step {
+                    // A refused request produces no event, so any event means that it was accepted.
+                    Step::Fact(fact) if !stores && !fact.is(FactKind::EventsSkipped) || fact.is(FactKind::Saved) => break Ending::Done,
+                    step => self.forward(step).await,
+                },
+                reply = &mut request => break self.ending_of(reply.unwrap_or(Err(CommandError::Lost))),
+                () = &mut under_way, if !stores => break Ending::Done,
+            }
+        };
+        self.outcome(ending).await
+    }
+
+    /// Returns the outcome of a command whose reply is its result.
+    pub(super) async fn until_reply(mut self, mut request: Request) -> Option<Step> {
+        let ending = loop {
+            tokio::select! {
+                biased;
+                step = next_event(&mut self.facts, &self.concerned) => self.forward(step).await,
+                reply = &mut request => break self.ending_of(reply.unwrap_or(Err(CommandError::Lost))),
+            }
+        };
+        self.forward_queued().await;
+        self.outcome(ending).await
+    }
+
+    /// Returns the outcome once `judge` has reached its verdict on the children at and below `top`.
+    pub(super) async fn until_verdict(
+        mut self,
+        mut request: Request,
+        mut judge: Judge,
+        top: &str,
+    ) -> Option<Step> {
+        let CommandTask { daemon, path, sender } = self.task;
+        let mut announcer = Announcer::new();
+
+        let ending = 'judging: loop {
+            let (awaited, mut wake) = match daemon.assess(&mut judge, top).await {
+                (Verdict::Met, _) => break Ending::Done,
+                (Verdict::Failed(unmet), _) => break Ending::Unmet(unmet),
+                (Verdict::Pending { awaited, .. }, wake) => (awaited, wake),
+            };
+            if let Some(event) = announcer.event(path, &awaited, &mut wake) {
+                self.task.send(&Step::Fact(event)).await;
+            }
+
+            let woken = daemon.sleep(wake);
+            tokio::pin!(woken);
+            let reply = loop {
+                tokio::select! {
+                    biased;
+                    reply = &mut request, if judge.phase == Phase::Requested => break reply,
+                    step = next_event(&mut self.facts, &self.concerned) => self.forward(step).await,
+                    () = sender.closed() => break 'judging Ending::Abandoned,
+                    () = &mut woken => continue 'judging,
+                }
+            };
+
+            match self.ending_of(reply.unwrap_or(Err(CommandError::Lost))) {
+                Ending::Done if judge.goal.target == Target::Up => judge.started(path),
+                Ending::Done => judge.phase = Phase::CarriedOut,
+                ending => break ending,
+            }
+        };
+
+        self.forward_queued().await;
+        self.outcome(ending).await
+    }
+
+    fn ending_of(&self, reply: Result<Reply, CommandError>) -> Ending {
+        match reply {
+            // The supervisor is itself stopping, and takes the child down with it.
+            Ok(Reply::Error(ErrorKind::Noproc)) if self.verb == "stop" => Ending::Done,
+            Ok(Reply::Error(kind)) => Ending::Refused(kind),
+            Ok(_) => Ending::Done,
+            Err(error) => Ending::NotCarriedOut(error),
+        }
+    }
+
+    async fn outcome(self, ending: Ending) -> Option<Step> {
+        let Follower { task, verb, seen, .. } = self;
+        let about = seen.instance.as_deref().filter(|_| self.starts_instance).unwrap_or(&task.path);
+        let mut failed = seen.failed;
+
+        let problem: Option<Problem> = match ending {
+            Ending::Abandoned => return None,
+            Ending::Done if verb == "release" => refusal::of_release(about, &task.daemon.view()),
+            Ending::Done => None,
+            Ending::NotCarriedOut(error) => Some(error.into_problem(verb, about, &task.path)),
+            Ending::Refused(kind) => {
+                Some(refusal::of_engine(verb, about, kind, seen.failure.as_deref(), &task.daemon.view()))
+            }
+            Ending::Unmet(unmet) => {
+                if seen.exited.contains(&unmet.generation()) {
+                    failed = Some((unmet.cause.path.clone(), unmet.generation()));
+                }
+                Some(refusal::cannot(verb, about, &unmet.describe(about)).hint(unmet.hint()))
+            }
+        };
+
+        let lines = match failed.filter(|_| problem.is_some()) {
+            Some((path, generation)) => task.daemon.last_lines(&path, generation, LAST_LINES).await,
+            None => Vec::new(),
+        };
+        Some(task.outcome(about, problem, lines))
+    }
+
+    async fn forward_queued(&mut self) {
+        self.task.daemon.caught_up().await;
+
+        // Only the events that are queued now are forwarded, so that a busy tree cannot delay the outcome.
+        for _ in 0..self.facts.len() {
+            match self.facts.try_recv() {
+                Ok(fact) if is_below_any(&fact.path, &self.concerned) => {
+                    self.forward(Step::Fact((*fact).clone())).await
+                }
+                Ok(_) => {}
+                Err(TryRecvError::Lagged(count)) => self.forward(Step::skipped(count)).await,
+                Err(TryRecvError::Empty | TryRecvError::Closed) => return,
+            }
+        }
+    }
+
+    async fn forward(&mut self, step: Step) {
+        if let Step::Fact(fact) = &step {
+            self.seen.record(fact);
+        }
+        self.task.send(&step).await;
+    }
+}
+
+/// Waits for the next event at or below one of the `concerned` paths.
+async fn next_event(facts: &mut Receiver<Arc<FactLine>>, concerned: &HashSet<String>) -> Step {
+    loop {
+        match facts.recv().await {
+            Ok(fact) if is_below_any(&fact.path, concerned) => return Step::Fact((*fact).clone()),
+            Ok(_) => {}
+            Err(RecvError::Lagged(count)) => return Step::skipped(count),
+            Err(RecvError::Closed) => return std::future::pending().await,
+        }
+    }
+}
+
+/// The details that the events of a command add to its outcome.
+#[derive(Default)]
+pub(super) struct SeenEvents {
+    /// The path of the first instance of a template that was started.
+    instance: Option<String>,
+    /// The path and generation of the last service that failed to start.
+    failed: Option<(String, u64)>,
+    /// The generations of the processes that have exited.
+    exited: HashSet<u64>,
+    /// The reason for the last failed start.
+    failure: Option<String>,
+}
+
+impl SeenEvents {
+    fn record(&mut self, fact: &FactLine) {
+        match fact.kind() {
+            FactKind::Starting if self.instance.is_none() && fact.path.contains('#') => {
+                self.instance = Some(fact.path.clone());
+            }
+            // A service that exits right after it was ready is parked without a `start_failed` event.
+            FactKind::Parked if self.exited.contains(&fact.generation) => {
+                self.failed = Some((fact.path.clone(), fact.generation));
+            }
+            FactKind::Ended if fact.number("exit_code").or(fact.number("exit_signal")).is_some() => {
+                self.exited.insert(fact.generation);
+            }
+            FactKind::StartFailed => {
+                self.failed = Some((fact.path.clone(), fact.generation));
+                self.failure = Some(fact.outcome().to_owned());
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Explains why a command was refused or has failed, and which command helps.
+
+use woodward_engine::effect::ErrorKind;
+
+use crate::control::message::Problem;
+use crate::control::waiting::{Blocker, RowIndex, describe};
+use crate::record::format::{is_within, parent};
+use crate::record::state::{Cause, ChildState};
+use crate::runtime::view::{Row, State, View};
+use crate::util::report::Code;
+
+/// Returns the error of a command.
+pub(super) fn cannot(verb: &str, path: &str, why: &str) -> Problem {
+    Problem::with_code(Code::Failed, format!("cannot {verb} {path}: {why}"))
+}
+
+/// Explains an error from the engine. `failure` is the reason for the last failed start during the command.
+pub(super) fn of_engine(
+    verb: &str,
+    path: &str,
+    kind: ErrorKind,
+    failure: Option<&str>,
+    view: &View,
+) -> Problem {
+    let rows = RowIndex::new(view.rows());
+    match kind {
+        ErrorKind::StartFailed => {
+            let why = failure.or_else(|| rows.get(path)?.reason.as_deref());
+            cannot(verb, path, why.unwrap_or(kind.clause())).hint(format!("woodward why {path}"))
+        }
+        ErrorKind::Held => of_hold(verb, path, view, &rows),
+        ErrorKind::Noproc if !path.contains('/') => cannot(verb, path, "the tree is not running"),
+        _ => Problem { hint: hint(kind, path, &rows), ..cannot(verb, path, kind.clause()) },
+    }
+}
+
+/// Explains [`ErrorKind::Held`], which stands for any decision that keeps a child down.
+fn of_hold(verb: &str, path: &str, view: &View, rows: &RowIndex<'_>) -> Problem {
+    // A deploy script's restart must not undo an operator's stop.
+    if verb == "restart" && rows.get(path).is_some_and(|row| !is_running(row)) {
+        return cannot(verb, path, "it is stopped").hint(format!("woodward start {path}"));
+    }
+
+    let running = rows.get(path).filter(|row| is_running(row) && matches!(verb, "start" | "restart"));
+    if let Some(cause) = running.and_then(|row| stuck_dependency(row, rows)) {
+        let why = format!("it could not start again, because its dependency {}", describe(cause));
+        return cannot(verb, path, &why).hint(format!("woodward start {}", cause.path));
+    }
+
+    let is_held_below = |row: &&Row| row.held.is_some() && is_running(row) && is_within(&row.path, path);
+    let held = rows.nearest_held(path).or_else(|| view.rows().find(is_held_below));
+    let held = held.map_or(path, |row| &row.path);
+    let name = if held == path { "it" } else { held };
+    cannot(verb, path, &format!("{name} is held")).hint(format!("woodward release {held}"))
+}
+
+/// Refuses to run a job whose dependency is stopped or parked. The engine would queue the run, which would
+/// then start at some later time although the request has failed.
+pub(super) fn of_job(verb: &str, path: &str, view: &View) -> Option<Problem> {
+    let rows = RowIndex::new(view.rows());
+    let row = rows.get(path).filter(|row| matches!(row.state, State::Done | State::Stopped))?;
+    rows.get(parent(path)?).filter(|above| is_running(above))?;
+
+    let cause = stuck_dependency(row, &rows)?;
+    Some(
+        cannot(verb, path, &format!("its dependency {}", describe(cause)))
+            .hint(format!("woodward start {}", cause.path)),
+    )
+}
+
+/// Refuses to start a tree whose file could not be read at boot. `records` begins with its root.
+pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<Problem> {
+    let root = records.first()?;
+    let cause = root.cause().filter(|cause| matches!(cause, Cause::InvalidConfiguration { .. }))?;
+    Some(cannot(verb, &root.path, &cause.to_string()).hint(format!("woodward why {}", root.path)))
+}
+
+/// Returns an error if a hold further up keeps restarts suspended after a release.
+pub(super) fn of_release(path: &str, view: &View) -> Option<Problem> {
+    let held = &RowIndex::new(view.rows()).nearest_held(parent(path)?)?.path;
+    Some(cannot("release", path, &format!("{held} is still held")).hint(format!("woodward release {held}")))
+}
+
+fn is_running(row: &Row) -> bool {
+    matches!(row.state, State::Up | State::Starting)
+}
+
+/// Returns a direct or indirect dependency of `row` that will not come up without an operator.
+fn stuck_dependency<'a>(row: &Row, rows: &RowIndex<'a>) -> Option<&'a Row> {
+    let above = parent(&row.path)?;
+    let mut needed = row.after.iter().filter_map(|id| rows.get(&format!("{above}/{id}")));
+    needed.find_map(|needed| match (needed.state, rows.find_blocker(needed)) {
+        (State::Stopped, _) => Some(needed),
+        (_, Blocker::Stuck(cause)) => Some(cause),
+        (_, Blocker::InTransition(_)) => None,
+    })
+}
+
+/// Returns the command that helps after an error from the engine.
+fn hint(kind: ErrorKind, path: &str, rows: &RowIndex<'_>) -> Option<String> {
+    match kind {
+        ErrorKind::Overtaken => Some(format!("woodward why {path}")),
+        ErrorKind::Noproc => {
+            // Only the topmost supervisor that is down can be started.
+            let is_down = |path: &&str| {
+                rows.get(path).is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
+            };
+            let down = std::iter::successors(parent(path), |path| parent(path)).take_while(is_down);
+            let above = down.last().or(parent(path))?;
+            Some(format!(
+                "run woodward start {above}, or find out why that supervisor is down with woodward why {above}"
+            ))
+        }
+        ErrorKind::Restarting => Some(format!("woodward status {path}")),
+        ErrorKind::SimpleOneForOne => Some(format!("woodward start {path} --arg NAME=VALUE")),
+        _ => None,
+    }
+}

@@ -1,0 +1,116 @@
+//! `GET /v1/up` and `GET /v1/wait`: whether children are up now, and the verdict on their start.
+
+use std::time::Duration;
+
+use http::StatusCode;
+use tokio::task::spawn;
+
+use super::api::DaemonApi;
+use super::follow;
+use super::message::{Problem, Step, Up};
+use super::params::Params;
+use super::server::{Response, ServerState, State, json, resolve_one_or_all};
+use crate::os::clock;
+use crate::record::format::is_within;
+use crate::record::state::{ChildState, Moment};
+use crate::runtime::verdict::{
+    Announcer, Goal, Judge, Phase, Proof, Retries, Unmet, Uptimes, Verdict, is_up,
+};
+use crate::util::report::Code;
+use crate::util::values::quantities::duration;
+
+/// How long a child may be down before waiting is pointless. An operator may be starting it right now.
+const GRACE: Duration = Duration::from_millis(500);
+
+/// Returns the judge for a client that waits until everything at and below `top` is up.
+pub(crate) fn judge(top: &str, uptimes: Uptimes, retries_within: Duration) -> Judge {
+    let horizon = u64::try_from(retries_within.as_millis()).unwrap_or(u64::MAX);
+    let retries = Retries::Until(clock::wall().saturating_add(horizon));
+    Judge::new(Goal { grace: GRACE, ..Goal::all_up(top, uptimes, retries) }, Phase::CarriedOut)
+}
+
+/// Returns the error for that client.
+pub(crate) fn problem(unmet: &Unmet) -> Problem {
+    Problem::with_code(Code::Failed, format!("not everything is up: {}", unmet.describe("")))
+        .hint(unmet.hint())
+}
+
+/// `GET /v1/up?path=`.
+pub(super) async fn up<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.take("path");
+    params.finish()?;
+    let daemon = server.daemon;
+    let top = resolve_one_or_all(&daemon, asked)?;
+
+    let now = Moment::now();
+    let is_missing = |child: &ChildState| {
+        // Only a service that has failed needs its `min_uptime`, which takes time to look up.
+        let plan = child.limit.filter(|limit| limit.used > 0).and_then(|_| daemon.plan_excerpt(&child.path));
+        !is_up(child, &Uptimes::new(Proof::Readiness, plan.as_ref().map(|plan| &plan.tree)), now)
+    };
+
+    let mut children = daemon.states_around(&top);
+    children.retain(|child| is_within(&child.path, &top));
+    let exists = !children.is_empty();
+    let mut missing: Vec<String> =
+        children.into_iter().filter(is_missing).map(|child| child.row.path).collect();
+
+    if !exists && top.is_empty() {
+        missing.extend(daemon.heads().iter().map(|plan| plan.name().to_owned()));
+    } else if !exists {
+        missing.push(top);
+    }
+    Ok(json(StatusCode::OK, &Up { up: missing.is_empty(), missing }))
+}
+
+/// `GET /v1/wait?path=&retries_within=&ready_only=`.
+pub(super) async fn wait<H: DaemonApi>(
+    State(server): State<ServerState<H>>,
+    mut params: Params,
+) -> Result<Response, Problem> {
+    let asked = params.take("path");
+    let retries_within =
+        params.parsed("retries_within", "a duration such as 30s", |text| duration(text).ok())?;
+    let proof = if params.flag("ready_only")? { Proof::Readiness } else { Proof::Uptime };
+    params.finish()?;
+    let daemon = server.daemon;
+    let top = resolve_one_or_all(&daemon, asked)?;
+
+    let mut judge = judge(&top, daemon.uptimes(proof, &top), retries_within.unwrap_or_default());
+    let (sender, response) = follow::json_lines_response();
+    spawn(async move {
+        let mut announcer = Announcer::new();
+        let (path, problem) = loop {
+            let (awaited, mut wake) = match daemon.assess(&mut judge, &top).await {
+                (Verdict::Met, _) => break (top.clone(), None),
+                (Verdict::Failed(unmet), _) => break (unmet.child.path.clone(), Some(problem(&unmet))),
+                (Verdict::Pending { awaited, .. }, wake) => (awaited, wake),
+            };
+
+            if let Some(event) = announcer.event(&top, &awaited, &mut wake) {
+                // A client that has disconnected is noticed below.
+                let _ = sender.send(follow::json_line(&Step::Fact(event))).await;
+            }
+            tokio::select! {
+                () = daemon.sleep(wake) => {}
+                () = sender.closed() => return,
+            }
+        };
+
+        if path.is_empty()
+            && proof == Proof::Uptime
+            && let Ok(runtime) = daemon.handle()
+        {
+            runtime.wait_for_first_revisions().await;
+        }
+
+        // A client that has disconnected is not an error.
+        let _ = sender
+            .send(follow::json_line(&Step::Outcome { path, row: None, problem, lines: Vec::new() }))
+            .await;
+    });
+    Ok(response)
+}

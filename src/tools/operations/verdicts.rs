@@ -1,0 +1,114 @@
+//! Gets the verdict on a start from the daemons. For a daemon that is too old to give one, the same judge runs
+//! in this process.
+
+use std::borrow::Cow;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use http::Method;
+use tokio::sync::mpsc::{self, Sender};
+use tokio::task::spawn;
+use tokio::time::{sleep, timeout};
+
+use crate::control::client::{self, Client, Endpoint, encode};
+use crate::control::message::{Problem, Step};
+use crate::control::target::invalid_response;
+use crate::control::wait;
+use crate::record::condition::Report;
+use crate::record::state::Moment;
+use crate::runtime::verdict::{Proof, Uptimes, Verdict};
+use crate::ui::wait::WaitMonitor;
+use crate::util::report::Code;
+
+/// How often things are checked that nothing announces, such as the status of an older daemon.
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How a start is judged.
+#[derive(Clone, Copy)]
+pub(super) struct Terms {
+    pub proof: Proof,
+    /// Retries of parked services and ends of holds are awaited if they are due within this time.
+    pub retries_within: Duration,
+}
+
+/// How the wait for the verdicts has ended.
+pub(super) enum Waited {
+    Met,
+    /// The child at this path will not come up.
+    Failed(String, Problem),
+    Interrupted,
+}
+
+/// Waits until every path is up in its daemon, one of them has failed, or `is_over` returns true.
+pub(super) fn wait(
+    client: &Client,
+    asked: &[(&Endpoint, String)],
+    terms: Terms,
+    monitor: Option<&WaitMonitor>,
+    mut is_over: impl FnMut() -> bool,
+) -> Result<Waited, Problem> {
+    let (sender, mut lines) = mpsc::channel(16);
+    client.wait(async move {
+        for (endpoint, path) in asked {
+            spawn(follow(endpoint.socket.clone(), path.clone(), terms, sender.clone()));
+        }
+    });
+
+    let mut unanswered = asked.len();
+    while unanswered > 0 {
+        if let Ok(line) = client.wait(async { timeout(CHECK_INTERVAL, lines.recv()).await }) {
+            let lost =
+                || Problem::with_code(Code::TryAgain, "cannot wait: lost the connection to the daemon");
+            match serde_json::from_str(&line.ok_or_else(lost)??).map_err(|error| invalid_response(&error))? {
+                Step::Outcome { path, problem: Some(problem), .. } => {
+                    return Ok(Waited::Failed(path, problem));
+                }
+                Step::Outcome { .. } => unanswered -= 1,
+                step => _ = monitor.inspect(|monitor| monitor.note(&step)),
+            }
+        }
+
+        if unanswered > 0 && is_over() {
+            return Ok(Waited::Interrupted);
+        }
+    }
+    Ok(Waited::Met)
+}
+
+/// Sends the lines of `/v1/wait` for one path, which may be empty.
+async fn follow(socket: PathBuf, path: String, terms: Terms, lines: Sender<Result<String, Problem>>) {
+    let ready_only = terms.proof == Proof::Readiness;
+    let mut uri =
+        format!("/v1/wait?ready_only={ready_only}&retries_within={}ms", terms.retries_within.as_millis());
+    if !path.is_empty() {
+        uri.push_str(&format!("&path={}", encode(&path)));
+    }
+
+    // The full build of an older release refuses the request with the first code, and the small build with
+    // the second.
+    let refusals = [Code::Usage.number(), Code::Failed.number()];
+    let last = match client::follow(Method::GET, &socket, &uri, &lines).await {
+        Ok(()) => return,
+        Err(problem) if refusals.contains(&problem.code) => judge_here(&socket, path, terms).await,
+        Err(problem) => Err(problem),
+    };
+
+    // The receiver is dropped after the first failure.
+    let _ = lines.send(last.map(|outcome| serde_json::json!(outcome).to_string())).await;
+}
+
+/// Judges the status of an older daemon, which does not show `min_uptime`.
+async fn judge_here(socket: &Path, path: String, terms: Terms) -> Result<Step, Problem> {
+    let mut judge = wait::judge(&path, Uptimes::new(terms.proof, []), terms.retries_within);
+    let (path, problem) = loop {
+        let now = Moment::now();
+        let report: Report = client::ask(Method::GET, socket, "/v1/status").await?;
+        match judge.assess(report.rows.iter().map(Cow::Borrowed), now) {
+            Verdict::Met => break (path, None),
+            Verdict::Failed(unmet) => break (unmet.child.path.clone(), Some(wait::problem(&unmet))),
+            Verdict::Pending { .. } => {}
+        }
+        sleep(CHECK_INTERVAL).await;
+    };
+    Ok(Step::Outcome { path, row: None, problem, lines: Vec::new() })
+}
