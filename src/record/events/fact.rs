@@ -13,7 +13,7 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::spec::{Exhausted, Strategy};
 use woodward_engine::{ByApply, Exit, Fact, FailedStart, PathId, Reason, Time, What};
 
-use super::kinds::{DEPENDENCY_DOWN, FactKind};
+use super::kinds::{EventKind, FactKind};
 use crate::plan::{Probe, WorkerPlan, container};
 use crate::record::Who;
 use crate::record::format::{self, leaf, span};
@@ -122,6 +122,16 @@ impl FactLine {
         self.kind == kind.name()
     }
 
+    /// Returns the kind, including the kinds that [`FactKind`] lacks.
+    pub(crate) fn event_kind(&self) -> EventKind {
+        EventKind::named(&self.kind)
+    }
+
+    /// Returns whether the event is of this kind.
+    pub(crate) fn has_kind(&self, kind: EventKind) -> bool {
+        self.kind == kind.name()
+    }
+
     /// Returns the text without its prefix: how the child exited, or why it did not start.
     pub fn outcome(&self) -> &str {
         self.text.strip_prefix(self.prefix()).unwrap_or(&self.text)
@@ -134,10 +144,10 @@ impl FactLine {
     }
 
     fn prefix(&self) -> &'static str {
-        match self.kind() {
-            FactKind::Ended => ENDED,
-            FactKind::StartFailed => START_FAILED,
-            FactKind::TreeEnded => TREE_ENDED,
+        match self.event_kind() {
+            EventKind::Ended => ENDED,
+            EventKind::StartFailed => START_FAILED,
+            EventKind::TreeEnded => TREE_ENDED,
             _ => "",
         }
     }
@@ -154,7 +164,7 @@ impl FactLine {
 
     /// Returns whether the event charges the child's last failure to one of its dependencies.
     pub(crate) fn blames_dependency(&self) -> bool {
-        self.kind == DEPENDENCY_DOWN
+        self.has_kind(EventKind::DependencyDown)
     }
 
     /// Returns whether the event is about the state of a failover group.
@@ -319,105 +329,105 @@ impl FactWriter<'_> {
         format::parent(self.path).unwrap_or(self.path)
     }
 
-    fn describe(&mut self) -> (FactKind, String) {
+    fn describe(&mut self) -> (EventKind, String) {
         match self.fact.what {
             What::Starting => {
                 if self.extras.worker.is_none() {
                     self.put("supervisor", true);
                 }
-                (FactKind::Starting, "starting".to_owned())
+                (EventKind::Starting, "starting".to_owned())
             }
-            What::Adopted => (FactKind::Adopted, "already running, taken over by the new daemon".to_owned()),
-            What::Started => (FactKind::Started, self.started()),
-            What::Ready => (FactKind::Ready, self.ready()),
-            What::Declined => (FactKind::Declined, "declined to start".to_owned()),
-            What::Done => (FactKind::Done, "done".to_owned()),
-            What::StartFailed { why } => (FactKind::StartFailed, self.start_failed(why)),
-            What::Ended { exit, reason, asked } => (FactKind::Ended, self.ended(exit, reason, asked)),
-            What::Sick => (FactKind::Sick, self.sick()),
-            What::Restart { .. } => (FactKind::Restart, self.restart()),
+            What::Adopted => (EventKind::Adopted, "already running, taken over by the new daemon".to_owned()),
+            What::Started => (EventKind::Started, self.started()),
+            What::Ready => (EventKind::Ready, self.ready()),
+            What::Declined => (EventKind::Declined, "declined to start".to_owned()),
+            What::Done => (EventKind::Done, "done".to_owned()),
+            What::StartFailed { why } => (EventKind::StartFailed, self.start_failed(why)),
+            What::Ended { exit, reason, asked } => (EventKind::Ended, self.ended(exit, reason, asked)),
+            What::Sick => (EventKind::Sick, self.sick()),
+            What::Restart { .. } => (EventKind::Restart, self.restart()),
             What::DraggedAlong { with } if self.fact.blamed_dependency().is_some() => {
                 let dependency = (self.scene.path)(with);
                 let text =
                     format!("its dependency {} went down, so the failure is not counted", leaf(&dependency));
                 self.put("dependency", dependency);
-                (FactKind::from(DEPENDENCY_DOWN), text)
+                (EventKind::DependencyDown, text)
             }
             What::DraggedAlong { with } => {
                 let with = (self.scene.path)(with);
                 let text = format!("restarts together with {}", leaf(&with));
                 self.put("with", with);
-                (FactKind::DraggedAlong, text)
+                (EventKind::DraggedAlong, text)
             }
             What::ByApply { what } => self.by_apply(what),
             What::Backoff { until, n } => {
                 let left = self.put_until(Some(until)).unwrap_or_default();
                 self.put("n", n);
-                (FactKind::Backoff, format!("backing off, restart in {left}"))
+                (EventKind::Backoff, format!("backing off, restart in {left}"))
             }
-            What::Asked { within } => (FactKind::Asked, self.stop_requested(within)),
+            What::Asked { within } => (EventKind::Asked, self.stop_requested(within)),
             What::Killed if self.extras.worker.is_some_and(|worker| worker.task) => {
-                (FactKind::Killed, "killed: the task is cancelled".to_owned())
+                (EventKind::Killed, "killed: the task is cancelled".to_owned())
             }
-            What::Killed => (FactKind::Killed, "killed: SIGKILL to all its processes".to_owned()),
-            What::Stuck => (FactKind::Stuck, "killed, but has not exited".to_owned()),
+            What::Killed => (EventKind::Killed, "killed: SIGKILL to all its processes".to_owned()),
+            What::Stuck => (EventKind::Stuck, "killed, but has not exited".to_owned()),
             What::ReportChildTerminated { reason } => {
-                self.report(FactKind::ReportChildTerminated, Some(reason), None)
+                self.report(EventKind::ReportChildTerminated, Some(reason), None)
             }
-            What::ReportStartError => self.report(FactKind::ReportStartError, None, None),
+            What::ReportStartError => self.report(EventKind::ReportStartError, None, None),
             What::ReportShutdownError { reason, count } => {
-                self.report(FactKind::ReportShutdownError, Some(reason), count)
+                self.report(EventKind::ReportShutdownError, Some(reason), count)
             }
             What::LimitExceeded { then, own_limit } => {
-                (FactKind::LimitExceeded, self.limit_exceeded(then, own_limit))
+                (EventKind::LimitExceeded, self.limit_exceeded(then, own_limit))
             }
             What::AutoShutdown => {
                 let text = format!(
                     "a child marked `significant` exited, so supervisor {} shuts down",
                     leaf(self.supervisor())
                 );
-                (FactKind::AutoShutdown, text)
+                (EventKind::AutoShutdown, text)
             }
             What::Parked { until } => {
                 let text = match self.put_until(until) {
                     Some(left) => format!("parked, next retry in {left}"),
                     None => "parked until started manually".to_owned(),
                 };
-                (FactKind::Parked, text)
+                (EventKind::Parked, text)
             }
             What::Held { until } => {
                 let left = self.put_until(until).map(|left| format!(" for {left}")).unwrap_or_default();
-                (FactKind::Held, format!("held{left}{}", self.put_requester()))
+                (EventKind::Held, format!("held{left}{}", self.put_requester()))
             }
-            What::Released => (FactKind::Released, format!("released{}", self.put_requester())),
-            What::StoppedByHand => (FactKind::StoppedByHand, format!("stopped{}", self.put_requester())),
-            What::StartedByHand => (FactKind::StartedByHand, format!("started{}", self.put_requester())),
+            What::Released => (EventKind::Released, format!("released{}", self.put_requester())),
+            What::StoppedByHand => (EventKind::StoppedByHand, format!("stopped{}", self.put_requester())),
+            What::StartedByHand => (EventKind::StartedByHand, format!("started{}", self.put_requester())),
             What::Stopping { reason } => {
                 self.put("reason", reason.to_string());
-                (FactKind::Stopping, format!("stopping: {reason}"))
+                (EventKind::Stopping, format!("stopping: {reason}"))
             }
-            What::TreeEnded { how } => (FactKind::TreeEnded, self.tree_ended(how)),
+            What::TreeEnded { how } => (EventKind::TreeEnded, self.tree_ended(how)),
         }
     }
 
     /// Describes the effect of an apply, such as `restarted by apply: command changed`.
-    fn by_apply(&mut self, what: ByApply) -> (FactKind, String) {
+    fn by_apply(&mut self, what: ByApply) -> (EventKind, String) {
         let keys = self.extras.changed;
         if !keys.is_empty() {
             self.put("changed", keys.to_vec());
         }
         match what {
             ByApply::Started => {
-                (FactKind::StartedByApply, "started by apply: new in the tree file".to_owned())
+                (EventKind::StartedByApply, "started by apply: new in the tree file".to_owned())
             }
             ByApply::Stopped => {
-                (FactKind::StoppedByApply, "stopped by apply: no longer in the tree".to_owned())
+                (EventKind::StoppedByApply, "stopped by apply: no longer in the tree".to_owned())
             }
             ByApply::Restarted if keys.is_empty() => {
-                (FactKind::RestartedByApply, "restarted by apply".to_owned())
+                (EventKind::RestartedByApply, "restarted by apply".to_owned())
             }
             ByApply::Restarted => {
-                (FactKind::RestartedByApply, format!("restarted by apply: {} changed", keys.join(", ")))
+                (EventKind::RestartedByApply, format!("restarted by apply: {} changed", keys.join(", ")))
             }
         }
     }
@@ -549,7 +559,7 @@ impl FactWriter<'_> {
         }
     }
 
-    fn report(&mut self, kind: FactKind, reason: Option<Reason>, count: Option<u32>) -> (FactKind, String) {
+    fn report(&mut self, kind: EventKind, reason: Option<Reason>, count: Option<u32>) -> (EventKind, String) {
         let mut text = kind.name().replacen("report_", "report: ", 1);
         if let Some(reason) = reason {
             self.put("reason", reason.to_string());

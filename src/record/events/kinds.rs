@@ -4,6 +4,8 @@
 //! `units/woodward.catalog` is generated from this table. After `journalctl --update-catalog`,
 //! `journalctl -x` explains every record.
 
+pub use super::released_kinds::FactKind;
+
 /// The severity of an event, as a syslog priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Weight {
@@ -19,10 +21,6 @@ pub enum Weight {
 
 use Weight::{Error, Info, Notice, Warning};
 
-/// The kind of event that charges a child's failure to the dependency in its field `dependency`. It belongs to the incident of
-/// that dependency.
-pub(crate) const DEPENDENCY_DOWN: &str = "dependency_down";
-
 /// The description of one kind of event.
 #[derive(Debug)]
 pub struct Kind {
@@ -36,33 +34,31 @@ pub struct Kind {
     pub text: &'static str,
 }
 
-/// Generates a [`KINDS`] row from each entry, and a [`FactKind`] variant from each entry that names one. A new entry must not,
-/// because the enum is released. Its events are recognized by their name.
+/// Generates a [`KINDS`] row and an [`EventKind`] variant from each entry.
 macro_rules! kinds {
-    ($($($variant:ident)? $name:literal $weight:ident $subject:literal $text:literal;)*) => {
+    ($($variant:ident $name:literal $weight:ident $subject:literal $text:literal;)*) => {
         /// The kind of an event.
-        #[derive(Clone, Debug, PartialEq, Eq)]
-        pub enum FactKind {
-            $($(#[doc = $subject] $variant,)?)*
-            /// A kind that has no variant, because it was added later or was recorded by another version.
-            Other(String),
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub(crate) enum EventKind {
+            $(#[doc = $subject] $variant,)*
+            /// A kind that another version has recorded.
+            Unknown,
         }
 
-        impl FactKind {
+        impl EventKind {
             /// Returns the name that appears in recorded events.
-            pub fn name(&self) -> &str {
+            pub(crate) const fn name(self) -> &'static str {
                 match self {
-                    $($(FactKind::$variant => $name,)?)*
-                    FactKind::Other(name) => name,
+                    $(EventKind::$variant => $name,)*
+                    EventKind::Unknown => "unknown",
                 }
             }
-        }
 
-        impl From<&str> for FactKind {
-            fn from(name: &str) -> FactKind {
+            /// Returns the kind with this name.
+            pub(crate) fn named(name: &str) -> EventKind {
                 match name {
-                    $($($name => FactKind::$variant,)?)*
-                    other => FactKind::Other(other.to_owned()),
+                    $($name => EventKind::$variant,)*
+                    _ => EventKind::Unknown,
                 }
             }
         }
@@ -88,7 +84,7 @@ kinds! {
     AutoShutdown "auto_shutdown" Notice
         "A supervisor shuts down because a significant service exited"
         "The tree file marks the service as `significant` and sets `auto_shutdown` on its supervisor. The supervisor therefore stops its other services too.";
-    "awaiting" Info
+    Awaiting "awaiting" Info
         "A command is still waiting"
         "The message names what the command is waiting for. This event is sent only to that command, and is not in the event log.";
     Backoff "backoff" Info
@@ -100,7 +96,7 @@ kinds! {
     Blocked "blocked" Error
         "An embedded Rust task is blocking its thread"
         "The task did not stop when it was cancelled, and it cannot be killed. Its thread is unavailable until the task yields. Use await for waiting and spawn_blocking for long computations.";
-    "busy_expired" Warning
+    BusyExpired "busy_expired" Warning
         "A busy service is interrupted"
         "An operation has waited for the service for as long as its `busy.max` allows, and no longer waits for it.";
     Chaos "chaos" Warning
@@ -130,13 +126,13 @@ kinds! {
     Declined "declined" Info
         "A service was skipped"
         "Its start condition was not met. This is not a failure: the service counts as completed.";
-    "deferral_cancelled" Notice
+    DeferralCancelled "deferral_cancelled" Notice
         "An operation no longer waits for a busy service"
         "The operation was cancelled or superseded before it began. The message gives the reason.";
-    "deferred" Notice
+    Deferred "deferred" Notice
         "An operation waits for a busy service"
         "The operation continues when the service is idle or its `busy.max` has expired. To interrupt the service, repeat the command with --now.";
-    "dependency_down" Notice
+    DependencyDown "dependency_down" Notice
         "A service has failed because of its dependency"
         "The service exited while @WOODWARD_DEPENDENCY@ was down or restarting. This does not count toward any restart limit. The service is started again when its dependency is up.";
     DependentsSkipped "dependents_skipped" Warning
@@ -175,13 +171,13 @@ kinds! {
     FailbackWaits "failback_waits" Info
         "A failover group is waiting to move back to its preferred node"
         "The group moves back when its preferred node has been stable for long enough; see `failback` in the tree file. To move it now, run: woodward cluster move @WOODWARD_PATH@.";
-    "failsafe_active" Warning
+    FailsafeActive "failsafe_active" Warning
         "A failover group is running in failsafe mode"
         "Its node cannot reach etcd. The group keeps running for as long as all its other nodes promise not to take over. To check etcd, run: woodward cluster status.";
-    "failsafe_ended" Notice
+    FailsafeEnded "failsafe_ended" Notice
         "A failover group is no longer in failsafe mode"
         "Either its node has reached etcd again, or the group has stopped there. To see which, run: woodward cluster status.";
-    "failsafe_unavailable" Warning
+    FailsafeUnavailable "failsafe_unavailable" Warning
         "This node cannot receive failsafe messages"
         "Its failover groups stop if etcd fails. woodward keeps trying to open the port. Check the setting `failsafe_address`.";
     GroupActive "group_active" Notice
@@ -208,13 +204,13 @@ kinds! {
     Held "held" Notice
         "Automatic restarts are suspended"
         "An operator ran `woodward hold`. If the service exits, it is not restarted until the hold expires or you run: woodward release @WOODWARD_PATH@.";
-    "health_failing" Warning
+    HealthFailing "health_failing" Warning
         "A service is unhealthy and keeps running"
         "Its `health` table has `action = \"report\"`, so woodward does not restart it. It is degraded until the check succeeds. To restart it, run: woodward restart @WOODWARD_PATH@.";
-    "health_restored" Notice
+    HealthRestored "health_restored" Notice
         "A service that was reported as unhealthy is healthy again"
         "Its health check succeeds, or its memory use is below the mark, without a restart.";
-    "memory_mark" Warning
+    MemoryMark "memory_mark" Warning
         "A service is above its memory mark"
         "The service uses more memory than `health.memory`. woodward restarts it in an orderly way, which does not count toward any restart limit. The restart waits while the service is busy or held.";
     HistoryBack "history_back" Notice
@@ -229,7 +225,7 @@ kinds! {
     Evidence "evidence" Notice
         "Diagnostics are being collected from a hung service"
         "The `before_kill` hook runs before the service is stopped or killed. `woodward why` shows its output.";
-    "revision" Notice
+    Revision "revision" Notice
         "A revision of a tree has an outcome"
         "The message says whether the revision went live, or what else an operator should know about it. For all revisions, run: woodward revisions @WOODWARD_PATH@.";
     Saved "saved" Notice

@@ -9,4 +9,5 @@ pub mod kinds;
 pub(crate) mod other_histories;
 pub(super) mod packed;
 pub mod recent;
+mod released_kinds;
 pub mod steady;
