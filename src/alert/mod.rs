@@ -1,50 +1,36 @@
 //! Sends alerts to operators: by email (`sendmail -t` or SMTP), by webhook and through a site's own command.
 //!
-//! * [`host`] follows the problems of this host, and tells each channel about them until it has accepted the news.
-//! * Alerts about a cluster are single events, which `cluster::mail` passes to [`Alerter::send`]. That never blocks:
-//!   each channel has a short queue, which `delivery` works off with retries. Messages that do not fit or cannot be
-//!   delivered are counted, and the next delivered message reports that count.
-//! * `notification` is a message, and `problems` is what it reports.
+//! * [`monitor`] keeps the list of open problems, and tells each channel about them until it has accepted the
+//!   news.
+//! * `notification` is a message.
 //! * `transport` makes one attempt, and `health` keeps its result. `smtp` and `webhook` use the network.
 //! * `dead_man` calls a URL for as long as the daemon lives.
 
 mod address;
 mod dead_man;
-mod delivery;
 mod health;
-pub(crate) mod host;
-pub(crate) mod notification;
-pub(crate) mod problems;
+pub(crate) mod monitor;
+mod notification;
 #[cfg(feature = "smtp")]
 mod smtp;
 mod transport;
 mod webhook;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc::{Sender, channel};
-use tokio::sync::watch;
 use tokio::task::{spawn, spawn_blocking};
-use tokio::time::Instant;
 
 use crate::os::{Os, clock};
 use crate::settings::WebhookFormat;
-use crate::util::sync::Locked;
 pub(crate) use dead_man::DeadMan;
-use delivery::{QUEUE_CAPACITY, deliver};
 pub(crate) use health::ChannelStatus;
 use health::Health;
+use monitor::Monitor;
 use notification::Notification;
 use transport::{Receipt, Transport};
 use webhook::Webhook;
-
-/// The same alert is not sent twice within this time.
-pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(600);
 
 /// The alert settings: where messages are sent, and who sends them.
 #[derive(Clone, Debug, Default)]
@@ -75,27 +61,17 @@ pub struct Settings {
     pub command: String,
 }
 
-/// Queues alerts for delivery on all channels. It is cheap to clone. After the last clone is dropped, queued
-/// messages are still delivered for as long as the tokio runtime lives.
+/// The configured channels. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Alerter {
-    pub(crate) settings: Arc<Settings>,
+    settings: Arc<Settings>,
     channels: Arc<Vec<Channel>>,
-    sent: Arc<Mutex<BTreeMap<String, Instant>>>,
-    in_flight: InFlightCount,
-    /// Whether a cluster also sends through these channels, and reports the failover groups that give up.
-    pub(crate) is_in_cluster: bool,
 }
 
-/// The number of messages, on all channels, that have been neither delivered nor given up.
-type InFlightCount = Arc<watch::Sender<usize>>;
-
-/// A transport with the queue of its delivery task.
-#[derive(Debug)]
+/// A transport with the result of its last attempt.
+#[derive(Clone, Debug)]
 struct Channel {
     transport: Transport,
-    queue: Sender<Notification>,
-    lost: Arc<AtomicU64>,
     health: Health,
 }
 
@@ -110,7 +86,7 @@ pub(crate) struct TestResult {
     pub answer: String,
 }
 
-/// Sends test alerts through the channels of a daemon, and reports which channels are failing.
+/// The control server's access to alerts: it sends test alerts, and reports which channels are failing.
 #[derive(Clone, Debug, Default)]
 pub struct Tester {
     node: String,
@@ -119,10 +95,12 @@ pub struct Tester {
     invalid: Vec<String>,
     /// When the daemon read its settings, in milliseconds since 1970.
     started: u64,
+    /// The list of problems, which an embedded tree does not have.
+    pub(crate) monitor: Option<Monitor>,
 }
 
 impl Tester {
-    /// Makes one delivery attempt on every channel at the same time, bypassing the queues.
+    /// Makes one delivery attempt on every channel at the same time.
     pub(crate) async fn run(&self, operator: &str) -> Vec<TestResult> {
         let notification = Notification::test(&self.node, operator, clock::wall());
         let start = |(transport, _): &(Transport, Health)| {
@@ -196,7 +174,7 @@ impl Settings {
 }
 
 impl Alerter {
-    /// Sets up the channels, or returns why a setting is invalid. Must be called within a tokio runtime.
+    /// Sets up the channels, or returns why a setting is invalid.
     pub fn start(settings: Settings, os: Os) -> Result<Alerter, String> {
         if let Some(why) = settings.mail_error().or_else(|| settings.webhook_error()) {
             return Err(why);
@@ -217,16 +195,10 @@ impl Alerter {
         if !command.is_empty() {
             transports.push(Transport::Command(os, command));
         }
-        let in_flight = InFlightCount::default();
-        let channels = transports.into_iter().map(|transport| {
-            let (queue, notifications) = channel(QUEUE_CAPACITY);
-            let lost = Arc::new(AtomicU64::new(0));
-            let health = Health::default();
-            spawn(deliver(transport.clone(), notifications, lost.clone(), in_flight.clone(), health.clone()));
-            Channel { transport, queue, lost, health }
-        });
-        let channels = Arc::new(channels.collect());
-        Ok(Alerter { settings: me, channels, sent: Arc::default(), in_flight, is_in_cluster: false })
+
+        let channels =
+            transports.into_iter().map(|transport| Channel { transport, health: Health::default() });
+        Ok(Alerter { settings: me, channels: Arc::new(channels.collect()) })
     }
 
     /// Checks in the background that each channel has the files it needs, and calls `report` for each that does not. The channel
@@ -248,10 +220,21 @@ impl Alerter {
     }
 
     /// Returns a tester for these channels and the dead man's switch, which also reports the `invalid` settings.
-    pub(crate) fn tester(&self, dead_man: Option<&DeadMan>, invalid: Vec<String>) -> Tester {
+    pub(crate) fn tester(
+        &self,
+        dead_man: Option<&DeadMan>,
+        invalid: Vec<String>,
+        monitor: Monitor,
+    ) -> Tester {
         let mut transports = self.transports();
         transports.extend(dead_man.map(|switch| (switch.transport.clone(), switch.health.clone())));
-        Tester { node: self.settings.node.clone(), transports, invalid, started: clock::wall() }
+        Tester {
+            node: self.settings.node.clone(),
+            transports,
+            invalid,
+            started: clock::wall(),
+            monitor: Some(monitor),
+        }
     }
 
     /// Returns whether at least one channel is configured.
@@ -261,33 +244,7 @@ impl Alerter {
 
     /// Returns the number of messages that could not be delivered so far, summed over all channels.
     pub fn lost(&self) -> u64 {
-        self.channels.iter().map(|way| way.lost.load(Ordering::Relaxed)).sum()
-    }
-
-    /// Queues the notification on every channel, unless it repeats a recent one. Does not block.
-    pub(crate) fn send(&self, notification: &Notification) {
-        {
-            let mut sent = self.sent.locked();
-            let now = Instant::now();
-            sent.retain(|_, at| now.duration_since(*at) < REPEAT_AFTER);
-            if notification.repeats && sent.insert(notification.subject.clone(), now).is_some() {
-                return;
-            }
-        }
-        for way in self.channels.iter() {
-            self.in_flight.send_modify(|count| *count += 1);
-            if way.queue.try_send(notification.clone()).is_err() {
-                way.lost.fetch_add(1, Ordering::Relaxed);
-                way.health.count_lost(1);
-                self.in_flight.send_modify(|count| *count -= 1);
-            }
-        }
-    }
-
-    /// Resolves when every queued message has been delivered or given up.
-    #[cfg(test)]
-    pub(crate) async fn wait_until_idle(&self) {
-        let _ = self.in_flight.subscribe().wait_for(|count| *count == 0).await;
+        self.channels.iter().map(|channel| channel.health.status(channel.transport.name()).lost).sum()
     }
 }
 

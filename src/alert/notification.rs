@@ -4,8 +4,39 @@ use std::borrow::Cow;
 
 use serde_json::{Value, json};
 
-use super::problems::{Course, Problem, Severity};
 use crate::record::format::rfc3339;
+use crate::record::problems::Severity;
+
+/// What is known about the end of an [`Alert`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Course {
+    /// It is a single event that has no end.
+    Once,
+    /// It lasts, and is renewed until it is over.
+    Lasting,
+    /// It lasts, but may not be renewed, for example because the daemon exits.
+    Unattended,
+    Over,
+}
+
+/// One problem, for a receiver such as Alertmanager that keeps a state for each. Its kind, path and severity
+/// identify it on its node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Alert {
+    pub kind: String,
+    /// The service, tree or failover group. It is empty for a problem of the whole host.
+    pub path: String,
+    /// The name of the cluster, for a problem of the cluster.
+    pub cluster: Option<String>,
+    pub summary: String,
+    /// What an operator should do.
+    pub description: String,
+    pub runbook: Option<String>,
+    /// The start of the problem, in milliseconds since 1970.
+    pub since: u64,
+    pub severity: Severity,
+    pub course: Course,
+}
 
 /// One alert message.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -16,15 +47,14 @@ pub(crate) struct Notification {
     pub kind: String,
     /// The body, as pairs of a label and its text.
     pub rows: Vec<(&'static str, String)>,
-    /// Whether the same message may be generated repeatedly while nothing changes. Such repeats are
-    /// suppressed.
-    pub repeats: bool,
+    /// The severity of the news that the subject names.
+    pub severity: Severity,
     /// The number of earlier messages that could not be delivered.
     pub lost: u64,
     /// Additional JSON fields for the webhook.
     pub fields: Value,
-    /// The problems that have started or ended, oldest first.
-    pub problems: Vec<Problem>,
+    /// The problems that have ended or are open.
+    pub alerts: Vec<Alert>,
 }
 
 impl Notification {
@@ -36,21 +66,27 @@ impl Notification {
             ("Do", "No action is needed.".to_owned()),
             ("When", format!("{} (reported by {node})", rfc3339(at))),
         ];
-        let (severity, course) = (Severity::Info, Course::Once);
+        let alert = Alert {
+            kind: kind.clone(),
+            path: String::new(),
+            cluster: None,
+            summary,
+            description: "No action is needed.".to_owned(),
+            runbook: None,
+            since: at,
+            severity: Severity::Info,
+            course: Course::Once,
+        };
+
         Notification {
             subject: one_line(&format!("[woodward {node}] test alert")),
-            kind: kind.clone(),
+            kind,
+            severity: alert.severity,
             rows,
             fields: json!({ "node": node, "path": "", "at": at, "events": 1 }),
-            problems: vec![Problem { kind, path: String::new(), summary, since: at, severity, course }],
+            alerts: vec![alert],
             ..Notification::default()
         }
-    }
-
-    /// Returns the severity of the worst problem that the message reports as open.
-    pub(super) fn severity(&self) -> Severity {
-        let new = self.problems.iter().filter(|problem| problem.course != Course::Over);
-        new.map(|problem| problem.severity).max().unwrap_or(Severity::Info)
     }
 
     /// Returns the email with its headers, as `sendmail -t` expects it.
@@ -84,7 +120,7 @@ impl Notification {
         all["kind"] = self.kind.clone().into();
         all["subject"] = self.subject.clone().into();
         all["text"] = format!("{}\n{}", self.subject, self.text()).into();
-        all["severity"] = self.severity().name().into();
+        all["severity"] = self.severity.name().into();
         all["lost"] = self.lost.into();
         for (name, value) in
             self.rows.iter().filter(|(name, _)| matches!(*name, "From" | "To" | "Why" | "Do"))

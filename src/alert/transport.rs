@@ -137,7 +137,7 @@ async fn run(
     input: &str,
     variables: Vec<(&'static str, String)>,
 ) -> Result<Receipt, DeliveryError> {
-    // Host alerts, cluster alerts and test alerts can run programs at the same time, and each needs its own name.
+    // Several channels and test alerts can run programs at the same time, and each needs its own name.
     static RUNS: AtomicU64 = AtomicU64::new(0);
     let name = format!("+alert-{}", RUNS.fetch_add(1, Ordering::Relaxed));
     let ended = command::run_with(os, &name, arguments, input.as_bytes(), variables, DELIVERY_TIMEOUT).await;
@@ -154,9 +154,9 @@ fn variables(notification: &Notification) -> Vec<(&'static str, String)> {
     let field = |name: &str| notification.fields[name].as_str().map(one_line);
     vec![
         ("ALERT_KIND", notification.kind.clone()),
-        ("ALERT_SEVERITY", notification.severity().name().to_owned()),
+        ("ALERT_SEVERITY", notification.severity.name().to_owned()),
         ("ALERT_SUBJECT", notification.subject.clone()),
         ("ALERT_NODE", field("node").unwrap_or_default()),
-        ("ALERT_PATH", field("path").or_else(|| field("group")).unwrap_or_default()),
+        ("ALERT_PATH", field("path").unwrap_or_default()),
     ]
 }

@@ -29,7 +29,7 @@
 //! * [`failsafe`]: the port through which nodes keep their leases without etcd.
 //! * [`fence`]: power fencing with fence agents.
 //! * [`looks`]: periodic checks that the fence agents work.
-//! * [`mail`]: alerts by email or webhook.
+//! * [`problems`]: what is wrong in the cluster, which [`mail`] passes on to the list of problems.
 
 pub(crate) mod audit;
 mod changes;
@@ -52,6 +52,7 @@ pub use messages as words;
 mod conditions;
 pub(crate) mod deferral;
 mod network;
+mod problems;
 mod saved;
 mod state_watch;
 mod task;

@@ -238,6 +238,7 @@ impl Task {
         self.update_network();
         self.check_links();
         self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
+        self.mail.review(self.view.load_full(), Arc::default());
         self.handle_event(Event::Tick);
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
         address_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -262,7 +263,8 @@ impl Task {
                     self.record_network_events(self.network.restore());
                     self.check_links();
                     self.watch.review(&self.cluster);
-                    self.mail.set_failsafe(self.failsafe.publish(&self.cluster, &self.record));
+                    self.failsafe.publish(&self.cluster, &self.record);
+                    self.mail.review(self.view.load_full(), self.failsafe.statuses.load_full());
                 }
             }
         }
@@ -597,7 +599,10 @@ impl Task {
     fn handle_request(&mut self, RequestMessage { request, answer }: RequestMessage) {
         panic_if_requested();
         let asked = match request {
-            Request::Leave => Requester::Leave(answer),
+            Request::Leave => {
+                self.mail.leave();
+                Requester::Leave(answer)
+            }
             _ => Requester::Client(answer),
         };
         self.submit_request(request, asked);

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use woodward_engine::cluster::register::Why;
-use woodward_engine::cluster::{Epoch, Fact, Term};
+use woodward_engine::cluster::{Epoch, Fact};
 
 use super::fence::fence;
 use super::mail::{Mail, Settings};
@@ -254,11 +254,17 @@ async fn a_move_is_mailed_and_posted() {
 async fn a_hung_sendmail_blocks_nothing_and_dropped_alerts_are_counted() {
     let bed = harness().await;
     let mail = bed.mail_by("cat >/dev/null; sleep 1000");
-    // One alert is being delivered, and the rest fill the queue.
+    // A channel is owed at most 64 events.
     for _ in 0..100 {
         mail.tell(&moved());
     }
-    assert!((35..=36).contains(&mail.lost()), "{} are lost", mail.lost());
+    let counted = async {
+        while mail.lost() < 36 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(crate::wait::timeout(), counted).await.expect("the losses are counted");
+    assert_eq!(mail.lost(), 36);
 }
 
 #[tokio::test]
@@ -273,57 +279,14 @@ async fn a_repeated_event_sends_only_one_alert() {
     mail.tell(&Fact::StoreBack);
     mail.tell(&moved());
     let tried = async {
-        while !bed.read("mails").contains("acs moves") {
+        while !["acs moves", "fenced"].iter().all(|text| bed.read("mails").contains(text)) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     timeout(crate::wait::timeout(), tried).await.expect("the last one comes");
     let subjects = bed.read("mails");
     assert_eq!(subjects.lines().count(), 2, "{subjects}");
-    assert!(subjects.starts_with("Subject: [woodward site] h1 cannot be fenced\n"), "{subjects}");
-}
-
-#[tokio::test]
-async fn each_long_etcd_outage_and_its_end_are_reported() {
-    let bed = harness().await;
-    let sendmail = vec![bed.program("sendmail", "grep Subject >>$dir/mails")];
-    let settings = Settings { to: vec!["ops@site".to_owned()], sendmail, ..settings() };
-    let alerter = crate::alert::Alerter::start(settings, bed.os.clone()).expect("the settings are valid");
-    let mail = Mail::with_post(alerter.clone());
-    let passes = async |time: u64| {
-        // A delivery that is still running would time out when the clock jumps.
-        alerter.wait_until_idle().await;
-        // Let the spawned task start its timer before the clock advances.
-        tokio::task::yield_now().await;
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_secs(time)).await;
-        tokio::time::resume();
-    };
-    let told = async |words: &str, times: usize| {
-        let tried = async {
-            while bed.read("mails").matches(words).count() < times {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(crate::wait::timeout(), tried).await.unwrap_or_else(|_| panic!("not told: {words}, {times}"));
-    };
-    let (away, back) = ("h2 cannot reach etcd", "h2 can reach etcd again");
-    mail.tell(&Fact::StoreAway { left: 900 });
-    passes(6).await;
-    told(away, 1).await;
-    // The lease has expired by now, so the node rejoins.
-    mail.tell(&Fact::Joined { term: Term(2) });
-    told(back, 1).await;
-    mail.tell(&Fact::StoreAway { left: 900 });
-    passes(6).await;
-    // A second outage soon after the first is not reported at once, but it is reported if it lasts.
-    mail.tell(&moved());
-    told("acs moves", 1).await;
-    assert_eq!(bed.read("mails").matches(away).count(), 1);
-    passes(600).await;
-    told(away, 2).await;
-    mail.tell(&Fact::StoreBack);
-    told(back, 2).await;
+    assert!(subjects.contains("Subject: [woodward site] h1 cannot be fenced\n"), "{subjects}");
 }
 
 /// Otherwise a hung disk would stop the node's heartbeats, and the node would lose its groups.

@@ -73,6 +73,8 @@ struct Details {
     warnings: Vec<String>,
     #[cfg(feature = "full")]
     in_cluster: Option<bool>,
+    #[cfg(feature = "full")]
+    has_problems: Option<bool>,
 }
 
 /// The details of the daemons that were found, by socket.
@@ -205,9 +207,21 @@ impl Client {
         }
     }
 
+    /// Returns the open problems of a daemon. An older daemon, the small build and an embedded tree keep no list.
+    #[cfg(feature = "full")]
+    pub(crate) fn problems(&self, endpoint: &Endpoint) -> Option<crate::record::problems::ProblemList> {
+        self.get(endpoint, "/v1/problems").ok()
+    }
+
     /// Returns what a daemon could not read or keep when it was found. An older daemon reports nothing.
     pub(crate) fn storage_warnings(&self, endpoint: &Endpoint) -> Vec<String> {
         self.details.get(&endpoint.socket).map(|details| details.warnings.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether a daemon's list had a problem or a silence when the daemon was found.
+    #[cfg(feature = "full")]
+    pub(crate) fn may_have_problems(&self, endpoint: &Endpoint) -> bool {
+        self.details.get(&endpoint.socket).is_some_and(|details| details.has_problems == Some(true))
     }
 
     /// Returns whether a daemon is known not to be a node of a cluster.

@@ -32,6 +32,8 @@
 //! | `GET /v1/usage?path=` | Each child's resource usage, restarts by reason and time to readiness |
 //! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
 //! | `POST /v1/chaos?path=&fault=&time=&pick=` | Injects one fault (requires the `chaos` setting) |
+//! | `GET /v1/problems` | The open problems and the silences |
+//! | `POST /v1/silence`, `/v1/unsilence` | The silence that was set, or those that were ended |
 //! | `GET /v1/alerts` | Whether each alert channel works |
 //! | `POST /v1/test-alert` | The answer of each alert channel to a test alert |
 //! | `GET /v1/cluster` | The cluster status as this node sees it |
@@ -75,6 +77,8 @@ pub mod message;
 pub(crate) mod offline;
 mod params;
 pub mod places;
+#[cfg(feature = "full")]
+mod problems;
 mod programs;
 #[cfg(feature = "full")]
 pub(crate) mod request_size;

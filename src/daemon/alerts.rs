@@ -1,11 +1,13 @@
-//! Sets up the daemon's alerts. An alert setting that is wrong is reported, and never keeps services from starting.
+//! Sets up the daemon's list of problems and its alerts. An alert setting that is wrong is reported, and
+//! never keeps services from starting.
 
 use std::path::Path;
 
 use tokio::task::{JoinHandle, spawn};
 
 use super::member::{Member, alert_settings};
-use crate::alert::{Alerter, DeadMan, Tester, host::AlertWatcher};
+use crate::alert::monitor::{Monitor, Options, Unstarted};
+use crate::alert::{Alerter, DeadMan, Tester};
 use crate::os::{Os, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
@@ -43,12 +45,15 @@ fn dead_man(settings: &Settings) -> Option<Result<DeadMan, String>> {
 /// The channels of a daemon whose trees do not run yet.
 pub(super) struct Channels {
     post: Alerter,
+    monitor: Monitor,
+    task: Unstarted,
     dead_man: Option<DeadMan>,
 }
 
 /// The tasks that send a daemon's alerts and call its dead man's switch.
 pub(super) struct Alerts {
-    watcher: Option<AlertWatcher>,
+    monitor: Monitor,
+    task: JoinHandle<()>,
     dead_man: Option<JoinHandle<()>>,
 }
 
@@ -62,13 +67,14 @@ pub(super) fn prepare(
     invalid: Vec<String>,
 ) -> Result<(Channels, Tester), Failure> {
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+    let (monitor, task) = Monitor::prepare();
     let post = match member {
-        Some(member) => member.alerter(),
+        Some(member) => member.report_to(monitor.clone()),
         None => Alerter::start(alert_settings(settings, settings.node(&host)), os.clone())
             .map_err(|why| Failure::new(Code::Config, format!("cannot run: {why}")))?,
     };
     let dead_man = dead_man(settings).and_then(Result::ok);
-    let tester = post.tester(dead_man.as_ref(), invalid);
+    let tester = post.tester(dead_man.as_ref(), invalid, monitor.clone());
     if post.has_channels() {
         let events = record.clone();
         post.check_files(move |why| {
@@ -77,16 +83,21 @@ pub(super) fn prepare(
             events.keep();
         });
     }
-    Ok((Channels { post, dead_man }, tester))
+    Ok((Channels { post, monitor, task, dead_man }, tester))
 }
 
 impl Channels {
     /// Starts to follow the trees of `runtime`, whose run state is in `run`.
     pub(super) fn watch(self, settings: &Settings, runtime: &Handle, run: &Path) -> Alerts {
-        let start =
-            |post| AlertWatcher::start(post, runtime.clone(), run.to_owned(), settings.alert_flush_within.0);
+        let options = Options {
+            host: Some((runtime.clone(), run.to_owned())),
+            repeat_every: settings.alert_repeat_every.0,
+            flush_within: settings.alert_flush_within.0,
+        };
+
         Alerts {
-            watcher: Some(self.post).filter(Alerter::has_channels).map(start),
+            monitor: self.monitor,
+            task: self.task.start(self.post, options),
             dead_man: self.dead_man.map(|switch| spawn(switch.run(settings.dead_man_every.0))),
         }
     }
@@ -96,8 +107,8 @@ impl Alerts {
     /// Sends the remaining alerts after the last tree has terminated.
     pub(super) async fn finish(self) {
         self.dead_man.iter().for_each(JoinHandle::abort);
-        if let Some(watcher) = self.watcher {
-            watcher.finish().await;
-        }
+        self.monitor.finish();
+        // A panic of the task has been reported already.
+        let _ = self.task.await;
     }
 }

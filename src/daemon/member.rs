@@ -84,7 +84,7 @@ pub(super) async fn prepare(
     let prepared =
         prepared.with_settings(&shared_settings_hash(settings)).with_site(site).with_failsafe(port);
     prepared.groups().claim_jobs_in(Arc::new(JobClaims::new(store.clone(), &node)));
-    let mail = Mail::start(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
+    let mail = Mail::new(alert_settings(settings, &node), os.clone()).map_err(wrong)?;
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
 }
 
@@ -207,9 +207,9 @@ impl Member {
         self.prepared.groups()
     }
 
-    /// Returns the alert channels, which the cluster shares with the host.
-    pub(super) fn alerter(&self) -> crate::alert::Alerter {
-        self.mail.shared()
+    /// Makes the cluster report its problems to `monitor`, and returns the alert channels.
+    pub(super) fn report_to(&self, monitor: crate::alert::monitor::Monitor) -> crate::alert::Alerter {
+        self.mail.report_to(monitor)
     }
 
     /// Starts the cluster task.

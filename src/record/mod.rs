@@ -26,6 +26,7 @@ mod output;
 pub(crate) use analysis::condition;
 #[cfg(feature = "full")]
 pub(crate) use analysis::incidents;
+pub(crate) use analysis::problems;
 #[cfg(feature = "full")]
 pub use analysis::tally;
 pub use analysis::{availability, why};
@@ -302,6 +303,12 @@ impl Record {
         self.keep();
     }
 
+    /// Returns the events in memory, oldest first, except those of children that have only ever started.
+    #[cfg(feature = "full")]
+    pub(crate) fn notable_facts(&self) -> Vec<FactLine> {
+        self.0.store.locked().notable()
+    }
+
     /// Returns the events in memory at or below `path`, oldest first. An empty path selects all.
     pub fn facts(&self, path: &str) -> Vec<Arc<FactLine>> {
         self.0.store.locked().within(path).into_iter().map(Arc::new).collect()
@@ -539,8 +546,17 @@ struct EventCallback(Arc<OnceLock<Weak<Inner>>>);
 
 impl EventCallback {
     fn note(&self, path: &str, kind: &str, text: String) {
+        self.record(FactLine::note(clock::wall(), 0, path, 0, kind, text));
+    }
+
+    /// Records an event about the file `subject`.
+    fn note_about(&self, subject: String, path: &str, kind: &str, text: String) {
+        self.record(FactLine::note(clock::wall(), 0, path, 0, kind, text).with(SUBJECT, subject));
+    }
+
+    fn record(&self, event: FactLine) {
         if let Some(record) = self.0.get().and_then(Weak::upgrade) {
-            record.record_event(FactLine::note(clock::wall(), 0, path, 0, kind, text));
+            record.record_event(event);
             record.flush_events();
         }
     }

@@ -247,6 +247,12 @@ pub const KEYS: &[Key] = &[
         "How long an exiting daemon retries an alert about a new critical problem.",
     ),
     key(
+        "alert_repeat_every",
+        "4h",
+        Takes::Time(Duration::from_secs(7 * 86_400)),
+        "Interval at which a critical problem that stays open is announced again, or 0s for never.",
+    ),
+    key(
         "dead_man_url",
         "",
         Takes::Urls(1),

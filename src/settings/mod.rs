@@ -111,6 +111,8 @@ pub struct Settings {
     pub alert_command: String,
     /// How long an exiting daemon retries an alert about a new critical problem.
     pub alert_flush_within: keys::Span,
+    /// The interval at which a critical problem that stays open is announced again. Zero for never.
+    pub alert_repeat_every: keys::Span,
     /// The URL of the dead man's switch. Empty for none.
     pub dead_man_url: keys::Urls,
     /// The interval between the calls of `dead_man_url`.

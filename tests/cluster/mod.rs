@@ -20,6 +20,7 @@ mod network;
 mod nodes;
 mod operators;
 mod pacemaker;
+mod problems;
 mod proof;
 mod saved;
 mod scale;

@@ -4,6 +4,7 @@ use std::process::Stdio;
 
 use super::order::{ANTENNA, CENTRAL, is_up, node};
 use super::ssh::Operator;
+use crate::supervision::problems::list;
 use crate::support::bed::{is_alive, kill};
 use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
@@ -47,6 +48,13 @@ fn a_site_is_operated_from_one_terminal() {
     assert_eq!(gas01.pid("acs/manager"), manager);
     let plan = operator.run(0, &["restart", "manager", "-H", "all", "--json"]).plan();
     assert_eq!(plan, "1 gas01 restart acs/manager");
+
+    // The standby gets the silence too, and the host that only follows the service does not.
+    let silences = || [&gas01, &gas02, &dv01].map(|host| list(host)["silences"][0]["path"] == "acs/manager");
+    operator.run(0, &["silence", "manager", "--for", "1h", "-H", "all"]);
+    assert_eq!(silences(), [true, true, false]);
+    operator.run(0, &["silence", "acs", "--end", "-H", "all"]);
+    assert_eq!(silences(), [false; 3]);
 
     gas01.client_ok(&["start", "backup", "--no-wait"]);
     gas01.wait("the job to run", |host| host.row("acs/backup")["pid"].is_u64());

@@ -79,6 +79,11 @@ fn a_parked_service_fires_until_it_is_up_again() {
     kill_the_daemon(&bed);
     wait::until("the renewed alert", || server.firing("woodward_parked").is_some());
 
+    bed.client_ok(&["silence", "pump", "--for", "1h"]);
+    wait::until("the silence to end the alert", || server.firing("woodward_parked").is_none());
+    bed.client_ok(&["silence", "pump", "--end"]);
+    wait::until("the alert to fire again", || server.firing("woodward_parked").is_some());
+
     bed.write("repaired", "");
     bed.client_ok(&["start", "pump"]);
     wait::until("the alert to be resolved", || server.firing("woodward_parked").is_none());

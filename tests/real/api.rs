@@ -90,6 +90,8 @@ fn every_endpoint_is_documented_and_matches_its_schema() {
         "/v1/signal?path=web&signal=SIGCONT",
         "/v1/chaos?path=mount&fault=kill",
         "/v1/test-alert",
+        "/v1/silence?path=web&for=1h&text=cleaning",
+        "/v1/unsilence?all=true",
         "/v1/apply?dry_run=true",
         "/v1/apply",
         "/v1/shutdown",

@@ -433,3 +433,22 @@ fn a_runbook_must_be_a_web_address() {
         "{output:?}"
     );
 }
+
+#[test]
+fn a_webhook_redirect_is_reported_with_the_new_url() {
+    let (port, _bodies) = server(|stream| {
+        http_with_status(stream, "308 Permanent Redirect\r\nlocation: https://chat.test/hook")
+    });
+    let mut bed = Bed::new();
+    bed.settings(&format!("webhook = \"http://127.0.0.1:{port}\"\n"));
+    bed.write("tree.toml", DATABASE);
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+
+    let answer = String::from_utf8_lossy(&bed.client(&["test-alert"]).stdout).into_owned();
+    assert!(
+        answer.contains("308") && answer.contains("set webhook to \"https://chat.test/hook\""),
+        "{answer}"
+    );
+    bed.stop();
+}

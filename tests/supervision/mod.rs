@@ -28,6 +28,7 @@ pub mod notify;
 mod operator;
 mod output;
 mod probes;
+pub(crate) mod problems;
 mod readiness;
 mod revisions;
 mod saved;

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use base64ct::{Base64, Encoding};
 use serde_json::{Value, json};
 
-use super::super::notification::{Notification, clip};
-use super::super::problems::{Course, Problem, Severity};
+use super::super::notification::{Alert, Course, Notification, clip};
 use crate::record::format::rfc3339;
-use crate::record::kinds;
+use crate::record::problems::Severity;
 use crate::settings::WebhookFormat;
 
 const MINUTE: u64 = 60_000;
@@ -52,7 +51,7 @@ pub(super) fn request(format: WebhookFormat, notification: &Notification, now: u
         WebhookFormat::GoogleChat => json!({ "text": as_code(notification, 4000, disarm_mentions) }),
         WebhookFormat::Teams => teams(notification),
         WebhookFormat::Ntfy => return Some(ntfy(notification)),
-        WebhookFormat::Alertmanager if notification.problems.is_empty() => return None,
+        WebhookFormat::Alertmanager if notification.alerts.is_empty() => return None,
         WebhookFormat::Alertmanager => alertmanager(notification, now),
     };
     Some(Request { headers: Vec::new(), body: body.to_string() })
@@ -75,7 +74,7 @@ fn disarm_mentions(text: &str) -> String {
 /// Returns an Adaptive Card, as the webhook of a Teams workflow expects it. A `TextRun` has no Markdown.
 fn teams(notification: &Notification) -> Value {
     let block = |run: Value| json!({ "type": "RichTextBlock", "inlines": [run] });
-    let color = match notification.severity() {
+    let color = match notification.severity {
         Severity::Info => "Good",
         Severity::Warning => "Warning",
         Severity::Critical => "Attention",
@@ -107,7 +106,7 @@ fn ntfy(notification: &Notification) -> Request {
         subject if subject.is_ascii() && !subject.contains("=?") => subject.clone(),
         subject => format!("=?UTF-8?B?{}?=", Base64::encode_string(subject.as_bytes())),
     };
-    let (priority, tag) = match notification.severity() {
+    let (priority, tag) = match notification.severity {
         Severity::Info => ("3", "white_check_mark"),
         Severity::Warning => ("4", "warning"),
         Severity::Critical => ("5", "rotating_light"),
@@ -124,10 +123,13 @@ fn ntfy(notification: &Notification) -> Request {
 
 /// Returns one alert for each problem. Alertmanager identifies an alert by its labels, and resolves it at `endsAt`.
 fn alertmanager(notification: &Notification, now: u64) -> Value {
-    // A problem may have started and ended within one message, and its last state counts.
-    let latest: BTreeMap<_, &Problem> =
-        notification.problems.iter().map(|problem| ((&problem.kind, &problem.path), problem)).collect();
-    let alert = |problem: &Problem| {
+    // The end of an alert is repeated for a while, and must not end the alert if it has fired again.
+    let mut alerts: Vec<&Alert> = notification.alerts.iter().collect();
+    alerts.sort_by_key(|alert| alert.course != Course::Over);
+    let latest: BTreeMap<_, &Alert> =
+        alerts.into_iter().map(|alert| ((&alert.kind, &alert.path, alert.severity), alert)).collect();
+
+    let alert = |problem: &Alert| {
         let ends = match problem.course {
             Course::Over => now,
             Course::Lasting | Course::Once => now + 10 * MINUTE,
@@ -135,28 +137,19 @@ fn alertmanager(notification: &Notification, now: u64) -> Value {
         };
         let mut labels =
             json!({ "alertname": format!("woodward_{}", problem.kind), "severity": problem.severity.name() });
-        let field = |name: &str| notification.fields[name].as_str().unwrap_or_default();
-        for (name, value) in [("node", field("node")), ("cluster", field("cluster")), ("path", &problem.path)]
-        {
+        let node = notification.fields["node"].as_str().unwrap_or_default();
+        let cluster = problem.cluster.as_deref().unwrap_or_default();
+        for (name, value) in [("node", node), ("cluster", cluster), ("path", &problem.path)] {
             if !value.is_empty() {
                 labels[name] = value.into();
             }
         }
-        let advice =
-            notification.rows.iter().find(|(name, _)| *name == "Do" && problem.kind == notification.kind);
-        let known = kinds::find(&problem.kind)
-            .filter(|kind| field("cluster").is_empty() && !["restart", "sick"].contains(&kind.name));
-        let advice = known
-            .map(|kind| kind.text.replace("@WOODWARD_PATH@", &problem.path))
-            .or(advice.map(|(_, text)| text.clone()));
-        let mut annotations =
-            json!({ "summary": problem.summary, "description": advice.unwrap_or_default() });
-        let mut listed = notification.fields["problems"].as_array().into_iter().flatten();
-        if let Some(link) =
-            listed.find(|one| one["path"] == problem.path).and_then(|one| one["runbook"].as_str())
-        {
-            annotations["runbook_url"] = link.into();
+
+        let mut annotations = json!({ "summary": problem.summary, "description": problem.description });
+        if let Some(link) = &problem.runbook {
+            annotations["runbook_url"] = link.as_str().into();
         }
+
         json!({
             "labels": labels,
             "annotations": annotations,

@@ -10,5 +10,6 @@ pub(super) mod restart;
 pub(super) mod selection;
 pub(super) mod set;
 pub(super) mod signal;
+pub(super) mod silence;
 pub(super) mod start;
 pub(super) mod stop;

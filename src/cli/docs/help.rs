@@ -15,7 +15,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Control",
-        &["start", "stop", "restart", "reload", "signal", "hold", "release", "set", "attach", "exec"],
+        &[
+            "start", "stop", "restart", "reload", "signal", "hold", "release", "silence", "set", "attach",
+            "exec",
+        ],
     ),
     ("Write and test trees", &["init", "check", "plan", "simulate", "import", "chaos", "replay"]),
     ("Deploy", &["units", "cluster", "pacemaker", "test-alert"]),
@@ -126,6 +129,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("cluster fence", "Test the fence agents of a node without switching it off", "--test node1"),
     ("cluster audit", "Check the events of two nodes for split brain", "node1.json node2.json"),
     ("pacemaker generate", "Write the Pacemaker configuration for a tree", "shop.toml > shop.crm"),
+    ("silence", "Send no alerts about the mirror for two hours", "mirror --for 2h -m cleaning"),
+    ("silence", "End that silence early", "mirror --end"),
     ("test-alert", "Check that alerts reach their receivers", ""),
     ("settings", "Show every setting and where its value comes from", ""),
     ("settings", "Check a value before you use it", "--set history_keep=3"),

@@ -33,9 +33,9 @@ use site::Site;
 /// The commands that only read.
 const QUERIES: [&str; 7] = ["status", "is-up", "logs", "events", "why", "incidents", "revisions"];
 /// The commands that change something, host by host.
-const CHANGES: [&str; 11] = [
+const CHANGES: [&str; 12] = [
     "start", "stop", "restart", "reload", "signal", "hold", "release", "apply", "rollback", "upgrade",
-    "shutdown",
+    "shutdown", "silence",
 ];
 /// The commands that run here and show the daemons of all hosts together.
 const CONSOLES: [&str; 2] = ["top", "web"];

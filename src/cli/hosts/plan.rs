@@ -64,6 +64,9 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             let arguments = match command.as_str() {
                 "upgrade" => vec![arguments.clone()],
                 "signal" => found.into_iter().map(|path| vec![path, arguments[1].clone()]).collect(),
+                // A standby gets the silence too, so that it still applies after the group has moved.
+                "silence" if paths.is_empty() || is_standby(survey) => vec![arguments.clone()],
+                "silence" => found.into_iter().map(|path| vec![path]).collect(),
                 _ if paths.is_empty() && has_trees(survey) || !found.is_empty() => vec![found],
                 _ => Vec::new(),
             };
@@ -103,6 +106,11 @@ fn fail_without_lease(site: &Site, running: &mut Vec<(usize, &Survey)>, change: 
         true
     });
     running.len() < before
+}
+
+/// Returns whether a requested path is in a failover group that does not run on this host.
+fn is_standby(survey: &Survey) -> bool {
+    survey.matches.iter().any(|one| !one.elsewhere.is_empty())
 }
 
 fn has_trees(survey: &Survey) -> bool {

@@ -168,7 +168,8 @@ impl Site {
             let command = self.invocation.command.as_str();
             let is_here =
                 |one: &Match| !one.paths.is_empty() || self.reads_history() && !one.earlier.is_empty();
-            if matches().any(is_here) || is_group && matches!(command, "start" | "stop") {
+            let is_on_standby = command == "silence" && matches().any(|one| !one.elsewhere.is_empty());
+            if matches().any(is_here) || is_on_standby || is_group && matches!(command, "start" | "stop") {
                 continue;
             }
             match surveys(&hosts).find_map(|survey| survey.stopped_group(survey.matches.get(number)?)) {

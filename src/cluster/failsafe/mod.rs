@@ -150,9 +150,8 @@ impl Failsafe {
         }
     }
 
-    /// Publishes the statuses, and records which groups have begun or ceased to run on promises. Returns whether any
-    /// group runs on them.
-    pub(super) fn publish(&self, cluster: &Cluster, record: &Record) -> bool {
+    /// Publishes the statuses, and records which groups have begun or ceased to run on promises.
+    pub(super) fn publish(&self, cluster: &Cluster, record: &Record) {
         let now = Arc::new(cluster.failsafe_status());
         let before = self.statuses.swap(now.clone());
         let changes = [
@@ -170,6 +169,5 @@ impl Failsafe {
                 record.keep();
             }
         }
-        now.iter().any(|(_, status)| *status == Status::Active)
     }
 }

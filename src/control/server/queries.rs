@@ -93,6 +93,10 @@ pub(in crate::control) async fn about<H: DaemonApi>(
     #[cfg(not(feature = "full"))]
     let in_cluster = false;
     answer["in_cluster"] = in_cluster.into();
+    #[cfg(feature = "full")]
+    if let Some(monitor) = &server.alert_tester.monitor {
+        answer["has_problems"] = monitor.may_have_problems().into();
+    }
     Ok(json(StatusCode::OK, &answer))
 }
 

@@ -24,8 +24,8 @@ use crate::control::api::DaemonApi;
 use crate::control::bind::Listener;
 use crate::control::message::Problem;
 use crate::control::{
-    apply, chaos, cluster, commands, follow, impact, incidents, programs, request_size, revisions, show,
-    shutdown, stream, test_alert, upgrade, uptime, usage, wait,
+    apply, chaos, cluster, commands, follow, impact, incidents, problems, programs, request_size, revisions,
+    show, shutdown, stream, test_alert, upgrade, uptime, usage, wait,
 };
 use crate::util::report::Code;
 
@@ -73,6 +73,9 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/exec", post(stream::routes::upgrade::<H>))
         .route("/v1/shutdown", post(shutdown::shut_down::<H>))
         .route("/v1/chaos", get(chaos::processes::<H>).post(chaos::inject::<H>))
+        .route("/v1/problems", get(problems::list::<H>))
+        .route("/v1/silence", post(problems::silence::<H>))
+        .route("/v1/unsilence", post(problems::unsilence::<H>))
         .route("/v1/alerts", get(test_alert::channels::<H>))
         .route("/v1/test-alert", post(test_alert::send::<H>))
         .route("/v1/cluster", get(cluster::show::<H>))

@@ -117,6 +117,13 @@ impl EventStore {
         decode_sorted(self.entries(path))
     }
 
+    /// Returns the events of the daemon and of the notable paths, oldest first.
+    #[cfg(feature = "full")]
+    pub(in crate::record) fn notable(&self) -> Vec<FactLine> {
+        let paths = self.notable.iter().filter_map(|path| self.paths.get_key_value(&**path));
+        decode_sorted(paths.flat_map(|(key, facts)| facts.iter(key)).chain(self.daemon_events()))
+    }
+
     /// Like [`EventStore::within`], but corrects the timestamps for later changes of the wall clock.
     pub(in crate::record) fn within_clock_corrected(&self, path: &str) -> Vec<FactLine> {
         // Clock changes are recorded among the daemon's own events.

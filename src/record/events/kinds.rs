@@ -324,6 +324,12 @@ kinds! {
     Parked "parked" Error
         "A service is parked and no longer restarted"
         "woodward has stopped restarting the service, usually because it crashed too often. It stays down until you start it, or until the next retry if one is scheduled.\nTo find the cause, run: woodward why @WOODWARD_PATH@\nTo start it now, run: woodward start @WOODWARD_PATH@";
+    ProblemClosed "problem_closed" Info
+        "A problem is over"
+        "The service has recovered, or it was stopped or removed.";
+    ProblemOpened "problem_opened" Info
+        "A fault has become a problem"
+        "woodward announces the problem on its alert channels, unless it is silenced. For all open problems, run: woodward status.";
     ProviderBack "provider_back" Notice
         "The state of a service on another host is known again"
         "The remote service has not restarted in the meantime, so no service on this host is restarted.";
@@ -372,6 +378,12 @@ kinds! {
     Signalled "signalled" Notice
         "A signal was sent on request"
         "An operator asked woodward to send the service the signal named in the message.";
+    SilenceEnded "silence_ended" Notice
+        "A silence has ended"
+        "It has expired, or an operator has ended it. The problems that are still open are announced now.";
+    Silenced "silenced" Notice
+        "Alerts are silenced"
+        "An operator ran `woodward silence`. The problems of this path are still listed, but they are not announced until the silence ends. Supervision does not change.";
     StartFailed "start_failed" Warning
         "A service failed to start"
         "The service never became ready. The message gives the reason. For its last output, run: woodward logs @WOODWARD_PATH@.";

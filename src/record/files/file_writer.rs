@@ -84,12 +84,12 @@ impl FileWriter {
                         file.name(),
                         file.error()
                     );
-                    self.callback.note(&batch.source.path, "output_lost", text);
+                    self.callback.note_about(file.name(), &batch.source.path, "output_lost", text);
                 }
             }
             AppendOutcome::Recovered { missed } => {
                 let text = format!("writing {} again; {missed} lines were dropped", file.name());
-                self.callback.note(&batch.source.path, "output_back", text);
+                self.callback.note_about(file.name(), &batch.source.path, "output_back", text);
             }
         }
     }

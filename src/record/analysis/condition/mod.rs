@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::fact::FactLine;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
 use crate::record::view::{Kind, Row, State};
-pub(crate) use fault::{CRASH_LOOP, Fault, PROBLEM_AFTER};
+pub(crate) use fault::{CRASH_LOOP, DOWN, Fault, PROBLEM_AFTER};
 pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
 use rules::Forest;
 pub(crate) use rules::{Input, inputs};

@@ -1,0 +1,339 @@
+//! Reads from the daemon's events what the rows do not show: counts, recurring restarts, write failures, lost
+//! runs of jobs, and the deploy behind a failure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
+
+use super::finding::{Advice, Finding, Survey};
+use super::tracker::{FAILED_FOR, Tracker};
+use crate::record::condition::{CRASH_LOOP, Condition, Fault, tree_failure_cause};
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, parent};
+use crate::record::kinds::EventKind;
+
+/// A service that exits sooner than this after it was ready, in milliseconds, has not been of use.
+const USEFUL_RUN: u64 = 10_000;
+/// A crash loop without a useful run becomes critical after this time, like any other outage.
+const CRITICAL_AFTER: u64 = 300_000;
+/// A service may exit successfully in order to be restarted, but not more often than this.
+const RECYCLE_EVERY: u64 = 60_000;
+/// The signals that point to a bug in the program, and not to a lost connection.
+const BUG_SIGNALS: [i32; 7] =
+    [libc::SIGSEGV, libc::SIGBUS, libc::SIGILL, libc::SIGFPE, libc::SIGABRT, libc::SIGSYS, libc::SIGTRAP];
+
+/// What is known about a service that has exited by itself.
+#[derive(Default)]
+struct Notes {
+    /// How the current run has failed.
+    failure: Option<String>,
+    /// Whether that failure points to a bug, and whether it was charged to a dependency.
+    is_bug: bool,
+    is_excused: bool,
+    /// Whether the child only follows a service on another host, which reports its own restarts.
+    is_remote: bool,
+    /// Whether woodward itself requests the next restart, because of the memory mark.
+    is_over_mark: bool,
+    /// When the current run became ready.
+    ready: Option<u64>,
+    /// Since when no run has been useful.
+    useless_since: Option<u64>,
+    last_restart: Option<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct EventReader {
+    last_seq: u64,
+    services: BTreeMap<String, Notes>,
+    /// The trees that have given up.
+    ended: BTreeMap<String, Fault>,
+    /// What cannot be written, by the kind of event and its subject.
+    unwritable: BTreeMap<(&'static str, String), String>,
+    /// The jobs whose last run has failed, each with the description.
+    failed_runs: BTreeMap<String, String>,
+    /// The failed runs whose rows are gone with their tree before they could become problems.
+    lost_runs: Vec<Finding>,
+    /// The applied revision of each tree, unless it has become live.
+    deploys: BTreeMap<String, u64>,
+    /// The paths that those revisions have added or changed.
+    deployed: BTreeSet<String>,
+}
+
+impl EventReader {
+    /// Reads an event, unless it was read before.
+    pub(super) fn read(&mut self, event: &FactLine, now: u64, tracker: &mut Tracker) {
+        if event.seq <= self.last_seq {
+            return;
+        }
+        self.last_seq = event.seq;
+
+        let kind = event.event_kind();
+        self.read_run(kind, event, now, tracker);
+        self.read_job(kind, event, now, tracker);
+        self.read_change(kind, event, tracker);
+        self.read_host(kind, event);
+    }
+
+    fn notes(&mut self, path: &str) -> &mut Notes {
+        self.services.entry(path.to_owned()).or_default()
+    }
+
+    fn read_run(&mut self, kind: EventKind, event: &FactLine, now: u64, tracker: &mut Tracker) {
+        let path = &event.path;
+
+        match (kind, self.services.get_mut(path)) {
+            (EventKind::Starting, Some(notes)) => {
+                *notes = Notes {
+                    useless_since: notes.useless_since,
+                    last_restart: notes.last_restart,
+                    ..Notes::default()
+                };
+            }
+            (EventKind::Ready, Some(notes)) => notes.ready = Some(now),
+            (EventKind::DependencyDown, Some(notes)) => {
+                notes.is_excused = true;
+                notes.useless_since = None;
+            }
+            (EventKind::Ended, notes) if is_orderly(event) => {
+                notes.into_iter().for_each(|it| it.useless_since = None)
+            }
+            (EventKind::Ended | EventKind::StartFailed | EventKind::Sick, _) => {
+                let notes = self.notes(path);
+                if notes.failure.is_none() {
+                    notes.fail(event, now);
+                    tracker.note_failure(now, path);
+                }
+            }
+            (EventKind::Restart, _) if is_unplanned(event) => {
+                if let Some(finding) = self.notes(path).restart(path, now) {
+                    tracker.note_crash(now, self.with_deploy(finding));
+                }
+            }
+            (EventKind::MemoryMark, _) => {
+                self.notes(path).is_over_mark = true;
+                tracker.note_crash(now, restarts_often(path, "it keeps growing past its memory mark"));
+            }
+            (EventKind::OutOfMemory, _) => {
+                let fault = Fault::new(path, kind.name(), false, format!("It was {}.", event.text));
+                tracker.note_event(now, self.with_deploy(fault.into()));
+            }
+            _ => {}
+        }
+    }
+
+    fn read_job(&mut self, kind: EventKind, event: &FactLine, now: u64, tracker: &mut Tracker) {
+        let path = &event.path;
+
+        match kind {
+            EventKind::JobMissed if !event.flag("planned") => {
+                tracker.note_event(
+                    now,
+                    Fault::new(path, kind.name(), false, format!("It {}.", event.text)).into(),
+                );
+            }
+            EventKind::JobFailed if !tracker.is_open(path) => {
+                self.failed_runs.insert(path.clone(), event.text.clone());
+            }
+            EventKind::Done | EventKind::ProblemOpened => drop(self.failed_runs.remove(path)),
+            EventKind::TreeEnded => {
+                let lost = self.failed_runs.iter().filter(|(job, _)| is_within(job, path));
+                self.lost_runs.extend(lost.map(|(job, text)| lost_run(job, text)));
+                self.failed_runs.retain(|job, _| !is_within(job, path));
+            }
+            _ => {}
+        }
+    }
+
+    fn read_change(&mut self, kind: EventKind, event: &FactLine, tracker: &mut Tracker) {
+        let path = &event.path;
+
+        match kind {
+            EventKind::StartedByHand => tracker.note_repair(path),
+            EventKind::Restart if self.services.get(path).is_some_and(|notes| notes.is_over_mark) => {}
+            EventKind::Restart if !is_unplanned(event) => tracker.note_repair(path),
+            EventKind::StartedByApply | EventKind::RestartedByApply => {
+                tracker.note_repair(path);
+                self.deployed.insert(path.clone());
+            }
+            EventKind::Applied => {
+                match event.number("revision").filter(|_| event.word("cause") == Some("apply")) {
+                    Some(number) => drop(self.deploys.insert(path.clone(), number)),
+                    None => drop(self.deploys.remove(path)),
+                }
+            }
+            EventKind::Revision if event.word("state") == Some("live") => {
+                self.deploys.remove(path);
+                self.deployed.retain(|changed| !is_within(changed, path));
+            }
+            _ => {}
+        }
+    }
+
+    fn read_host(&mut self, kind: EventKind, event: &FactLine) {
+        let path = &event.path;
+        // Services may share a log file, so the path does not identify what cannot be written.
+        let key = |kind: EventKind| (kind.name(), event.word("subject").unwrap_or_default().to_owned());
+
+        match kind {
+            EventKind::DaemonStarted => {
+                self.ended.clear();
+                self.unwritable.clear();
+                self.failed_runs.clear();
+                self.lost_runs.clear();
+            }
+            EventKind::Starting => drop(self.ended.remove(path)),
+            EventKind::TreeEnded => {
+                let fault = |cause| Fault::new(path, kind.name(), true, format!("It gave up: {cause}."));
+                self.ended.extend(tree_failure_cause(event).map(|cause| (path.clone(), fault(cause))));
+            }
+            EventKind::HistoryLost | EventKind::JournalLost | EventKind::OutputLost | EventKind::NotKept => {
+                self.unwritable.insert(key(kind), event.text.clone());
+            }
+            EventKind::HistoryBack => drop(self.unwritable.remove(&key(EventKind::HistoryLost))),
+            EventKind::JournalBack => drop(self.unwritable.remove(&key(EventKind::JournalLost))),
+            EventKind::OutputBack => drop(self.unwritable.remove(&key(EventKind::OutputLost))),
+            EventKind::KeptAgain => drop(self.unwritable.remove(&key(EventKind::NotKept))),
+            _ => {}
+        }
+    }
+
+    /// Returns whether anything is noted about a path.
+    pub(super) fn knows(&self, path: &str) -> bool {
+        self.services.contains_key(path) || self.ended.contains_key(path)
+    }
+
+    /// Drops the notes about removed paths, which no later start would clear.
+    pub(super) fn retain(&mut self, exists: impl Fn(&str) -> bool) {
+        self.services.retain(|path, _| exists(path));
+        self.ended.retain(|path, _| exists(path));
+    }
+
+    /// Returns the runs of jobs that were lost in these failover groups since the last call.
+    pub(super) fn take_lost_runs(&mut self, groups: &BTreeSet<String>) -> Vec<Finding> {
+        self.lost_runs
+            .drain(..)
+            .filter(|run| groups.iter().any(|group| is_within(&run.path, group)))
+            .collect()
+    }
+
+    /// Names the deploy in a fault of a service that it has changed. Starting that service again would not help.
+    fn with_deploy(&self, mut finding: Finding) -> Finding {
+        let paths = || successors(Some(finding.culprit.as_str()), |path| parent(path));
+        let deploy = paths().last().and_then(|tree| self.deploys.get_key_value(tree));
+        let Some((tree, number)) = deploy.filter(|_| paths().any(|path| self.deployed.contains(path))) else {
+            return finding;
+        };
+
+        let command = format!("woodward rollback {tree}");
+        let text =
+            format!("To go back, run: {command}\nTo find the cause, run: woodward why {}", finding.path);
+        finding.headline = Some(format!("{} after the deploy of revision {number}", finding.summary()));
+        finding.advice = Some(Advice { command, text });
+
+        finding
+    }
+
+    /// Adds what the events have shown to a survey.
+    pub(super) fn complete(&self, survey: &mut Survey, is_last: bool) {
+        // An exiting daemon may not have published the end of its last tree.
+        for ended in self.ended.values().filter(|_| is_last) {
+            if !survey.faults.iter().any(|fault| fault.path == ended.path && fault.is_failure) {
+                survey.faults.push(ended.clone().into());
+            }
+        }
+        survey.faults = survey.faults.drain(..).map(|finding| self.with_deploy(finding)).collect();
+
+        // A dependency that was stopped on purpose explains an exit, but it does not explain a bug.
+        for (path, notes) in self.services.iter().filter(|(_, notes)| notes.is_bug && notes.is_excused) {
+            let is_waiting = survey.conditions.get(path) == Some(&Condition::Stopped);
+            survey.faults.extend(notes.failure.iter().filter(|_| is_waiting).map(|how| crashed(path, how)));
+        }
+
+        let unwritable =
+            self.unwritable.iter().map(|((kind, _), text)| Fault::new("", kind, false, text.clone()));
+        survey.faults.extend(unwritable.map(Finding::from));
+    }
+}
+
+impl Notes {
+    fn fail(&mut self, event: &FactLine, now: u64) {
+        self.failure = Some(event.outcome().to_owned());
+        self.is_bug =
+            event.number("exit_signal").is_some_and(|signal| BUG_SIGNALS.contains(&(signal as i32)));
+        self.is_remote = event.word("provider").is_some();
+
+        let was_useful = self.ready.is_some_and(|at| now >= at + USEFUL_RUN);
+        self.useless_since = self.useless_since.filter(|_| !was_useful).or(Some(now));
+    }
+
+    /// Notes an unplanned restart, and returns the fault that several of them would amount to.
+    fn restart(&mut self, path: &str, now: u64) -> Option<Finding> {
+        let is_soon = self.last_restart.replace(now).is_some_and(|at| now < at + RECYCLE_EVERY);
+        let is_outage = self.useless_since.is_some_and(|since| now >= since + CRITICAL_AFTER);
+
+        match &self.failure {
+            _ if self.is_remote || self.is_excused => None,
+            Some(how) => {
+                Some(Fault::new(path, CRASH_LOOP, is_outage, format!("It restarts often: {how}.")).into())
+            }
+            None => is_soon.then(|| restarts_often(path, "it exits without an error soon after each start")),
+        }
+    }
+}
+
+fn restarts_often(path: &str, why: &str) -> Finding {
+    let fault = Fault::new(path, CRASH_LOOP, false, format!("It restarts often: {why}."));
+    Finding { headline: Some(format!("{path} keeps restarting")), ..fault.into() }
+}
+
+fn crashed(path: &str, how: &str) -> Finding {
+    let cause = format!("It crashed while its dependency was stopped: {how}.");
+    let fault = Fault::new(path, EventKind::Ended.name(), false, cause);
+
+    Finding { headline: Some(format!("{path} has crashed")), opens_after: Some(FAILED_FOR), ..fault.into() }
+}
+
+fn lost_run(path: &str, cause: &str) -> Finding {
+    let fault = Fault::new(path, EventKind::JobFailed.name(), false, cause.to_owned());
+    let command = format!("woodward start {path}");
+    let text = format!("If the run is needed, repeat it on the node that has the group now: {command}");
+
+    Finding {
+        headline: Some(format!("{path} has lost a run")),
+        advice: Some(Advice { command, text }),
+        ..fault.into()
+    }
+}
+
+/// Returns whether a process has exited successfully, or because it was stopped on request.
+fn is_orderly(end: &FactLine) -> bool {
+    let reason = end.word("reason");
+    !matches!(reason, Some("sick" | "not_ready"))
+        && (end.flag("asked") || reason == Some("normal") || end.number("exit_code") == Some(0))
+}
+
+/// Returns whether a restart was not requested. It is uncounted after a run of `min_uptime`, which has the period
+/// 0, and for an external child, which has `own_limit`.
+fn is_unplanned(restart: &FactLine) -> bool {
+    restart.number("count") != Some(0) || restart.number("period") == Some(0) || restart.flag("own_limit")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_about_a_removed_service_are_dropped() {
+        let (mut reader, mut tracker) = (EventReader::default(), Tracker::default());
+        for path in ["t/gone", "t/kept"] {
+            for kind in [EventKind::StartFailed, EventKind::Parked] {
+                let mut fact = FactLine::note(0, 0, path, 1, kind.name(), String::new());
+                fact.seq = reader.last_seq + 1;
+                reader.read(&fact, 0, &mut tracker);
+            }
+            assert!(reader.knows(path));
+        }
+        reader.retain(|path| path == "t/kept");
+        assert!(!reader.knows("t/gone"));
+        assert!(reader.knows("t/kept"));
+    }
+}

@@ -1,0 +1,113 @@
+//! The input of the tracker: what is wrong at one moment, on this host and in its cluster.
+
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Deref;
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::condition::{Condition, Fault};
+use crate::record::format::is_within;
+use crate::record::problems::{OpenProblem, summary};
+
+/// A fault, with what the rules for rows cannot know about it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Finding {
+    #[serde(flatten)]
+    pub fault: Fault,
+    /// The headline, if the kind does not determine it.
+    pub headline: Option<String>,
+    /// What an operator should do, if the usual advice for the kind does not apply.
+    pub advice: Option<Advice>,
+    pub cluster: Option<ClusterDetails>,
+    /// How many milliseconds the fault must last to open a problem, if its severity does not determine that.
+    #[serde(skip)]
+    pub opens_after: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Advice {
+    pub command: String,
+    pub text: String,
+}
+
+/// The details of a fault of the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ClusterDetails {
+    /// The previous and the next node of a failover group.
+    pub route: Option<[String; 2]>,
+    /// The headline and the kind of event for the end of the problem.
+    pub recovery: String,
+    pub recovery_kind: String,
+    /// Whether another node announces the problem, so that operators get one message.
+    pub is_delegated: bool,
+}
+
+impl From<Fault> for Finding {
+    fn from(fault: Fault) -> Finding {
+        Finding { fault, headline: None, advice: None, cluster: None, opens_after: None }
+    }
+}
+
+impl Deref for Finding {
+    type Target = Fault;
+
+    fn deref(&self) -> &Fault {
+        &self.fault
+    }
+}
+
+impl Finding {
+    /// Returns what identifies the problem: the path of a row, and otherwise a name that no path can have.
+    pub(super) fn key(&self) -> String {
+        if self.path.is_empty() || self.cluster.is_some() {
+            key_of(&self.kind, &self.path)
+        } else {
+            self.path.clone()
+        }
+    }
+
+    pub(crate) fn summary(&self) -> String {
+        self.headline.clone().unwrap_or_else(|| summary(&self.fault))
+    }
+
+    /// Returns the entry for the list of problems. `since` is in milliseconds since 1970.
+    pub(super) fn entry(&self, since: u64) -> OpenProblem {
+        let mut entry = OpenProblem { summary: self.summary(), ..OpenProblem::of(&self.fault, since) };
+        if let Some(advice) = &self.advice {
+            entry.next_step.clone_from(&advice.command);
+        }
+
+        entry
+    }
+}
+
+/// Returns the key of a problem of the host or of the cluster.
+pub(crate) fn key_of(kind: &str, group: &str) -> String {
+    if group.is_empty() { format!("+{kind}") } else { format!("+{kind} {group}") }
+}
+
+/// What is wrong at one moment.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Survey {
+    pub faults: Vec<Finding>,
+    /// The conditions, by key, that decide whether a problem without a fault is over. A removed path has none.
+    pub conditions: HashMap<String, Condition>,
+    /// The failover groups whose trees this node has.
+    pub groups: BTreeSet<String>,
+    /// Whether nothing is known about the cluster, because this node has not looked yet or is leaving.
+    pub is_cluster_unknown: bool,
+}
+
+impl Survey {
+    /// Returns the condition of what had this fault, or `None` if it was removed.
+    pub(super) fn condition_after(&self, fault: &Finding) -> Option<Condition> {
+        if fault.cluster.is_some() && self.is_cluster_unknown {
+            return Some(Condition::Unknown);
+        }
+
+        // The rows of a failover group disappear when it leaves this node.
+        let has_left = || self.groups.iter().any(|group| is_within(&fault.path, group));
+        self.conditions.get(&fault.key()).copied().or_else(|| has_left().then_some(Condition::Stopped))
+    }
+}

@@ -1,0 +1,246 @@
+//! Writes the message about a list of problems.
+
+use serde_json::{Value, json};
+
+use super::finding::Finding;
+use super::ledger::{Item, Occasion};
+use super::tracker::{Label, Phase};
+use crate::alert::notification::{Alert, Course, Notification, clip, one_line};
+use crate::record::condition::{CRASH_LOOP, Condition};
+use crate::record::format::rfc3339;
+use crate::record::kinds;
+use crate::record::problems::Severity;
+
+/// The number of problems that a message lists. With the limits below, it keeps a message small enough for a
+/// pipe.
+const MAX_LISTED: usize = 20;
+/// The number of problems whose output a message quotes.
+const MAX_QUOTED: usize = 5;
+/// The number of affected paths that a message names for a problem.
+const MAX_AFFECTED: usize = 5;
+/// The longest cause, and the longest line of output, in bytes.
+const MAX_TEXT: usize = 300;
+
+/// A line of a message, with its label.
+type Row = (&'static str, String);
+
+/// What a message needs besides the problems.
+pub(super) struct Context<'a> {
+    pub node: &'a str,
+    pub cluster: &'a str,
+    /// Converts the tracker's time to milliseconds since 1970.
+    pub wall: &'a dyn Fn(u64) -> u64,
+    /// Returns the last lines of output at or below a path.
+    pub lines: &'a dyn Fn(&str) -> Vec<String>,
+    pub runbook: &'a dyn Fn(&str) -> Option<String>,
+}
+
+/// Returns the headline of a problem as it is now, and the kind of event that corresponds to it.
+fn headline(item: &Item) -> (String, String) {
+    let problem = &item.problem;
+    let fault = &problem.fault;
+    let Some((_, condition)) = problem.resolution() else {
+        let prefix = if item.occasion == Occasion::Reminder { "Still open: " } else { "" };
+        return (format!("{prefix}{}", problem.summary()), fault.kind.clone());
+    };
+
+    let kind = &problem.label.kind;
+    let (what, kind) = match (condition, &fault.cluster) {
+        (Some(Condition::Stopped), _) => ("was stopped", "stopped_by_hand"),
+        (Some(_), Some(details)) => return (details.recovery.clone(), details.recovery_kind.clone()),
+        _ if fault.path.is_empty() => {
+            let kind = kind.replace("_lost", "_back").replace("not_kept", "kept_again");
+            return (format!("Resolved: {}", fault.summary()), kind);
+        }
+        (None, _) => ("was removed", "stopped_by_apply"),
+        _ if kind == "job_failed" => ("has succeeded again", "done"),
+        _ if kind.starts_with("job_") => ("is on schedule again", "done"),
+        _ if problem.label.severity == Severity::Critical => ("is up again", "ready"),
+        _ => ("has recovered", "ready"),
+    };
+
+    (format!("{} {what}", fault.path), kind.to_owned())
+}
+
+/// Returns what an operator should do about a fault.
+fn advice(fault: &Finding) -> String {
+    // The descriptions of these events are about a single restart, and not about a problem that lasts.
+    let described = kinds::find(&fault.kind).filter(|kind| ![CRASH_LOOP, "sick"].contains(&kind.name));
+
+    match (&fault.advice, described) {
+        (Some(advice), _) => advice.text.clone(),
+        (None, Some(kind)) => kind.text.replace("@WOODWARD_PATH@", &fault.path),
+        (None, None) => format!("Run: {}", fault.entry(0).next_step),
+    }
+}
+
+/// Returns the lines that follow the headline of a problem, and the same facts as JSON.
+fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value) {
+    let problem = &item.problem;
+    let fault = &problem.fault;
+    let entry = problem.entry((context.wall)(problem.since));
+    let cause = clip(&entry.cause, MAX_TEXT);
+    let runbook = (context.runbook)(&entry.root);
+    let affected = &entry.affected[..entry.affected.len().min(MAX_AFFECTED)];
+
+    let mut time = match problem.failures {
+        0 => format!("since {}", rfc3339(entry.since)),
+        1 => format!("1 failure since {}", rfc3339(entry.since)),
+        count => format!("{count} failures since {}", rfc3339(entry.since)),
+    };
+    time.extend(problem.resolution().map(|(at, _)| format!(", until {}", rfc3339((context.wall)(at)))));
+
+    let mut lines = Vec::new();
+    let mut rows = Vec::new();
+    if problem.phase == Phase::Active || problem.is_event {
+        let route = fault.cluster.iter().flat_map(|details| details.route.clone()).flatten();
+        rows.extend(["From", "To"].into_iter().zip(route));
+        rows.push(("Why", cause.to_string()));
+        match entry.affected.len() - affected.len() {
+            _ if affected.is_empty() => {}
+            0 => rows.push(("Down", affected.join(", "))),
+            more => rows.push(("Down", format!("{} and {more} more", affected.join(", ")))),
+        }
+        rows.extend([("Seen", time), ("See", entry.next_step.clone())]);
+        rows.extend(runbook.iter().map(|link| ("Help", link.clone())));
+
+        if quotes && !entry.root.is_empty() && fault.cluster.is_none() {
+            lines.extend((context.lines)(&entry.root).iter().map(|line| clip(line, MAX_TEXT).into_owned()));
+        }
+        rows.extend((!lines.is_empty()).then(|| ("Log", lines.join("\n"))));
+    } else {
+        rows.extend([("Was", format!("{}. {cause}", fault.summary())), ("Seen", time)]);
+    }
+
+    let json = json!({
+        "path": fault.path, "kind": fault.kind, "severity": item.severity().name(),
+        "resolved": problem.resolution().is_some(), "new": item.occasion == Occasion::Change,
+        "root": entry.root, "cause": cause, "affected": affected, "since": entry.since,
+        "failures": problem.failures, "lines": lines, "command": entry.next_step, "runbook": runbook,
+    });
+    (rows, json)
+}
+
+/// Returns the alerts of one problem for a receiver that keeps a state. A label that has changed ends its alert.
+fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
+    let fault = &item.problem.fault;
+    let alert = |label: &Label, course| Alert {
+        kind: label.kind.clone(),
+        path: fault.path.clone(),
+        cluster: fault.cluster.as_ref().map(|_| context.cluster.to_owned()),
+        summary: format!("{}. {}", item.problem.summary(), clip(&fault.cause, MAX_TEXT)),
+        description: advice(fault),
+        runbook: (context.runbook)(&fault.culprit),
+        since: (context.wall)(item.problem.since),
+        severity: label.severity,
+        course,
+    };
+    if item.problem.is_event {
+        return vec![alert(&item.problem.label, Course::Once)];
+    }
+
+    let course = |label: &Label| match label.kind.as_str() {
+        "tree_ended" | "tree_invalid" => Course::Unattended,
+        _ if fault.cluster.is_some() => Course::Unattended,
+        _ => Course::Lasting,
+    };
+    let ended = item.ended_label().map(|label| alert(label, Course::Over));
+    ended.into_iter().chain(item.after.iter().map(|label| alert(label, course(label)))).collect()
+}
+
+fn is_resolved(item: &Item) -> bool {
+    item.problem.resolution().is_some()
+}
+
+/// Returns the problems that fit into a message. Recoveries keep some of the room, because each is sent once.
+fn select<'a>(shown: &[&'a Item]) -> Vec<&'a Item> {
+    let recoveries = shown.iter().filter(|item| is_resolved(item)).count();
+    let mut room = 0..MAX_LISTED - recoveries.min(MAX_LISTED / 2);
+
+    shown.iter().filter(|item| is_resolved(item) || room.next().is_some()).take(MAX_LISTED).copied().collect()
+}
+
+/// Returns the end of the subject, which counts the problems after the first.
+fn count_others(first: &Item, others: &[&Item]) -> String {
+    let resolved = others.iter().filter(|item| is_resolved(item)).count();
+    let open = others.len() - resolved;
+    let counts = if is_resolved(first) {
+        [(resolved, "more resolved"), (open, "still open")]
+    } else {
+        [(open, "more open"), (resolved, "resolved")]
+    };
+
+    let parts: Vec<String> = counts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, what)| format!("{count} {what}"))
+        .collect();
+    if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) }
+}
+
+/// Returns the rows about the listed problems, and the same facts as JSON.
+fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
+    let mut rows = Vec::new();
+    let mut objects = Vec::new();
+
+    for (at, item) in listed.iter().enumerate() {
+        let (more, object) = details(item, at < MAX_QUOTED, context);
+        objects.push(object);
+
+        if at > 0 {
+            let more = more.iter().map(|(name, text)| format!("\n{name}: {}", text.replace('\n', "\n     ")));
+            let name = if is_resolved(item) { "Over" } else { "Also" };
+            rows.push((name, headline(item).0 + &more.collect::<String>()));
+            continue;
+        }
+
+        // All news precede any detail, because a chat cuts off the end of a long message.
+        let news = listed.iter().filter(|item| item.is_news()).map(|item| headline(item).0);
+        let news: Vec<String> = news.collect();
+        rows.extend((news.len() > 1).then(|| ("News", news.join("\n"))));
+
+        rows.push(("What", headline(item).0));
+        rows.extend(more);
+        let advice =
+            if is_resolved(item) { "No action is needed.".to_owned() } else { advice(&item.problem.fault) };
+        rows.push(("Do", advice));
+    }
+
+    (rows, objects)
+}
+
+/// Returns the message for `items`. The first one gives it its subject and its severity.
+pub(super) fn write(items: &[Item], now: u64, context: &Context<'_>) -> Notification {
+    let shown: Vec<&Item> = items.iter().filter(|item| item.problem.phase != Phase::Covered).collect();
+    let Some(first) = shown.first().copied().or(items.first()) else { return Notification::default() };
+    let fault = &first.problem.fault;
+
+    let listed = select(&shown);
+    let (mut rows, objects) = body(&listed, context);
+    if shown.len() > listed.len() {
+        rows.push(("More", format!("{} others; run: woodward status", shown.len() - listed.len())));
+    }
+    rows.push(("When", format!("{} (reported by {})", rfc3339((context.wall)(now)), context.node)));
+
+    let mut fields = json!({
+        "node": context.node, "path": fault.path, "at": (context.wall)(first.problem.since),
+        "events": shown.len(), "problems": objects,
+    });
+    if fault.cluster.is_some() {
+        fields["cluster"] = context.cluster.into();
+        fields["group"] = json!(Some(&fault.path).filter(|path| !path.is_empty()));
+    }
+
+    let sender = if fault.cluster.is_some() { context.cluster } else { context.node };
+    let (subject, kind) = headline(first);
+    let others = count_others(first, shown.get(1..).unwrap_or_default());
+    Notification {
+        subject: one_line(&format!("[woodward {sender}] {subject}{others}")),
+        kind,
+        severity: first.severity(),
+        rows,
+        lost: shown.iter().filter(|item| is_resolved(item) && item.before.is_none()).count() as u64,
+        fields,
+        alerts: items.iter().flat_map(|item| alerts(item, context)).collect(),
+    }
+}

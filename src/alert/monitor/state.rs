@@ -1,0 +1,96 @@
+//! Everything that the monitor stores, and the list of problems that follows from it. There is no I/O here.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::finding::{Finding, Survey};
+use super::ledger::Ledger;
+use super::silences::Silences;
+use super::tracker::{Phase, Problem, Tracker};
+use crate::record::problems::{OpenProblem, ProblemList};
+
+/// The number of single events that may wait for one channel.
+const MAX_WAITING_EVENTS: usize = 64;
+/// How long the delivery of a single event is retried.
+const EVENT_EXPIRES_AFTER: u64 = 86_400_000;
+/// How long a single event of a service stays on the list, so that monitoring that polls sees it too.
+const EVENT_IS_LISTED_FOR: u64 = 600_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct State {
+    /// The tracker's time, which never goes back, and the wall clock when this was stored.
+    pub now: u64,
+    pub wall: u64,
+    pub tracker: Tracker,
+    /// What each channel has been sent, by its name.
+    pub ledgers: BTreeMap<String, Ledger>,
+    #[serde(default)]
+    pub silences: Silences,
+}
+
+impl State {
+    /// Updates the problems. Returns the name of a channel for each event that it will never get.
+    pub(super) fn observe(&mut self, now: u64, survey: &Survey, is_last: bool) -> Vec<String> {
+        self.tracker.observe(now, survey, is_last);
+
+        let mut losers = Vec::new();
+        for (key, _) in self.tracker.events().filter(|(_, event)| now >= event.opened + EVENT_EXPIRES_AFTER) {
+            for (name, ledger) in &mut self.ledgers {
+                losers.extend(ledger.give_up(key).then(|| name.clone()));
+            }
+        }
+
+        self.tracker.forget(now, |key| self.ledgers.values().any(|ledger| ledger.has_announced(key)));
+        losers
+    }
+
+    /// Owes each channel one message about an event that has no end, such as a failover. Returns the names of
+    /// the channels for which too many events are waiting already.
+    pub(super) fn add_event(&mut self, now: u64, event: Finding) -> Vec<String> {
+        let is_silenced = self.silences.covering(&event).is_some();
+        let key = self.tracker.add_event(now, event);
+
+        let mut losers = Vec::new();
+        for (name, ledger) in self.ledgers.iter_mut().filter(|_| !is_silenced) {
+            ledger.owe(&key);
+            if self.tracker.events().filter(|(key, _)| ledger.has_announced(key)).count() > MAX_WAITING_EVENTS
+            {
+                ledger.give_up(&key);
+                losers.push(name.clone());
+            }
+        }
+
+        losers
+    }
+
+    /// Returns whether a channel lacks some news.
+    pub(super) fn is_behind(&self, now: u64) -> bool {
+        self.ledgers.values().any(|ledger| ledger.is_behind(now, &self.tracker, &self.silences))
+    }
+
+    /// Returns the list of open problems. `wall` converts the tracker's time to milliseconds since 1970.
+    pub(super) fn list(&self, now: u64, wall: impl Fn(u64) -> u64) -> ProblemList {
+        let is_listed = |problem: &&Problem| match problem.phase {
+            Phase::Active | Phase::Recovering => true,
+            Phase::Covered => false,
+            Phase::Resolved(at, _) => {
+                problem.is_event && problem.fault.cluster.is_none() && now < at + EVENT_IS_LISTED_FOR
+            }
+        };
+
+        // Receivers identify an entry by its path and kind. Events sort first, so a lasting problem replaces them.
+        let mut entries = BTreeMap::new();
+        for problem in self.tracker.problems.values().filter(is_listed).chain(&self.tracker.unconfirmed) {
+            let silence = self.silences.covering(&problem.fault).cloned();
+            let entry = OpenProblem { silence, ..problem.entry(wall(problem.since)) };
+            entries.insert((&problem.fault.path, &problem.label.kind), entry);
+        }
+
+        let mut problems: Vec<OpenProblem> = entries.into_values().collect();
+        problems.sort_by_key(|entry| (entry.recovering, Reverse(entry.severity), entry.silence.is_some()));
+
+        ProblemList { problems, silences: self.silences.all() }
+    }
+}

@@ -1,0 +1,460 @@
+//! The task that feeds the monitor's state machines. It does not wake up while nothing can be wrong.
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::{broadcast, oneshot};
+use tokio::task::spawn;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use super::courier::{Attempt, Courier};
+use super::events::EventReader;
+use super::finding::{Finding, Survey};
+use super::ledger::Ledger;
+use super::state::State;
+use super::store::Store;
+use super::tracker::{Problem, Tracker};
+use super::{Input, Options, SilenceChange, Unstarted};
+use crate::alert::Alerter;
+use crate::os::clock;
+use crate::record::Who;
+use crate::record::condition::Condition;
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, span};
+use crate::record::kinds::EventKind;
+use crate::record::problems::{ProblemList, Severity, Silence};
+use crate::runtime::Handle;
+
+/// The interval between surveys while something is changing, and the longest delay after an event.
+const TICK: Duration = Duration::from_secs(1);
+/// The interval between surveys while a problem could open or change without an event.
+const SLOW_TICK: Duration = Duration::from_secs(5);
+/// The interval in milliseconds at which counts and times are stored. Deliveries are stored at once.
+const SAVE_EVERY: u64 = 60_000;
+/// How long an exiting daemon waits at least for an attempt that is under way.
+const LAST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The difference in milliseconds from which the wall clock counts as changed.
+const CLOCK_TOLERANCE: u64 = 1000;
+/// The number of affected paths that an event names.
+const MAX_RECORDED_PATHS: usize = 1000;
+
+type Events = broadcast::Receiver<Arc<FactLine>>;
+
+struct Task {
+    runtime: Option<Handle>,
+    store: Option<Store>,
+    state: State,
+    /// When this task started: on the monotonic clock, and in the tracker's time.
+    started: (Instant, u64),
+    /// What the wall clock is ahead of the tracker's time. It is kept so that listed times do not jitter.
+    wall_offset: i64,
+    /// The subscription is dropped in a burst of events, and the next survey reads them from memory.
+    subscription: Option<Events>,
+    events: EventReader,
+    cluster: Survey,
+    /// The keys of the problems whose opening is in the history, and whose end is not.
+    recorded: BTreeSet<String>,
+    courier: Courier,
+    next_survey: Option<Instant>,
+}
+
+/// Continues with the problems that earlier daemons have stored, until the inputs end.
+pub(super) async fn run(post: Alerter, options: Options, Unstarted { mut inputs, is_empty }: Unstarted) {
+    let mut task = Task::new(post, &options).await;
+    let timer = sleep_until(Instant::now());
+    tokio::pin!(timer);
+
+    loop {
+        is_empty.store(task.is_empty(), Ordering::Relaxed);
+        if let Some(next) = task.next_survey.filter(|next| *next != timer.deadline()) {
+            timer.as_mut().reset(next);
+        }
+
+        tokio::select! {
+            input = inputs.recv() => match input {
+                None | Some(Input::Finish) => break,
+                Some(Input::List(reply)) => drop(reply.send(task.list())),
+                Some(Input::Silence { path, lasts, who, reply }) => task.silence(path, lasts, &who, reply),
+                Some(Input::Cluster(survey)) => {
+                    task.cluster = survey;
+                    task.survey_within(Duration::ZERO);
+                }
+                Some(Input::Event(event)) => task.announce(*event),
+            },
+            () = &mut timer, if task.next_survey.is_some() => task.turn(),
+            Some(Ok(attempt)) = task.courier.attempts.join_next() => {
+                task.complete(attempt);
+                task.survey_within(Duration::ZERO);
+            }
+            event = next_event(&mut task.subscription) => {
+                task.read_events(event);
+                task.survey_within(TICK);
+            }
+        }
+    }
+
+    drop(inputs);
+    task.finish(options.flush_within).await;
+}
+
+/// Returns the next event, or `None` if some were missed.
+async fn next_event(subscription: &mut Option<Events>) -> Option<Arc<FactLine>> {
+    let Some(events) = subscription else { return pending().await };
+    let event = events.recv().await.ok();
+    subscription.take_if(|_| event.is_none());
+
+    event
+}
+
+impl Task {
+    async fn new(post: Alerter, options: &Options) -> Task {
+        let opened = match &options.host {
+            Some((runtime, run)) => {
+                Some(Store::open(run.clone(), runtime.record().history_directory()).await)
+            }
+            None => None,
+        };
+        let (store, state) = opened.unzip();
+        let mut state = state.unwrap_or_default();
+        state.tracker.resume();
+
+        let open = state.tracker.problems.iter().filter(|(_, problem)| problem.is_open());
+        Task {
+            runtime: options.host.as_ref().map(|(runtime, _)| runtime.clone()),
+            store,
+            started: (Instant::now(), state.now + clock::wall().saturating_sub(state.wall)),
+            wall_offset: 0,
+            subscription: None,
+            events: EventReader::default(),
+            cluster: Survey::default(),
+            recorded: open.map(|(key, _)| key.clone()).collect(),
+            courier: Courier::new(post, &mut state, options.repeat_every),
+            state,
+            next_survey: Some(Instant::now() + TICK),
+        }
+    }
+
+    fn now(&self) -> u64 {
+        self.started.1 + self.started.0.elapsed().as_millis() as u64
+    }
+
+    fn wall(&self, at: u64) -> u64 {
+        at.saturating_add_signed(self.wall_offset)
+    }
+
+    /// Returns whether the list certainly has no problem and no silence.
+    fn is_empty(&self) -> bool {
+        let State { tracker, silences, .. } = &self.state;
+        let has_problems =
+            !self.recorded.is_empty() || !tracker.unconfirmed.is_empty() || tracker.events().next().is_some();
+
+        !has_problems && silences.is_empty()
+    }
+
+    fn survey_within(&mut self, delay: Duration) {
+        let at = Instant::now() + delay;
+        self.next_survey = Some(self.next_survey.map_or(at, |next| next.min(at)));
+    }
+
+    /// Surveys, sends what is due, and plans the next survey.
+    fn turn(&mut self) {
+        let is_complete = self.survey(false);
+        self.send(false);
+
+        let now = self.now();
+        let State { tracker, ledgers, silences, .. } = &self.state;
+        let delay = if !is_complete || tracker.is_changing() || self.state.is_behind(now) {
+            Some(TICK)
+        } else if !self.recorded.is_empty()
+            || !ledgers.values().all(Ledger::is_idle)
+            || self.runtime.as_ref().is_some_and(Handle::needs_survey)
+        {
+            Some(SLOW_TICK)
+        } else {
+            None
+        };
+
+        let deadlines = tracker.next_expiry().into_iter().chain(silences.next_deadline());
+        let delays = deadlines.map(|at| Duration::from_millis(at.saturating_sub(now)).max(TICK));
+        self.next_survey = delays.chain(delay).min().map(|delay| Instant::now() + delay);
+    }
+
+    fn list(&mut self) -> ProblemList {
+        self.turn();
+        let mut list = self.state.list(self.now(), |at| self.wall(at));
+
+        if let Some(runtime) = self.runtime.as_ref().filter(|_| !list.problems.is_empty()) {
+            let runbooks = runtime.runbooks();
+            list.problems.iter_mut().for_each(|entry| entry.runbook = runbooks.get(&entry.root).cloned());
+        }
+
+        list
+    }
+
+    /// Reads `first` and the events that are waiting behind it.
+    fn read_events(&mut self, first: Option<Arc<FactLine>>) {
+        let now = self.now();
+        first.iter().for_each(|event| self.events.read(event, now, &mut self.state.tracker));
+
+        while let Some(subscription) = &mut self.subscription {
+            match subscription.try_recv() {
+                Ok(event) => self.events.read(&event, now, &mut self.state.tracker),
+                Err(broadcast::error::TryRecvError::Empty) => break,
+                Err(_) => self.subscription = None,
+            }
+        }
+    }
+
+    /// Reads all events that have not been read yet.
+    fn catch_up(&mut self) {
+        self.read_events(None);
+        let Some(runtime) = self.runtime.as_ref().filter(|_| self.subscription.is_none()) else { return };
+        self.subscription = Some(runtime.record().follow_facts());
+
+        // Earlier daemons have counted their own events.
+        let now = self.now();
+        let events = runtime.record().notable_facts();
+        let own = events.iter().rposition(|event| event.has_kind(EventKind::DaemonStarted)).unwrap_or(0);
+        let mut uncounted = Tracker::default();
+        for (at, event) in events.iter().enumerate() {
+            self.events.read(event, now, if at < own { &mut uncounted } else { &mut self.state.tracker });
+        }
+    }
+
+    /// Returns what is wrong on this host and in its cluster, or `None` before the first view is published.
+    fn gather(&mut self, is_last: bool) -> Option<Survey> {
+        let Some(runtime) = &self.runtime else { return Some(self.cluster.clone()) };
+        let tracker = &self.state.tracker;
+        let (faults, conditions) =
+            runtime.faults_and_conditions(|path| tracker.follows(path) || self.events.knows(path))?;
+
+        let faults = faults.into_iter().map(Finding::from).collect();
+        let mut survey = Survey { faults, conditions, ..self.cluster.clone() };
+        self.events.complete(&mut survey, is_last);
+        self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));
+
+        // The cluster moves a failover group that gave up, and reports the move or that no node is left.
+        for group in &survey.groups {
+            if survey
+                .faults
+                .iter()
+                .any(|fault| fault.path == *group && fault.kind == EventKind::TreeEnded.name())
+            {
+                survey.faults.retain(|fault| !is_within(&fault.path, group));
+                let within = survey.conditions.iter_mut().filter(|(path, _)| is_within(path, group));
+                within.for_each(|(_, condition)| *condition = Condition::Stopped);
+            }
+        }
+
+        survey.faults.extend(self.cluster.faults.iter().cloned());
+        survey.conditions.extend(self.cluster.conditions.clone());
+        Some(survey)
+    }
+
+    /// Brings the problems and the silences up to date. Returns `false` if the trees could not be surveyed.
+    fn survey(&mut self, is_last: bool) -> bool {
+        self.catch_up();
+        let now = self.now();
+        let wall = clock::wall();
+        if self.wall(now).abs_diff(wall) >= CLOCK_TOLERANCE {
+            self.wall_offset = wall.cast_signed() - now.cast_signed();
+        }
+
+        let expired = self.state.silences.expire(now, wall);
+        for silence in &expired {
+            self.record(note(EventKind::SilenceEnded, &silence.path, "the silence has expired".to_owned()));
+        }
+        for event in self.events.take_lost_runs(&self.cluster.groups) {
+            self.announce(event);
+        }
+
+        let Some(survey) = self.gather(is_last) else { return false };
+        let losers = self.state.observe(now, &survey, is_last);
+        self.courier.count_lost(&losers);
+
+        let is_stale = !self.recorded.is_empty() && now >= self.state.now + SAVE_EVERY;
+        if self.record_changes() || is_stale || !expired.is_empty() {
+            self.save();
+        }
+
+        true
+    }
+
+    /// Records the problems that have opened or closed in the history. Returns whether there are any.
+    fn record_changes(&mut self) -> bool {
+        let mut has_changed = false;
+
+        for (key, problem) in &self.state.tracker.problems {
+            if problem.is_open() == self.recorded.contains(key) {
+                continue;
+            }
+            if !self.recorded.remove(key) {
+                self.recorded.insert(key.clone());
+            }
+            self.record(self.describe_change(problem));
+            has_changed = true;
+        }
+
+        has_changed
+    }
+
+    fn describe_change(&self, problem: &Problem) -> FactLine {
+        let mut entry = problem.fault.entry(self.wall(problem.since));
+        entry.affected.truncate(MAX_RECORDED_PATHS);
+
+        let event = match problem.resolution() {
+            None => note(EventKind::ProblemOpened, &entry.path, format!("problem opened: {}", entry.summary)),
+            Some((at, _)) => {
+                let text = format!(
+                    "problem closed after {}",
+                    span(Duration::from_millis(at.saturating_sub(problem.since)))
+                );
+                note(EventKind::ProblemClosed, &entry.path, text).with("until", self.wall(at))
+            }
+        };
+
+        event
+            .with("problem", problem.label.kind.clone())
+            .with("severity", problem.label.severity.name())
+            .with("since", entry.since)
+            .with("root", entry.root)
+            .with("cause", entry.cause)
+            .with("affected", entry.affected)
+    }
+
+    fn record(&self, event: FactLine) {
+        if let Some(runtime) = &self.runtime {
+            runtime.record().fact(event);
+            runtime.record().keep();
+        }
+    }
+
+    fn announce(&mut self, event: Finding) {
+        let losers = self.state.add_event(self.now(), event);
+        self.courier.count_lost(&losers);
+
+        self.save();
+        self.survey_within(Duration::ZERO);
+    }
+
+    fn silence(
+        &mut self,
+        path: String,
+        lasts: Option<Duration>,
+        who: &Who,
+        reply: oneshot::Sender<SilenceChange>,
+    ) {
+        let now = self.now();
+        let silences = if let Some(lasts) = lasts {
+            let since = clock::wall();
+            let until = since + lasts.as_millis() as u64;
+            let text = format!("alerts silenced for {} by {who}", span(lasts));
+            self.record(note(EventKind::Silenced, &path, text).wanted_by(who).with("until", until));
+
+            let silence = Silence { path, by: who.by.clone(), text: who.text.clone(), since, until };
+            self.state.silences.add(now, silence.clone());
+            vec![silence]
+        } else {
+            let ended = self.state.silences.end(&path);
+            for silence in &ended {
+                let text = format!("the silence was ended by {who}");
+                self.record(note(EventKind::SilenceEnded, &silence.path, text).wanted_by(who));
+            }
+            ended
+        };
+
+        for ledger in self.state.ledgers.values_mut() {
+            ledger.review(now, &self.state.tracker, &self.state.silences);
+        }
+        self.save();
+        self.survey_within(Duration::ZERO);
+
+        let synced = self.store.as_ref().map(Store::synced);
+        spawn(async move {
+            let stored = if let Some(synced) = synced { synced.await } else { Ok(()) };
+            // The client may have gone away.
+            let _ = reply.send(SilenceChange { silences, stored });
+        });
+    }
+
+    fn save(&mut self) {
+        self.state.now = self.now();
+        self.state.wall = clock::wall();
+        self.store.iter().for_each(|store| store.save(&self.state));
+    }
+
+    fn send(&mut self, is_last: bool) {
+        if self.courier.send(self.now(), &mut self.state, self.runtime.as_ref(), is_last) {
+            self.save();
+        }
+    }
+
+    fn complete(&mut self, attempt: Attempt) -> bool {
+        let has_succeeded = self.courier.complete(self.now(), &mut self.state, attempt);
+        if has_succeeded {
+            self.save();
+        }
+
+        has_succeeded
+    }
+
+    async fn finish(mut self, flush_within: Duration) {
+        // Without a channel, a last survey would only delay the exit.
+        if !self.state.ledgers.is_empty() {
+            if let Some(runtime) = &self.runtime {
+                runtime.wait_until_view_is_current().await;
+            }
+            self.survey(true);
+            self.flush(flush_within).await;
+            if self.state.tracker.next_expiry().is_some() {
+                self.save();
+            }
+        }
+
+        if let Some(store) = self.store {
+            store.close().await;
+        }
+    }
+
+    /// Sends what the channels still lack.
+    async fn flush(&mut self, flush_within: Duration) {
+        // A tree that gives up again and again is restarted without waiting for a channel that is down.
+        let is_new = |problem: &Problem| {
+            problem.is_open()
+                && problem.label.severity == Severity::Critical
+                && problem.opened >= self.started.1
+        };
+        let retry_for =
+            if self.state.tracker.problems.values().any(is_new) { flush_within } else { Duration::ZERO };
+        let retry_until = Instant::now() + retry_for;
+        let deadline = Instant::now() + retry_for.max(LAST_ATTEMPT_TIMEOUT);
+
+        if let Some(runtime) = self.runtime.as_ref().filter(|_| self.state.is_behind(self.now())) {
+            runtime.record().settled().await;
+        }
+        self.send(true);
+
+        while Instant::now() < deadline {
+            let next = deadline.min(Instant::now() + TICK);
+            let has_succeeded = match timeout_at(next, self.courier.attempts.join_next()).await {
+                Ok(Some(Ok(attempt))) => self.complete(attempt),
+                Ok(None) if !self.state.is_behind(self.now()) || next >= retry_until => break,
+                Ok(None) => {
+                    sleep_until(next).await;
+                    false
+                }
+                _ => false,
+            };
+            if has_succeeded || Instant::now() < retry_until {
+                self.send(true);
+            }
+        }
+    }
+}
+
+fn note(kind: EventKind, path: &str, text: String) -> FactLine {
+    FactLine::note(clock::wall(), 0, path, 0, kind.name(), text)
+}

@@ -1,0 +1,553 @@
+//! Runs the tracker and the ledger through whole nights on a virtual clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use serde_json::{Value, json};
+
+use super::events::EventReader;
+use super::finding::{ClusterDetails, Finding, Survey};
+use super::ledger::{Item, Ledger, MAX_RETRY_DELAY, URGENT_GAP, WARNING_GAP};
+use super::message::{Context, write};
+use super::state::State;
+use super::tracker::{DEGRADED_FOR, FLAP_WINDOW, Phase};
+use crate::alert::notification::{Alert, Course, Notification};
+use crate::record::condition::{CRASH_LOOP, Condition, Fault};
+use crate::record::fact::FactLine;
+use crate::record::problems::{OpenProblem, Severity, Silence};
+
+const CHANNEL: &str = "alert_command";
+const SECOND: u64 = 1000;
+const MINUTE: u64 = 60 * SECOND;
+const HOUR: u64 = 60 * MINUTE;
+
+fn parked(path: &str) -> Fault {
+    Fault::new(path, "parked", true, "It is parked: exit 1.".to_owned())
+}
+
+fn degraded(path: &str, kind: &str) -> Fault {
+    Fault::new(path, kind, false, "It is degraded.".to_owned())
+}
+
+/// A daemon with one channel.
+#[derive(Default)]
+struct Night {
+    now: u64,
+    state: State,
+    reader: EventReader,
+    seq: u64,
+    /// The paths that are down on purpose.
+    stopped: Vec<&'static str>,
+    is_down: bool,
+    /// The channel rejects the messages of this kind.
+    rejected: &'static str,
+    sent: Vec<Notification>,
+}
+
+impl Night {
+    fn ledger(&mut self) -> &mut Ledger {
+        self.state.ledgers.entry(CHANNEL.to_owned()).or_default()
+    }
+
+    /// Lets one second pass. Returns the problems of the message that was delivered, if any.
+    fn tick(&mut self, faults: &[Fault]) -> Option<Vec<Item>> {
+        self.now += SECOND;
+        let mut survey =
+            Survey { faults: faults.iter().cloned().map(Finding::from).collect(), ..Survey::default() };
+        survey
+            .conditions
+            .extend(self.state.tracker.problems.keys().map(|path| (path.clone(), Condition::Healthy)));
+        survey.conditions.extend(self.stopped.iter().map(|path| (path.to_string(), Condition::Stopped)));
+        if self.seq > 0 {
+            self.reader.complete(&mut survey, false);
+        }
+        self.state.silences.expire(self.now, self.now);
+        self.state.observe(self.now, &survey, false);
+
+        let ledger = self.state.ledgers.entry(CHANNEL.to_owned()).or_default();
+        let items = ledger.begin(self.now, &self.state.tracker, &self.state.silences, false)?;
+        let lines = |_: &str| vec!["x".repeat(200); 5];
+        let context = Context { node: "h", cluster: "h", wall: &|at| at, lines: &lines, runbook: &|_| None };
+        let message = write(&items, self.now, &context);
+        if self.is_down || message.kind == self.rejected {
+            ledger.refuse(self.now, 0);
+            return None;
+        }
+
+        self.sent.push(message);
+        ledger.accept(self.now, items.clone());
+        Some(items)
+    }
+
+    fn pass(&mut self, time: u64, faults: &[Fault]) {
+        (0..time / SECOND).for_each(|_| drop(self.tick(faults)));
+    }
+
+    fn event(&mut self, path: &str, kind: &str, fields: Value) {
+        self.seq += 1;
+        let fields = fields.as_object().cloned().unwrap_or_default();
+        let event =
+            FactLine { seq: self.seq, fields, ..FactLine::note(0, 0, path, 1, kind, kind.to_owned()) };
+        self.reader.read(&event, self.now, &mut self.state.tracker);
+    }
+
+    /// Lets a service run for `time`, and then exit and be restarted.
+    fn run(&mut self, time: u64, end: &Value, restart: &Value) {
+        self.event("t/a", "starting", json!({}));
+        self.event("t/a", "ready", json!({}));
+        self.pass(time, &[]);
+        self.event("t/a", "ended", end.clone());
+        self.event("t/a", "restart", restart.clone());
+    }
+
+    fn silence(&mut self, path: &str, time: u64) {
+        let silence =
+            Silence { path: path.to_owned(), since: self.now, until: self.now + time, ..Silence::default() };
+        self.state.silences.add(self.now, silence);
+    }
+
+    fn fail_over(&mut self, group: &str) {
+        let fault = Fault::new(group, "group_given", false, String::new());
+        let headline = Some(format!("{group} moves"));
+        self.ledger();
+        self.state.add_event(
+            self.now,
+            Finding { headline, cluster: Some(ClusterDetails::default()), ..fault.into() },
+        );
+    }
+
+    fn restart_daemon(&mut self) {
+        let repeat_every = self.ledger().repeat_every;
+        let stored = serde_json::to_string(&self.state).expect("it is plain data");
+
+        self.state = serde_json::from_str(&stored).expect("it can be read");
+        self.state.tracker.resume();
+        self.ledger().repeat_every = repeat_every;
+    }
+
+    fn list(&self) -> Vec<OpenProblem> {
+        self.state.list(self.now, |at| at).problems
+    }
+
+    fn alerts(&self) -> impl Iterator<Item = &Alert> {
+        self.sent.iter().flat_map(|message| &message.alerts)
+    }
+
+    fn severities(&self) -> Vec<&str> {
+        self.sent.iter().map(|message| message.severity.name()).collect()
+    }
+
+    fn subjects(&self) -> Vec<&str> {
+        self.sent.iter().map(|message| message.subject.trim_start_matches("[woodward h] ")).collect()
+    }
+}
+
+/// A linear congruential generator, so that a seed gives the same night everywhere.
+struct Random(u64);
+
+impl Random {
+    fn within(&mut self, range: Range<u64>) -> u64 {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        range.start + (self.0 >> 33) % (range.end - range.start)
+    }
+
+    /// Returns a duration that is as likely to be seconds as minutes or hours.
+    fn duration(&mut self) -> u64 {
+        let longest = [5 * SECOND, MINUTE, 15 * MINUTE, 2 * HOUR][self.within(0..4) as usize];
+        self.within(SECOND..longest)
+    }
+}
+
+#[test]
+fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
+    const LENGTH: u64 = 8 * HOUR;
+    const SERVICES: u64 = 3;
+    for seed in 0..24 {
+        let (mut random, mut night) = (Random(seed), Night::default());
+        // Each service has its fault, the time when that began, and the time of its next change.
+        let mut services: Vec<(Option<Fault>, u64, u64)> = (0..SERVICES).map(|_| (None, 0, 0)).collect();
+        let (mut channel_changes, mut works_since) = (random.duration(), 0);
+        let mut known: BTreeMap<String, Severity> = BTreeMap::new();
+        while night.now < LENGTH + HOUR {
+            let (now, is_morning) = (night.now, night.now >= LENGTH);
+            for (n, (fault, since, until)) in services.iter_mut().enumerate() {
+                if now >= *until || is_morning {
+                    let path = format!("t/{n}");
+                    let next = match random.within(0..4) {
+                        0 if !is_morning => Some(parked(&path)),
+                        1 if !is_morning => Some(degraded(&path, "sick")),
+                        _ => None,
+                    };
+                    (*fault, *since, *until) = (next, now, now + random.duration());
+                }
+            }
+            if seed % 2 == 1 && now >= channel_changes || night.is_down && is_morning {
+                night.is_down = !night.is_down && !is_morning;
+                (channel_changes, works_since) = (now + random.duration(), now + MAX_RETRY_DELAY);
+            }
+            if random.within(0..3600) == 0 && !is_morning {
+                night.restart_daemon();
+                services
+                    .iter_mut()
+                    .filter(|(fault, ..)| fault.as_ref().is_some_and(|fault| !fault.is_failure))
+                    .for_each(|service| service.1 = now);
+            }
+            let faults: Vec<Fault> = services.iter().filter_map(|(fault, ..)| fault.clone()).collect();
+            let present = |path: &str| faults.iter().find(|fault| fault.path == path);
+            if let Some(items) = night.tick(&faults) {
+                assert_eq!(items.iter().map(|item| &item.key).collect::<BTreeSet<_>>().len(), items.len());
+                assert!(
+                    items.is_sorted_by_key(|item| std::cmp::Reverse((item.is_news(), item.severity()))),
+                    "seed {seed}"
+                );
+                for item in &items {
+                    let is_critical = present(&item.key).is_some_and(|fault| fault.is_failure);
+                    match item.problem.phase {
+                        Phase::Resolved(..) => drop(known.remove(&item.key)),
+                        Phase::Active => {
+                            assert!(present(&item.key).is_some(), "seed {seed}: {item:?} is over");
+                            assert_eq!(item.severity() == Severity::Critical, is_critical, "seed {seed}");
+                            let worst = known.entry(item.key.clone()).or_insert(Severity::Info);
+                            *worst = item.severity().max(*worst);
+                        }
+                        _ => {
+                            assert!(known.contains_key(&item.key), "seed {seed}: {item:?} is announced late")
+                        }
+                    }
+                }
+            }
+            for (fault, since, _) in services.iter().filter(|_| !night.is_down) {
+                let Some(fault) = fault else { continue };
+                let (allowed, severity) = match fault.is_failure {
+                    true => (30 * SECOND, Severity::Critical),
+                    false => (DEGRADED_FOR + WARNING_GAP + URGENT_GAP, Severity::Warning),
+                };
+                let is_known = known.get(&fault.path).is_some_and(|known| *known >= severity);
+                assert!(
+                    is_known || now < works_since.max(*since) + allowed,
+                    "seed {seed}: {fault:?} at {now}"
+                );
+            }
+        }
+        assert_eq!(known, BTreeMap::new(), "seed {seed}: a recovery is missing");
+        // A flapping problem takes at least one window to open, get worse and be resolved.
+        let bound = 3 * SERVICES * (LENGTH / FLAP_WINDOW) / 2;
+        assert!((1..bound).contains(&(night.sent.len() as u64)), "seed {seed}: {}", night.sent.len());
+    }
+}
+
+#[test]
+fn short_faults_are_not_announced() {
+    let mut night = Night::default();
+    night.pass(2 * SECOND, &[parked("t/a")]);
+    for _ in 0..2 {
+        night.pass(30 * SECOND, &[degraded("t/b", "sick")]);
+        night.pass(4 * MINUTE, &[]);
+    }
+    assert_eq!(night.subjects(), [""; 0]);
+}
+
+#[test]
+fn a_new_failure_leads_the_message_however_many_are_known() {
+    let mut night = Night::default();
+    let mut faults: Vec<Fault> = (0..100).map(|n| parked(&format!("t/a{n}"))).collect();
+    night.pass(5 * SECOND, &faults);
+    faults.push(parked("t/db"));
+    night.pass(HOUR, &faults);
+    assert_eq!(night.subjects(), ["t/a0 is parked (99 more open)", "t/db is parked (100 more open)"]);
+}
+
+#[test]
+fn a_service_that_fails_every_retry_stays_one_alert() {
+    let mut night = Night::default();
+    night.ledger().renews = true;
+    for _ in 0..25 {
+        night.pass(MINUTE, &[parked("t/a")]);
+        night.pass(2 * SECOND, &[degraded("t/a", CRASH_LOOP)]);
+        night.pass(8 * SECOND, &[]);
+    }
+    let alerts = || night.alerts();
+    assert!(alerts().count() > 25, "it is renewed");
+    assert!(alerts().all(|alert| alert.kind == "parked" && alert.course == Course::Lasting));
+    night.pass(FLAP_WINDOW + MINUTE, &[]);
+    assert_eq!(night.sent.last().map(|message| message.alerts[0].course), Some(Course::Over));
+}
+
+#[test]
+fn a_slow_crash_loop_is_one_problem() {
+    let mut night = Night::default();
+    for _ in 0..22 {
+        night.state.tracker.note_crash(night.now, degraded("t/a", CRASH_LOOP).into());
+        night.pass(4 * MINUTE, &[]);
+    }
+    night.pass(FLAP_WINDOW, &[]);
+    assert_eq!(night.subjects(), ["t/a keeps crashing", "t/a has recovered"]);
+}
+
+#[test]
+fn a_problem_that_ends_during_an_outage_is_reported_as_over() {
+    let mut night = Night { is_down: true, ..Night::default() };
+    night.pass(MINUTE, &[parked("t/a")]);
+    night.pass(3 * HOUR, &[]);
+    night.restart_daemon();
+    night.is_down = false;
+    night.pass(MINUTE, &[]);
+    assert_eq!((night.subjects(), night.sent[0].lost), (vec!["t/a is up again"], 1));
+}
+
+#[test]
+fn a_log_file_is_a_fault_until_any_service_writes_it_again() {
+    let mut night = Night::default();
+    let mut problems_after = |path: &str, kind: &str, file: &str| {
+        night.event(path, kind, json!({ "subject": file }));
+        night.pass(MINUTE, &[]);
+        night.list().len()
+    };
+    assert_eq!(problems_after("t/a", "output_lost", "/log"), 1);
+    assert_eq!(problems_after("t/b", "output_back", "/other"), 1);
+    assert_eq!(problems_after("t/b", "output_back", "/log"), 0);
+}
+
+#[test]
+fn a_message_has_the_subject_and_the_severity_of_its_news() {
+    let mut night = Night::default();
+    night.pass(MINUTE, &[parked("t/old")]);
+    night.pass(3 * MINUTE, &[parked("t/old"), degraded("t/new", "sick")]);
+    night.pass(MINUTE, &[parked("t/old")]);
+
+    assert_eq!(
+        night.subjects(),
+        ["t/old is parked", "t/new is degraded (1 more open)", "t/new has recovered (1 still open)"]
+    );
+    assert_eq!(night.severities(), ["critical", "warning", "info"]);
+}
+
+#[test]
+fn all_news_fit_into_the_start_of_a_long_message() {
+    let mut night = Night::default();
+    let faults = ["t/b", "t/c", "t/d"].map(parked);
+    night.pass(MINUTE, &[parked("t/a")]);
+    night.is_down = true;
+    night.pass(MINUTE, &faults);
+    night.is_down = false;
+    night.pass(MINUTE, &faults);
+
+    let text = night.sent[1].text();
+    assert!(text.len() > 2000 && text[..200].contains("t/a is up again"), "{text}");
+}
+
+#[test]
+fn only_a_critical_problem_is_repeated_and_a_new_daemon_keeps_the_interval() {
+    let mut night = Night::default();
+    night.ledger().repeat_every = Some(4 * HOUR);
+    let faults = [degraded("t/b", "sick"), parked("t/a")];
+    night.pass(5 * HOUR, &faults[..1]);
+    night.pass(3 * HOUR, &faults);
+    night.restart_daemon();
+    night.pass(HOUR, &faults);
+    assert_eq!(night.sent.len(), 2);
+
+    night.pass(4 * HOUR + MINUTE, &faults);
+    assert_eq!(night.subjects()[2..], ["Still open: t/a is parked (1 more open)"; 2]);
+    assert_eq!(night.severities()[2..], ["critical"; 2]);
+}
+
+#[test]
+fn a_silence_covers_what_is_rooted_in_its_path_until_it_expires() {
+    let mut night = Night::default();
+    let faults = [Fault { culprit: "t/s/db".to_owned(), ..parked("t/s") }, parked("t/s/db2")];
+    night.silence("t/s/db", HOUR);
+    night.pass(MINUTE, &faults);
+    night.restart_daemon();
+    night.pass(58 * MINUTE, &faults);
+
+    assert_eq!(night.subjects(), ["t/s/db2 is parked"]);
+    assert_eq!(night.list().iter().map(|it| it.silence.is_some()).collect::<Vec<_>>(), [false, true]);
+
+    night.pass(2 * MINUTE, &faults);
+    assert_eq!(night.subjects()[1..], ["t/s is parked (1 more open)"]);
+}
+
+#[test]
+fn what_begins_and_ends_within_a_silence_is_never_announced() {
+    let mut night = Night::default();
+    night.silence("", HOUR);
+    night.fail_over("g");
+    night.pass(MINUTE, &[parked("t/a"), degraded("", "history_lost")]);
+    night.pass(2 * HOUR, &[]);
+
+    assert_eq!(night.subjects(), [""; 0]);
+}
+
+#[test]
+fn an_acknowledged_problem_is_announced_again_only_when_it_or_its_silence_ends() {
+    let mut night = Night::default();
+    night.ledger().repeat_every = Some(10 * MINUTE);
+    night.pass(MINUTE, &[parked("t/a")]);
+    night.silence("t", HOUR);
+    night.pass(HOUR + MINUTE, &[parked("t/a")]);
+    night.silence("t", HOUR);
+    night.pass(MINUTE, &[]);
+
+    assert_eq!(night.subjects(), ["t/a is parked", "Still open: t/a is parked", "t/a is up again"]);
+}
+
+#[test]
+fn setting_the_clock_does_not_extend_a_silence() {
+    for (now, wall) in [(HOUR, 0), (0, HOUR)] {
+        let mut night = Night::default();
+        night.silence("t", HOUR);
+        assert_eq!(night.state.silences.expire(now, wall).len(), 1);
+    }
+}
+
+#[test]
+fn each_alert_has_its_own_advice_and_its_end_is_repeated_for_five_minutes() {
+    let mut night = Night::default();
+    night.ledger().renews = true;
+    night.pass(2 * MINUTE, &[parked("t/a"), degraded("t/b", "sick"), degraded("t/c", "sick")]);
+    night.pass(HOUR, &[]);
+
+    assert!(night.alerts().all(|alert| alert.description.contains(&format!("woodward why {}", alert.path))));
+    assert_eq!(night.alerts().filter(|alert| alert.path == "t/a" && alert.course == Course::Over).count(), 6);
+    assert!(night.ledger().is_idle());
+}
+
+#[test]
+fn after_a_repair_the_next_failure_is_news() {
+    let mut night = Night::default();
+    for _ in 0..3 {
+        night.pass(MINUTE, &[parked("t/a")]);
+        night.event("t/a", "started_by_hand", json!({}));
+        night.pass(2 * SECOND, &[]);
+        assert_eq!(night.list()[0].summary, "t/a is recovering");
+        night.pass(MINUTE, &[]);
+    }
+
+    assert_eq!(night.subjects(), ["t/a is parked", "t/a is up again"].repeat(3));
+}
+
+#[test]
+fn unplanned_restarts_that_recur_are_a_problem_whether_or_not_they_are_counted() {
+    let crash = json!({ "exit_code": 1 });
+    let success = json!({ "exit_code": 0 });
+    let counted = json!({ "count": 1, "period": 5 });
+    let long_run = json!({ "count": 0, "period": 0 });
+    let external = json!({ "count": 0, "period": 5, "own_limit": true });
+
+    for (uptime, end, restart, expected) in [
+        (SECOND, &crash, &counted, &["warning", "critical"][..]),
+        (30 * SECOND, &crash, &counted, &["warning"]),
+        (7 * MINUTE, &crash, &long_run, &["warning"]),
+        (30 * SECOND, &crash, &external, &["warning"]),
+        (6 * SECOND, &success, &long_run, &["warning"]),
+        (2 * MINUTE, &success, &long_run, &[]),
+        (30 * SECOND, &json!({ "provider": "u/b" }), &external, &[]),
+        (30 * SECOND, &json!({ "asked": true }), &json!({ "count": 0, "period": 5 }), &[]),
+    ] {
+        let mut night = Night::default();
+        (0..HOUR / uptime).for_each(|_| night.run(uptime, end, restart));
+        assert_eq!(night.severities(), expected, "{uptime} {end} {restart}");
+    }
+}
+
+#[test]
+fn restarts_at_the_memory_mark_are_one_problem() {
+    let mut night = Night::default();
+    for _ in 0..20 {
+        night.event("t/a", "memory_mark", json!({}));
+        night.event("t/a", "restart", json!({ "count": 0, "period": 5 }));
+        night.event("t/a", "starting", json!({}));
+        night.pass(2 * MINUTE, &[]);
+    }
+
+    assert_eq!(night.subjects(), ["t/a keeps restarting"]);
+}
+
+#[test]
+fn a_stopped_dependency_excuses_an_exit_but_not_a_segmentation_fault() {
+    let mut night = Night { stopped: vec!["t/a", "t/b"], ..Night::default() };
+    for (path, end) in [("t/a", json!({ "exit_code": 1 })), ("t/b", json!({ "exit_signal": libc::SIGSEGV }))]
+    {
+        night.event(path, "ended", end);
+        night.event(path, "dependency_down", json!({}));
+    }
+    night.pass(HOUR, &[]);
+
+    assert_eq!(night.subjects(), ["t/b has crashed"]);
+}
+
+#[test]
+fn every_failover_is_announced_once_even_by_the_next_daemon() {
+    let mut night = Night { is_down: true, ..Night::default() };
+    night.fail_over("g");
+    night.fail_over("g");
+    night.pass(2 * HOUR, &[]);
+    night.restart_daemon();
+    night.is_down = false;
+    night.pass(HOUR, &[]);
+
+    assert_eq!(night.subjects(), ["g moves"; 2]);
+    assert!(night.state.tracker.problems.is_empty());
+}
+
+#[test]
+fn a_rejected_message_does_not_hold_up_the_others() {
+    for (rejected, expected) in [("group_given", "t/a is parked"), ("parked", "g moves")] {
+        let mut night = Night { rejected, is_down: true, ..Night::default() };
+        night.fail_over("g");
+        night.pass(MINUTE, &[parked("t/a")]);
+        night.is_down = false;
+        night.pass(3 * MINUTE, &[parked("t/a")]);
+        assert_eq!(night.subjects(), [expected]);
+    }
+}
+
+#[test]
+fn no_message_is_sent_during_the_pause_that_a_receiver_asks_for() {
+    let mut night = Night::default();
+    night.ledger().refuse(0, 10 * MINUTE);
+    night.pass(9 * MINUTE, &[parked("t/a")]);
+    assert!(night.sent.is_empty());
+
+    night.pass(MINUTE, &[parked("t/a")]);
+    assert_eq!(night.subjects(), ["t/a is parked"]);
+}
+
+#[test]
+fn a_problem_that_release_7cd105f8_has_announced_stays_open_and_is_not_announced_again() {
+    const STORED: &str = r#"
+        {"now":1798504433638,"wall":1798504433639,"tracker":{"problems":{"t/db":{"fault":{"path":"t/db",
+        "kind":"parked","is_failure":true,
+        "cause":"It is parked: killed by SIGKILL, and the restart limit is 0.","culprit":"t/db"},
+        "label":{"kind":"parked","severity":"Critical"},"phase":"Active","since":1798504428217,
+        "opened":1798504431641,"failures":1,"last_active":1798504433631,"last_critical":1798504433631,
+        "calm_since":null,"is_flapping":false}},"signs":{"t/db":{"first":1798504428217,
+        "last":1798504433631,"first_critical":1798504428634,"active_since":1798504428634,
+        "active_in_total":4997,"failures":1,"crashes":[],"reported":null}}},
+        "ledgers":{"alert_command":{"announced":{"t/db":{"kind":"parked","severity":"Critical"}},
+        "last_sent":1798504433638}}}"#;
+    let state: State = serde_json::from_str(STORED).expect("it can be read");
+    let mut night = Night { now: state.now + 9 * HOUR, state, ..Night::default() };
+    night.state.tracker.resume();
+    night.ledger().repeat_every = Some(4 * HOUR);
+
+    night.pass(HOUR, &[parked("t/db")]);
+    assert!(night.list()[0].since < night.state.now);
+    assert_eq!(json!(night.state)["ledgers"][CHANNEL]["announced"]["t/db"]["severity"], "Critical");
+
+    night.pass(MINUTE, &[]);
+    assert_eq!(night.subjects(), ["t/db is up again"]);
+}
+
+#[test]
+fn a_service_that_keeps_bringing_its_supervisor_down_is_one_problem() {
+    let mut night = Night::default();
+    for _ in 0..10 * MINUTE / SECOND {
+        night.run(SECOND, &json!({ "exit_code": 1 }), &json!({ "count": 1 }));
+        night.state.tracker.note_crash(night.now, degraded("t", CRASH_LOOP).into());
+    }
+
+    assert_eq!(night.subjects(), ["t/a keeps crashing"; 2]);
+    assert_eq!(night.severities(), ["warning", "critical"]);
+}

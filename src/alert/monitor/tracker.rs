@@ -1,0 +1,473 @@
+//! Decides which problems are open, as a pure function of conditions, events and the time in milliseconds.
+//!
+//! A fault must last before it opens a problem, and must stay away before the problem is resolved. A problem that
+//! comes back is flapping, and must then stay away much longer, unless an operator has repaired it.
+
+use std::collections::{BTreeMap, HashSet};
+use std::iter::successors;
+
+use serde::{Deserialize, Serialize};
+
+use super::finding::{Finding, Survey};
+use crate::record::condition::{CRASH_LOOP, Condition, DOWN, Fault, PROBLEM_AFTER};
+use crate::record::format::{is_within, parent, range_within};
+use crate::record::problems::{OpenProblem, Severity};
+
+/// How long a failure must last. Most incidents are over by then.
+pub(super) const FAILED_FOR: u64 = 3_000;
+/// How long a service must be degraded without interruption.
+pub(super) const DEGRADED_FOR: u64 = 60_000;
+/// How long a service must be degraded in total, if it keeps recovering in between.
+const DEGRADED_IN_TOTAL: u64 = 300_000;
+/// How long a fault must stay away before its problem is resolved.
+const CALM_FOR: u64 = 10_000;
+/// Faults that are closer together than this belong together.
+pub(super) const FLAP_WINDOW: u64 = 600_000;
+/// A problem that comes back within this time after it was resolved is flapping.
+const MEMORY: u64 = 3_600_000;
+/// The number of crashes within [`FLAP_WINDOW`] that make a crash loop.
+const LOOP_CRASHES: usize = 3;
+/// The number of crashes that make a crash loop if each is within [`FLAP_WINDOW`] of the one before.
+const SLOW_LOOP_CRASHES: usize = 5;
+/// Starts the key of a single event. Such keys sort before all others, in the order of their events.
+const EVENT_KEY: &str = "!";
+/// How long an event that no condition shows counts as a fault.
+const EVENT_LASTS: u64 = 60_000;
+
+/// What identifies a problem for a receiver. It changes only with the severity.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Label {
+    pub kind: String,
+    #[serde(with = "StoredSeverity")]
+    pub severity: Severity,
+}
+
+/// The stored names of the severities are capitalized, unlike those in the API.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Severity")]
+enum StoredSeverity {
+    Info,
+    Warning,
+    Critical,
+}
+
+impl Label {
+    pub(super) fn of(fault: &Fault) -> Label {
+        let severity = if fault.is_failure { Severity::Critical } else { Severity::Warning };
+        Label { kind: fault.kind.clone(), severity }
+    }
+}
+
+/// How far a problem has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Phase {
+    Active,
+    /// The service is down because of another problem, which is reported instead.
+    Covered,
+    /// The fault is gone, but not for long enough.
+    Recovering,
+    /// The problem was resolved at this time and in this condition, which is `None` for a removed service.
+    Resolved(u64, Option<Condition>),
+}
+
+/// A problem of one service, of one supervisor, of the host or of the cluster.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Problem {
+    /// The fault as it was last seen.
+    pub fault: Finding,
+    pub label: Label,
+    pub phase: Phase,
+    /// The time of the first sign of trouble.
+    pub since: u64,
+    pub opened: u64,
+    /// The number of failed runs since the first sign.
+    pub failures: u32,
+    last_active: u64,
+    last_critical: u64,
+    calm_since: Option<u64>,
+    is_flapping: bool,
+    /// Whether the service has been well since the problem opened. An attempt to start does not count.
+    #[serde(default)]
+    was_calm: bool,
+    /// Whether an operator has started or changed the service since it last failed.
+    #[serde(default)]
+    is_repaired: bool,
+    /// Whether this is a single event, such as a failover. It counts as resolved from the start.
+    #[serde(default)]
+    pub is_event: bool,
+}
+
+impl Problem {
+    fn new(now: u64, since: u64, fault: Finding) -> Problem {
+        Problem {
+            label: Label::of(&fault),
+            fault,
+            phase: Phase::Active,
+            since,
+            opened: now,
+            failures: 0,
+            last_active: now,
+            last_critical: now,
+            calm_since: None,
+            is_flapping: false,
+            was_calm: false,
+            is_repaired: false,
+            is_event: false,
+        }
+    }
+
+    /// Returns when and in which condition a problem has ended. A single event has no end.
+    pub(super) fn resolution(&self) -> Option<(u64, Option<Condition>)> {
+        match self.phase {
+            Phase::Resolved(at, condition) if !self.is_event => Some((at, condition)),
+            _ => None,
+        }
+    }
+
+    /// Returns the headline, which does not claim a fault that is gone.
+    pub(super) fn summary(&self) -> String {
+        match self.phase {
+            Phase::Recovering if self.fault.path.is_empty() => {
+                format!("Recovering from: {}", self.fault.summary())
+            }
+            Phase::Recovering => format!("{} is recovering", self.fault.path),
+            _ => self.fault.summary(),
+        }
+    }
+
+    /// Returns the entry for the list of problems. `since` is in milliseconds since 1970.
+    pub(super) fn entry(&self, since: u64) -> OpenProblem {
+        OpenProblem {
+            kind: self.label.kind.clone(),
+            severity: self.label.severity,
+            summary: self.summary(),
+            failures: self.failures,
+            recovering: self.phase == Phase::Recovering,
+            ..self.fault.entry(since)
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        !matches!(self.phase, Phase::Resolved(..))
+    }
+
+    fn see(&mut self, now: u64, fault: &Finding) {
+        self.is_flapping |= self.was_calm;
+        self.is_repaired &= self.phase != Phase::Recovering;
+        self.phase = Phase::Active;
+        self.last_active = now;
+        self.calm_since = None;
+
+        if fault.is_failure {
+            self.last_critical = now;
+        }
+        let label = Label::of(fault);
+        let has_eased = label.severity < self.label.severity && now >= self.last_critical + FLAP_WINDOW;
+        if label.severity > self.label.severity || has_eased {
+            self.label = label;
+        }
+        self.fault.clone_from(fault);
+    }
+
+    /// Continues without a fault of its own. `is_covered` is set if another problem accounts for its fault.
+    fn miss(&mut self, now: u64, condition: Option<Condition>, is_covered: bool) {
+        if condition == Some(Condition::Unknown) {
+            self.calm_since = None;
+            return;
+        }
+
+        let is_covered = is_covered || condition == Some(Condition::Failed);
+        self.phase = if is_covered { Phase::Covered } else { Phase::Recovering };
+        let is_calm = match condition {
+            _ if is_covered => false,
+            None | Some(Condition::Healthy | Condition::Stopped) => true,
+            // A supervisor with a degraded child may be about to give up again, or the child may be another matter.
+            Some(Condition::Degraded) => now >= self.last_active + FLAP_WINDOW,
+            Some(_) => false,
+        };
+        self.was_calm |= is_calm;
+        self.calm_since = is_calm.then(|| self.calm_since.unwrap_or(now));
+
+        let may_return =
+            matches!(condition, Some(Condition::Healthy | Condition::Degraded)) || self.fault.path.is_empty();
+        let is_unsteady = may_return && (self.is_flapping || self.label.kind == CRASH_LOOP);
+        // Each outage of a cluster matters, so the next one must not pass as part of the last.
+        let must_prove_itself = is_unsteady && !self.is_repaired && self.fault.cluster.is_none();
+        let needed = if must_prove_itself { FLAP_WINDOW } else { CALM_FOR };
+        if let Some(since) = self.calm_since.filter(|since| now >= since + needed) {
+            self.phase = Phase::Resolved(since, condition);
+        }
+    }
+}
+
+/// The recent signs of trouble at one path, which may not amount to a problem.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Signs {
+    first: u64,
+    last: u64,
+    first_critical: Option<u64>,
+    active_since: Option<u64>,
+    active_in_total: u64,
+    failures: u32,
+    /// The times of the last crashes that led to a restart.
+    crashes: Vec<u64>,
+    /// A fault that an event has reported, and when it expires.
+    reported: Option<(Finding, u64)>,
+}
+
+/// The problems of one daemon.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Tracker {
+    /// The open and the recently resolved problems, by [`Finding::key`].
+    pub problems: BTreeMap<String, Problem>,
+    signs: BTreeMap<String, Signs>,
+    /// The failures that are listed already, but have not lasted long enough to be announced.
+    #[serde(skip)]
+    pub unconfirmed: Vec<Problem>,
+}
+
+fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    successors(parent(path), |path| parent(path))
+}
+
+impl Tracker {
+    /// Returns whether the next survey needs the condition of `path`.
+    pub(super) fn follows(&self, path: &str) -> bool {
+        self.signs.contains_key(path)
+    }
+
+    /// Returns whether a problem may be about to open or to be resolved.
+    pub(super) fn is_changing(&self) -> bool {
+        self.signs.iter().any(|(key, signs)| {
+            match self.problems.get(key).filter(|problem| problem.is_open()) {
+                Some(problem) => problem.calm_since.is_some(),
+                None => signs.active_since.is_some(),
+            }
+        })
+    }
+
+    /// Returns when the oldest signs of trouble stop counting, if there are any.
+    pub(super) fn next_expiry(&self) -> Option<u64> {
+        self.signs.values().map(|signs| signs.last + FLAP_WINDOW).min()
+    }
+
+    /// Returns whether a problem is open at `path`.
+    pub(super) fn is_open(&self, path: &str) -> bool {
+        self.problems.get(path).is_some_and(Problem::is_open)
+    }
+
+    /// Returns the single events with their keys, oldest first.
+    pub(super) fn events(&self) -> impl Iterator<Item = (&String, &Problem)> {
+        self.problems.iter().take_while(|(_, problem)| problem.is_event)
+    }
+
+    /// Adds a single event, and returns its key.
+    pub(super) fn add_event(&mut self, now: u64, event: Finding) -> String {
+        let earlier = self.events().filter(|(_, event)| event.opened == now).count();
+        let key = format!("{EVENT_KEY}{now:015}.{earlier:04}");
+
+        let problem =
+            Problem { phase: Phase::Resolved(now, None), is_event: true, ..Problem::new(now, now, event) };
+        self.problems.insert(key.clone(), problem);
+
+        key
+    }
+
+    fn signs(&mut self, now: u64, key: String) -> &mut Signs {
+        let signs = self.signs.entry(key).or_insert_with(|| Signs { first: now, ..Signs::default() });
+        signs.last = now;
+        signs
+    }
+
+    /// Counts a run that has failed.
+    pub(super) fn note_failure(&mut self, now: u64, path: &str) {
+        let signs = self.signs(now, path.to_owned());
+        signs.failures = signs.failures.saturating_add(1);
+
+        if let Some(problem) = self.problems.get_mut(path) {
+            problem.is_repaired = false;
+        }
+    }
+
+    /// Notes an unplanned restart. A restart limit with a short period never notices a slow crash loop.
+    pub(super) fn note_crash(&mut self, now: u64, fault: Finding) {
+        let crashes = &mut self.signs(now, fault.key()).crashes;
+        if crashes.last().is_some_and(|at| now >= at + FLAP_WINDOW) {
+            crashes.clear();
+        }
+        crashes.push(now);
+        crashes.drain(..crashes.len().saturating_sub(SLOW_LOOP_CRASHES));
+
+        let recent = crashes.iter().filter(|at| now < *at + FLAP_WINDOW).count();
+        if recent >= LOOP_CRASHES || crashes.len() == SLOW_LOOP_CRASHES {
+            self.note_event(now, fault);
+        }
+    }
+
+    /// Notes an event that needs attention although it may leave no trace in the conditions.
+    pub(super) fn note_event(&mut self, now: u64, fault: Finding) {
+        let signs = self.signs(now, fault.key());
+        signs.reported = Some((fault, now + EVENT_LASTS));
+    }
+
+    /// Notes that an operator has started, restarted or changed what is at and below `path`. Its problems then
+    /// end without a long wait, so that the next failure is news again.
+    pub(super) fn note_repair(&mut self, path: &str) {
+        let below = range_within(&self.problems, path)
+            .map(|(key, _)| key.as_str())
+            .filter(|key| is_within(key, path));
+        let is_rooted_here =
+            |key: &&str| self.problems.get(*key).is_some_and(|it| is_within(&it.fault.culprit, path));
+        let keys: Vec<String> =
+            below.chain(ancestors(path).filter(is_rooted_here)).map(str::to_owned).collect();
+
+        for key in keys {
+            if let Some((problem, signs)) = self.problems.get_mut(&key).zip(self.signs.get_mut(&key)) {
+                problem.is_repaired = true;
+                signs.crashes.clear();
+                signs.reported = None;
+            }
+        }
+    }
+
+    /// Prepares stored problems for a new daemon. Nothing is known about the time in which no daemon ran.
+    pub(super) fn resume(&mut self) {
+        self.problems.values_mut().for_each(|problem| problem.calm_since = None);
+        self.signs.values_mut().for_each(|signs| signs.active_since = None);
+    }
+
+    /// Returns the faults of a survey by key, together with those that events have reported.
+    fn merge_reported(&mut self, now: u64, survey: &Survey) -> BTreeMap<String, Finding> {
+        let mut faults: BTreeMap<String, Finding> =
+            survey.faults.iter().map(|fault| (fault.key(), fault.clone())).collect();
+
+        for (key, signs) in &mut self.signs {
+            if survey.conditions.get(key).is_some_and(|condition| condition.stays_down()) {
+                signs.crashes.clear();
+                signs.reported = None;
+            }
+            signs.reported.take_if(|(_, until)| now >= *until);
+
+            if let Some((reported, _)) = &signs.reported {
+                let found = faults.entry(key.clone()).or_insert_with(|| reported.clone());
+                found.fault.is_failure |= reported.is_failure;
+            }
+        }
+
+        faults
+    }
+
+    /// Returns the supervisors whose restarts are explained by a service below them that keeps failing.
+    fn explained_supervisors(&self, faults: &BTreeMap<String, Finding>) -> HashSet<String> {
+        let failing = faults.values().filter(|fault| [CRASH_LOOP, DOWN].contains(&fault.kind.as_str()));
+        let is_reported = |path: &str| self.signs.get(path).is_some_and(|signs| signs.reported.is_some());
+        let lasting = failing.filter(|fault| self.is_open(&fault.path) || is_reported(&fault.path));
+
+        lasting.flat_map(|fault| ancestors(&fault.path)).map(str::to_owned).collect()
+    }
+
+    /// Returns whether a fault is part of another problem: a supervisor's restarts that are `explained`, or the
+    /// failures of a service during the retries of a supervisor that has failed.
+    fn is_covered(&self, fault: &Fault, explained: &HashSet<String>) -> bool {
+        let above = ancestors(&fault.path).filter_map(|path| self.problems.get(path));
+        let mut failed = above.filter(|problem| {
+            problem.is_open()
+                && problem.label.severity == Severity::Critical
+                && problem.label.kind != CRASH_LOOP
+        });
+
+        match fault.kind.as_str() {
+            CRASH_LOOP => explained.contains(&fault.path) || failed.next().is_some(),
+            DOWN => failed.any(|problem| problem.fault.culprit == fault.path),
+            _ => false,
+        }
+    }
+
+    /// Opens, updates and resolves problems. With `is_last`, the daemon is exiting and cannot wait to see what
+    /// lasts.
+    pub(super) fn observe(&mut self, now: u64, survey: &Survey, is_last: bool) {
+        let faults = self.merge_reported(now, survey);
+        let explained = self.explained_supervisors(&faults);
+        let affected: HashSet<&String> = faults.values().flat_map(|fault| &fault.affected).collect();
+        self.unconfirmed.clear();
+
+        // A supervisor sorts before its children, so its problem is open when they are looked at.
+        for (key, fault) in &faults {
+            if !self.is_covered(fault, &explained) {
+                self.see(now, key, fault, is_last);
+            } else if let Some(problem) = self.problems.get_mut(key).filter(|problem| problem.is_open()) {
+                problem.miss(now, None, true);
+            }
+        }
+
+        for (key, signs) in &mut self.signs {
+            let is_gone = !faults.contains_key(key);
+            if is_gone {
+                signs.active_since = None;
+            }
+            let Some(problem) = self.problems.get_mut(key).filter(|problem| problem.is_open()) else {
+                continue;
+            };
+            problem.failures = signs.failures;
+            signs.last = now;
+            if is_gone && !is_last {
+                let is_covered =
+                    affected.contains(key) || problem.label.kind == CRASH_LOOP && explained.contains(key);
+                problem.miss(now, survey.condition_after(&problem.fault), is_covered);
+            }
+        }
+
+        self.signs.retain(|key, signs| {
+            let is_over = |problem: &Problem| !problem.is_open() && problem.since == signs.first;
+            now < signs.last + FLAP_WINDOW && !self.problems.get(key).is_some_and(is_over)
+        });
+    }
+
+    fn see(&mut self, now: u64, key: &str, fault: &Finding, is_last: bool) {
+        let is_open = self.is_open(key);
+        let before = self.signs.get(key).filter(|signs| signs.active_since.is_some()).map(|signs| signs.last);
+        let signs = self.signs(now, key.to_owned());
+        signs.active_in_total += now.saturating_sub(before.unwrap_or(now));
+        let active_since = *signs.active_since.get_or_insert(now);
+
+        let lasts = if let Some(wait) = fault.opens_after {
+            // Every start of a node has such a fault for a moment, which says nothing about a later one.
+            if !is_open {
+                signs.first = active_since;
+            }
+            now >= active_since + wait || is_last && wait <= FAILED_FOR
+        } else if u128::from(fault.lasted) >= PROBLEM_AFTER.as_millis() {
+            if !is_open {
+                signs.first = signs.first.min(now.saturating_sub(fault.lasted));
+            }
+            true
+        } else if fault.is_failure {
+            let first = *signs.first_critical.get_or_insert(now);
+            is_last || now >= first + FAILED_FOR
+        } else if signs.reported.is_some() || fault.path.is_empty() {
+            is_last || now >= active_since + FAILED_FOR
+        } else {
+            now >= active_since + DEGRADED_FOR || signs.active_in_total >= DEGRADED_IN_TOTAL
+        };
+
+        let new = Problem { failures: signs.failures, ..Problem::new(now, signs.first, fault.clone()) };
+        match self.problems.get_mut(key) {
+            Some(problem) if is_open => problem.see(now, fault),
+            earlier if lasts => {
+                let is_flapping =
+                    earlier.and_then(|it| it.resolution()).is_some_and(|(at, _)| now < at + MEMORY);
+                self.problems.insert(key.to_owned(), Problem { is_flapping, ..new });
+            }
+            _ if fault.is_failure && fault.opens_after.is_none() => self.unconfirmed.push(new),
+            _ => {}
+        }
+    }
+
+    /// Forgets the problems that were resolved long ago, unless a message about them `is_owed`.
+    pub(super) fn forget(&mut self, now: u64, is_owed: impl Fn(&str) -> bool) {
+        self.problems.retain(|key, problem| match problem.phase {
+            Phase::Resolved(at, _) => now < at + MEMORY || is_owed(key),
+            _ => true,
+        });
+    }
+}

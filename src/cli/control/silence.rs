@@ -1,0 +1,126 @@
+//! `woodward silence`: suppresses the alerts about a path for some time.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use crate::control::client::{Client, Endpoint, encode};
+use crate::control::cluster::sheet::Sheet;
+use crate::control::target::Target;
+use crate::os::clock;
+use crate::record::format::{is_within, stamp};
+use crate::record::problems::Silence;
+use crate::util::report::{self, Code, Failure};
+use crate::util::values::quantities;
+
+/// Suppress alerts for a while, or acknowledge a problem
+///
+/// A silence covers the problems at or below PATH, and those whose root cause is
+/// there. They stay in `status`, and supervision does not change. A problem that
+/// is still open when the silence ends is announced.
+#[derive(clap::Args)]
+pub struct Args {
+    /// A service, supervisor or tree
+    #[arg(value_name = "PATH", required_unless_present = "all")]
+    path: Option<String>,
+    /// Select all trees, and the problems of the host itself
+    #[arg(long, conflicts_with = "path")]
+    all: bool,
+    /// How long the silence lasts, such as 2h; at most 30 days
+    #[arg(long = "for", value_name = "TIME", value_parser = quantities::duration, required_unless_present = "end")]
+    time: Option<Duration>,
+    /// End the silences at and below PATH now
+    #[arg(long, conflicts_with = "time")]
+    end: bool,
+    /// The reason, which is shown with each silenced problem
+    #[arg(short, long, value_name = "TEXT")]
+    message: Option<String>,
+    /// Print each silence as a line of JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Runs the command.
+pub fn run(args: &Args) -> ExitCode {
+    report::end(change_all(args))
+}
+
+fn change_all(args: &Args) -> Result<Code, Failure> {
+    let client = args.target.client()?;
+    let Some(asked) = &args.path else {
+        client.endpoints().iter().try_for_each(|endpoint| change(args, &client, endpoint, ""))?;
+        return client.silent().map_or(Ok(Code::Done), |silent| Err(silent.clone().into()));
+    };
+
+    // An invalid tree has a problem but no row, and a silence can outlast its service.
+    let lists_it = |endpoint: &&Endpoint| client.problems(endpoint).is_some_and(|list| list.mentions(asked));
+    let (endpoint, path) =
+        match client.endpoints().iter().filter(|it| client.may_have_problems(it)).find(lists_it) {
+            Some(endpoint) => (endpoint, asked.clone()),
+            None => client.locate_to_change(asked)?,
+        };
+
+    change(args, &client, endpoint, &path)?;
+    Ok(Code::Done)
+}
+
+/// Sets or ends a silence in one daemon. An empty path selects everything.
+fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
+    let mut query = if path.is_empty() { "all=true".to_owned() } else { format!("path={}", encode(path)) };
+    query.extend(args.message.iter().map(|text| format!("&text={}", encode(text))));
+
+    let result = match args.time {
+        Some(time) => {
+            let uri = format!("/v1/silence?{query}&for={}ms", time.as_millis());
+            client.post::<Silence>(endpoint, &uri).map(|silence| vec![silence])
+        }
+        None => client.post(endpoint, &format!("/v1/unsilence?{query}")),
+    };
+    let silences = result.map_err(|problem| {
+        if problem.code != Code::Usage.number() || client.problems(endpoint).is_some() {
+            return Failure::from(problem);
+        }
+        Failure::new(Code::Failed, "cannot silence alerts: this daemon does not support silences")
+            .hint("if it is an earlier release, run woodward upgrade")
+    })?;
+
+    if args.json {
+        silences.iter().for_each(|silence| report::print(&format!("{}\n", serde_json::json!(silence))));
+        return Ok(());
+    }
+
+    let name = |path: &str| match path {
+        "" => format!("{} and the host", endpoint.daemon.trees.join(", ")),
+        path => path.to_owned(),
+    };
+    if silences.is_empty() {
+        report::print(&format!("{}: not silenced\n", name(path)));
+    }
+    for silence in &silences {
+        let until = stamp(silence.until, clock::zone(silence.until));
+        let state =
+            if args.end { "the silence has ended".to_owned() } else { format!("silenced until {until}") };
+        report::print(&format!("{}: {state}\n", name(&silence.path)));
+    }
+
+    if let Some(nodes) = nodes_of(client, endpoint, path) {
+        report::print(&format!("Each node has its own silences. To reach all of them, add -H {nodes}.\n"));
+    }
+    Ok(())
+}
+
+/// Returns the nodes of the failover group that `path` is in, unless the command was run with `-H`.
+fn nodes_of(client: &Client, endpoint: &Endpoint, path: &str) -> Option<String> {
+    if client.is_standalone(endpoint)
+        || std::env::var_os(crate::control::client::REQUESTER_VARIABLE).is_some()
+    {
+        return None;
+    }
+
+    let sheet: Sheet = client.get(endpoint, "/v1/cluster").ok()?;
+    let group = sheet.groups.iter().find(|part| is_within(path, &part.group))?;
+    let nodes: Vec<&str> = group.candidates.iter().map(|candidate| candidate.node.as_str()).collect();
+
+    (nodes.len() > 1).then(|| nodes.join(","))
+}

@@ -1,0 +1,88 @@
+//! Passes the problems of the cluster to the monitor in [`crate::alert`], which lists and announces them.
+
+use std::sync::{Arc, Mutex, OnceLock};
+
+use woodward_engine::cluster::failsafe::Status;
+use woodward_engine::cluster::{Fact, Name, View};
+
+use super::problems::ClusterProblems;
+use crate::alert::Alerter;
+pub use crate::alert::Settings;
+use crate::alert::monitor::finding::Survey;
+use crate::alert::monitor::{Monitor, Options};
+use crate::os::Os;
+use crate::util::sync::Locked;
+
+/// Reports the problems of the cluster. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Mail(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    post: Alerter,
+    monitor: OnceLock<Monitor>,
+    /// The problems, and what the monitor has been told about them.
+    problems: Mutex<(ClusterProblems, Survey)>,
+}
+
+impl Mail {
+    /// Starts the delivery of alerts with these settings.
+    pub fn start(settings: Settings, os: Os) -> Result<Mail, String> {
+        let mail = Mail::new(settings, os)?;
+        let (monitor, task) = Monitor::prepare();
+        task.start(mail.report_to(monitor), Options::default());
+
+        Ok(mail)
+    }
+
+    /// Sets up the channels. Nothing is reported before [`Mail::report_to`] is called.
+    pub(crate) fn new(settings: Settings, os: Os) -> Result<Mail, String> {
+        let unknown = Survey { is_cluster_unknown: true, ..Survey::default() };
+        let problems = Mutex::new((ClusterProblems::new(settings.node.as_str().into()), unknown));
+        let post = Alerter::start(settings, os)?;
+
+        Ok(Mail(Arc::new(Shared { post, monitor: OnceLock::new(), problems })))
+    }
+
+    /// Chooses the monitor, and returns the channels for it.
+    pub(crate) fn report_to(&self, monitor: Monitor) -> Alerter {
+        self.0.monitor.get_or_init(|| monitor).report_cluster(self.0.problems.locked().1.clone());
+        self.0.post.clone()
+    }
+
+    /// Sends an alert if the event calls for one. Does not block.
+    pub fn tell(&self, fact: &Fact) {
+        let event = self.update(|problems| problems.read(fact));
+        if let Some((monitor, event)) = self.0.monitor.get().zip(event) {
+            monitor.announce(event);
+        }
+    }
+
+    /// Compares what should run with this node's latest view.
+    pub(super) fn review(&self, view: Arc<View>, failsafe: Arc<Vec<(Name, Status)>>) {
+        self.update(|problems| problems.set_view(view, failsafe));
+    }
+
+    /// Notes that this node is shutting down on request.
+    pub(super) fn leave(&self) {
+        self.update(ClusterProblems::leave);
+    }
+
+    /// Returns the number of alerts that could not be delivered so far, on all channels.
+    pub fn lost(&self) -> u64 {
+        self.0.post.lost()
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut ClusterProblems) -> T) -> T {
+        let (problems, reported) = &mut *self.0.problems.locked();
+        let result = change(problems);
+
+        let survey = problems.survey();
+        if let Some(monitor) = self.0.monitor.get().filter(|_| survey != *reported) {
+            reported.clone_from(&survey);
+            monitor.report_cluster(survey);
+        }
+
+        result
+    }
+}

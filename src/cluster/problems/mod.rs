@@ -1,0 +1,302 @@
+//! Finds what is wrong in the cluster, as a pure function of this node's events and its latest view.
+//!
+//! A failover group that is not known to run anywhere is a fault, unless operators have decided that. The
+//! monitor measures how long each fault lasts, and `texts` has the wording.
+
+#[cfg(test)]
+mod tests;
+mod texts;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use woodward_engine::cluster::failsafe::Status;
+use woodward_engine::cluster::register::{Owner, Phase, Why};
+use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, Name, Sight, View};
+
+use super::messages;
+use crate::alert::monitor::finding::{Finding, Survey, key_of};
+use crate::record::condition::Condition;
+use crate::record::kinds::EventKind;
+
+/// How long a fault must last, in milliseconds, if waiting does not help.
+const CERTAIN: u64 = 3_000;
+/// An etcd outage that is shorter than this, such as a leader election, is not a problem.
+const ELECTION: u64 = 5_000;
+/// The time for a node that has lost its lease to rejoin, or to learn of a takeover.
+const REJOIN: u64 = 10_000;
+/// The least time for the nodes of a failsafe group to hear from each other.
+const CONTACT: u64 = 30_000;
+/// The time for anything else to resolve itself, such as a takeover or a boot in which etcd starts last.
+const GENERAL: u64 = 60_000;
+
+/// What this node knows about the problems of its cluster.
+#[derive(Debug, Default)]
+pub(super) struct ClusterProblems {
+    me: Name,
+    view: Option<Arc<View>>,
+    failsafe: Arc<Vec<(Name, Status)>>,
+    has_had_lease: bool,
+    is_store_away: bool,
+    is_leaving: bool,
+    /// Why this node cannot join, if it needs an operator for that.
+    barred: Option<Finding>,
+    /// The nodes that could not be fenced, each with the reason.
+    unfenced: BTreeMap<Name, String>,
+    /// The groups whose killed processes have not exited.
+    stuck: BTreeMap<Name, Epoch>,
+    /// The groups without a node according to events. They count only for a caller that provides no view.
+    broken: BTreeMap<Name, String>,
+}
+
+/// How a failover group is doing, as far as this node can tell.
+enum Standing {
+    NoFault(Condition),
+    Down(Box<Finding>),
+}
+
+fn down(finding: Finding, opens_after: u64) -> Standing {
+    Standing::Down(Box::new(after(opens_after, finding)))
+}
+
+fn after(time: u64, finding: Finding) -> Finding {
+    Finding { opens_after: Some(time), ..finding }
+}
+
+/// Returns whether a group has moved because something failed. A group that follows another one is not
+/// announced separately.
+fn is_failover(why: &Why) -> bool {
+    match why {
+        Why::Dead { .. } | Why::Rejoined | Why::GaveUp(_) | Why::Late | Why::NoLink(_) | Why::Rollback(_) => {
+            true
+        }
+        Why::First | Why::Moved(_) | Why::Drained(_) | Why::Left | Why::Failback | Why::Follows(_) => false,
+        Why::Stopped(_) | Why::Broken(_) => false,
+    }
+}
+
+fn sight(view: &View, node: &Name) -> Sight {
+    view.seen.iter().find(|(name, _)| name == node).map_or(Sight::Absent, |(_, sight)| *sight)
+}
+
+fn is_alive(view: &View, node: &Name) -> bool {
+    if *node == view.me { view.term.is_some() } else { matches!(sight(view, node), Sight::Fresh { .. }) }
+}
+
+/// Returns whether an operator has drained a node or shut it down, or has never started it.
+fn is_out_of_service(view: &View, node: &Name) -> bool {
+    view.register.drained(node).is_some() || *node != view.me && sight(view, node) == Sight::Absent
+}
+
+impl ClusterProblems {
+    pub(super) fn new(me: Name) -> ClusterProblems {
+        ClusterProblems { me, ..ClusterProblems::default() }
+    }
+
+    /// Reads an event. Returns it if it must be announced although it has no end.
+    pub(super) fn read(&mut self, fact: &Fact) -> Option<Finding> {
+        match fact {
+            Fact::StoreAway { .. } => self.is_store_away = true,
+            // After an outage that outlasted its lease, a node rejoins instead of reporting `StoreBack`.
+            Fact::StoreBack | Fact::Joined { .. } => {
+                self.is_store_away = false;
+                self.barred = None;
+            }
+            Fact::StoreOlder { .. } | Fact::NameTaken => {
+                self.is_store_away = false;
+                self.barred = Some(texts::barred(&self.me, fact));
+            }
+            Fact::Fenced { node, result: Err(why) } => drop(self.unfenced.insert(node.clone(), why.clone())),
+            Fact::Fenced { node, .. } | Fact::NodeBack { node } => drop(self.unfenced.remove(node)),
+            Fact::Stuck { group, epoch } => drop(self.stuck.insert(group.clone(), *epoch)),
+            Fact::Down { group, .. } | Fact::Active { group, .. } => drop(self.stuck.remove(group)),
+            Fact::Broken { group, why } => drop(self.broken.insert(group.clone(), why.clone())),
+            Fact::TermOver { groups, .. } if !groups.is_empty() => {
+                return Some(texts::lease_lost(&self.me, fact));
+            }
+            Fact::Given { group, from, to: Some(to), why, .. } => {
+                self.broken.remove(group);
+                // Both the deciding node and the new owner log a move, and the new owner announces it.
+                if *to == self.me && from.as_ref() != Some(to) && is_failover(why) {
+                    return Some(texts::failover(group, from.as_deref(), to, why));
+                }
+            }
+            _ => {}
+        }
+
+        None
+    }
+
+    pub(super) fn set_view(&mut self, view: Arc<View>, failsafe: Arc<Vec<(Name, Status)>>) {
+        self.has_had_lease |= view.term.is_some();
+        self.unfenced
+            .retain(|node, _| view.fences.iter().any(|(of, state)| of == node && *state != Fenced::Off));
+        self.stuck.retain(|group, epoch| {
+            view.register
+                .state(group)
+                .is_none_or(|state| state.epoch.0 <= epoch.0 || state.phase != Phase::Active)
+        });
+
+        self.view = Some(view);
+        self.failsafe = failsafe;
+    }
+
+    pub(super) fn leave(&mut self) {
+        self.is_leaving = true;
+    }
+
+    /// Returns the faults, and the conditions that say whether an earlier fault is over.
+    pub(super) fn survey(&self) -> Survey {
+        let mut survey = Survey::default();
+        let groups = self.view.iter().flat_map(|view| &view.groups);
+        survey.groups = groups.map(|group| group.name.to_string()).collect();
+        survey.faults.extend(self.stuck.keys().map(|group| after(CERTAIN, texts::stuck(group, &self.me))));
+
+        if let Some(view) = &self.view {
+            view.groups.iter().for_each(|group| self.survey_group(view, group, &mut survey));
+        } else {
+            let broken = self.broken.iter().map(|(group, why)| texts::nowhere(group, None, why.clone()));
+            survey.faults.extend(broken.map(|finding| after(CERTAIN, finding)));
+        }
+        self.survey_node(&mut survey);
+
+        // A node that leaves gives up its groups and its lease on purpose, and learns nothing more.
+        if self.is_leaving {
+            survey.faults.retain(|finding| finding.kind == EventKind::GroupStuck.name());
+            survey.is_cluster_unknown = true;
+        }
+
+        survey
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.is_store_away || self.view.as_ref().is_some_and(|view| view.absence == Some(Absence::NoStore))
+    }
+
+    fn survey_node(&self, survey: &mut Survey) {
+        // A pause is how operators take etcd down on purpose.
+        if self.is_cut_off() && self.view.as_ref().is_none_or(|view| view.pause.is_none()) {
+            let is_failsafe = self.failsafe.iter().any(|(_, status)| *status == Status::Active);
+            let wait = if self.is_store_away || self.has_had_lease { ELECTION } else { GENERAL };
+            survey.faults.push(after(wait, texts::store_away(&self.me, is_failsafe)));
+        }
+        survey.faults.extend(self.barred.clone().map(|finding| after(CERTAIN, finding)));
+
+        // A new daemon has to fail at fencing again before it knows, and meanwhile a group stays down.
+        let is_any_down = survey.faults.iter().any(|finding| finding.kind == EventKind::GroupBroken.name());
+        if !self.unfenced.is_empty() {
+            survey.faults.push(after(CERTAIN, texts::unfenced(&self.unfenced)));
+        }
+
+        let is_member = !self.is_cut_off() && self.view.as_ref().is_none_or(|view| view.term.is_some());
+        for kind in [EventKind::StoreAway, EventKind::StoreOlder, EventKind::NameTaken, EventKind::NodeFenced]
+        {
+            let is_over = is_member && !(kind == EventKind::NodeFenced && is_any_down);
+            let condition = if is_over { Condition::Healthy } else { Condition::Unknown };
+            survey.conditions.insert(key_of(kind.name(), ""), condition);
+        }
+    }
+
+    fn survey_group(&self, view: &View, group: &Group, survey: &mut Survey) {
+        let name = &group.name;
+        let condition = match self.standing(view, group) {
+            Standing::NoFault(condition) => condition,
+            Standing::Down(finding) => {
+                survey.faults.push(*finding);
+                Condition::Unknown
+            }
+        };
+        for kind in [EventKind::GroupBroken, EventKind::GroupStuck, EventKind::FailsafeUnavailable] {
+            survey.conditions.insert(key_of(kind.name(), name), condition);
+        }
+
+        let is_here =
+            view.register.owner(name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(&self.me));
+        if let Some(Status::Unavailable(why)) = self.failsafe_status(name).filter(|_| is_here) {
+            let mut standbys = group.nodes.iter().filter(|node| **node != self.me);
+            if view.term.is_none()
+                || standbys.any(|node| is_out_of_service(view, node) && !is_alive(view, node))
+            {
+                survey
+                    .conditions
+                    .insert(key_of(EventKind::FailsafeUnavailable.name(), name), Condition::Unknown);
+            } else {
+                let wait = view.register.wait_for(&self.me).unwrap_or_default().as_millis() as u64;
+                survey.faults.push(after(CONTACT.max(2 * wait), texts::no_failsafe(name, why)));
+            }
+        }
+    }
+
+    fn failsafe_status(&self, group: &Name) -> Option<&Status> {
+        self.failsafe.iter().find(|(name, _)| name == group).map(|(_, status)| status)
+    }
+
+    fn standing(&self, view: &View, group: &Group) -> Standing {
+        let name = &group.name;
+        let assignment = view.register.owner(name);
+        let owner = assignment.map(|(_, owner)| owner);
+        let node = owner.and_then(|owner| owner.node.as_ref());
+        let is_here = node == Some(&self.me);
+
+        let is_stopped = node.is_none() && owner.is_some_and(|owner| matches!(owner.why, Why::Stopped(_)));
+        if is_stopped || view.register.wish(name).is_some_and(|wish| wish.is_stop()) {
+            return Standing::NoFault(Condition::Stopped);
+        }
+        if self.failsafe_status(name) == Some(&Status::Active) {
+            return Standing::NoFault(Condition::Healthy);
+        }
+
+        if view.term.is_none() && (is_here || self.is_cut_off() || self.barred.is_some()) {
+            let hears_owner = !is_here && self.failsafe_status(name) == Some(&Status::Ready);
+            if hears_owner || self.barred.is_some() {
+                return Standing::NoFault(Condition::Unknown);
+            }
+            let was_killed = is_here && self.has_had_lease;
+            return down(
+                texts::unseen(name, &self.me, was_killed),
+                if was_killed { REJOIN } else { GENERAL },
+            );
+        }
+
+        let Some(node) = node else { return standing_without_node(view, group, owner) };
+        if is_alive(view, node) {
+            let state = view
+                .register
+                .state(name)
+                .filter(|state| assignment.is_some_and(|(epoch, _)| epoch == state.epoch));
+            // The rules for rows report a start that hangs, on the node of the group.
+            let is_up = state.is_some_and(|state| state.phase == Phase::Active);
+            Standing::NoFault(if is_up { Condition::Healthy } else { Condition::Starting })
+        } else if self.is_cut_off() || view.pause.is_some() {
+            Standing::NoFault(Condition::Unknown)
+        } else {
+            let cause = format!("Its node {node} sends no heartbeats, and no other node has taken it over.");
+            down(texts::nowhere(name, Some(node), cause), GENERAL)
+        }
+    }
+}
+
+fn standing_without_node(view: &View, group: &Group, owner: Option<&Owner>) -> Standing {
+    let name = &group.name;
+    let has_failed = |node: &Name| {
+        let is_dead = *node != view.me && matches!(sight(view, node), Sight::Silent { .. } | Sight::Fenced);
+        view.register.avoid(name, node).is_some() || is_dead && view.register.drained(node).is_none()
+    };
+    let has_failure = group.nodes.iter().any(has_failed);
+
+    let is_decided =
+        view.register.maintenance().is_some() || group.nodes.iter().all(|node| is_out_of_service(view, node));
+    if is_decided && !has_failure {
+        return Standing::NoFault(Condition::Stopped);
+    }
+
+    let cause = owner.map_or_else(|| "It has not been placed.".to_owned(), |owner| messages::why(&owner.why));
+    let mut finding = texts::nowhere(name, owner.and_then(|owner| owner.from.as_deref()), cause);
+    if let Some((details, owner)) = finding.cluster.as_mut().zip(owner) {
+        details.is_delegated =
+            owner.by != view.me && is_alive(view, &owner.by) && group.nodes.contains(&owner.by);
+    }
+
+    let has_candidate = group.nodes.iter().any(|node| view.why_not(name, node).is_empty());
+    down(finding, if has_failure && !has_candidate && view.term.is_some() { CERTAIN } else { GENERAL })
+}

@@ -1,0 +1,218 @@
+//! The wording of the cluster's problems. It is for someone who has just been woken up: what happened, why, and
+//! what to do.
+
+use std::collections::BTreeMap;
+
+use woodward_engine::cluster::register::Why;
+use woodward_engine::cluster::{Fact, Name};
+
+use crate::alert::monitor::finding::{Advice, ClusterDetails, Finding};
+use crate::cluster::messages;
+use crate::record::condition::Fault;
+use crate::record::kinds::EventKind;
+use crate::record::problems::Severity::{self, Critical, Warning};
+
+const NO_NODE: &str = "no node";
+
+struct Text<'a> {
+    kind: EventKind,
+    severity: Severity,
+    /// The failover group. It is empty for a problem of a node.
+    group: &'a str,
+    headline: String,
+    cause: String,
+    advice: String,
+}
+
+impl Text<'_> {
+    /// Returns a single event.
+    fn once(self) -> Finding {
+        let command = match self.group {
+            "" => "woodward cluster status".to_owned(),
+            group => format!("woodward cluster why {group}"),
+        };
+
+        Finding {
+            fault: Fault::new(self.group, self.kind.name(), self.severity == Critical, self.cause),
+            headline: Some(self.headline),
+            advice: Some(Advice { command, text: self.advice }),
+            cluster: Some(ClusterDetails::default()),
+            opens_after: None,
+        }
+    }
+
+    /// Returns a fault whose end is announced with this kind and headline.
+    fn until(self, kind: EventKind, recovery: String) -> Finding {
+        let details =
+            ClusterDetails { recovery, recovery_kind: kind.name().to_owned(), ..ClusterDetails::default() };
+        Finding { cluster: Some(details), ..self.once() }
+    }
+}
+
+fn with_route(mut finding: Finding, from: Option<&str>, to: &str) -> Finding {
+    finding.cluster.get_or_insert_default().route = Some([from.unwrap_or(NO_NODE), to].map(str::to_owned));
+    finding
+}
+
+pub(super) fn failover(group: &str, from: Option<&str>, to: &str, why: &Why) -> Finding {
+    let previous = from.unwrap_or("its previous node");
+    let advice = match why {
+        Why::Dead { fenced: Some(false), .. } => {
+            format!("Make sure that {previous} is off, because it could not be fenced. Then repair it.")
+        }
+        Why::NoLink(device) => format!("Check the cable and the switch port of {device} on {previous}."),
+        Why::GaveUp(_) | Why::Late | Why::Rollback(_) => {
+            format!(
+                "Run `woodward why {group}` on {previous} to find the cause. That node is tried again later."
+            )
+        }
+        _ => format!("Find out what happened to {previous}."),
+    };
+
+    let text = Text {
+        kind: EventKind::GroupGiven,
+        severity: Warning,
+        group,
+        headline: format!("{group} moves from {} to {to}", from.unwrap_or(NO_NODE)),
+        cause: messages::why(why),
+        advice,
+    };
+    with_route(text.once(), from, to)
+}
+
+pub(super) fn lease_lost(me: &str, fact: &Fact) -> Finding {
+    let text = Text {
+        kind: EventKind::TermOver,
+        severity: Warning,
+        group: "",
+        headline: format!("{me} has lost its lease"),
+        cause: messages::fact(fact).1,
+        advice: "Run `woodward cluster status` to check that another node has taken over, which needs etcd."
+            .to_owned(),
+    };
+    text.once()
+}
+
+pub(super) fn nowhere(group: &str, from: Option<&str>, cause: String) -> Finding {
+    let text = Text {
+        kind: EventKind::GroupBroken,
+        severity: Critical,
+        group,
+        headline: format!("{group} is down on all nodes"),
+        cause,
+        advice: format!(
+            "Run `woodward cluster why {group}` to see why each node cannot run it. \
+             Fix the cause, and then run `woodward start {group}`."
+        ),
+    };
+    with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), from, NO_NODE)
+}
+
+/// Describes a group for a node without a lease, which cannot tell an outage from its own isolation.
+pub(super) fn unseen(group: &str, me: &str, was_killed: bool) -> Finding {
+    let cause = if was_killed {
+        format!("It was killed when {me} lost its lease, and {me} has seen no takeover since.")
+    } else {
+        format!("{me} has no lease, so it can neither run the group nor see another node run it.")
+    };
+
+    let text = Text {
+        kind: EventKind::GroupBroken,
+        severity: Critical,
+        group,
+        headline: format!("{group} is not known to run on any node"),
+        cause,
+        advice: "Repair etcd (etcdctl endpoint status) or the network to it. No node can start the group \
+                 without etcd. To see whether it runs, use `woodward cluster status` on another node."
+            .to_owned(),
+    };
+    text.until(EventKind::GroupActive, format!("{group} is up again"))
+}
+
+pub(super) fn store_away(me: &str, is_failsafe: bool) -> Finding {
+    let (effect, more) = if is_failsafe {
+        (
+            "its groups keep running in failsafe mode",
+            " Until then keep all nodes of these groups running, because a group stops if one does not answer.",
+        )
+    } else {
+        ("it cannot run failover groups once its lease has expired", "")
+    };
+
+    let text = Text {
+        kind: EventKind::StoreAway,
+        severity: Warning,
+        group: "",
+        headline: format!("{me} cannot reach etcd"),
+        cause: format!("{me} gets no response from etcd, and {effect}."),
+        advice: format!("Repair etcd (etcdctl endpoint status) or the network to it.{more}"),
+    };
+    text.until(EventKind::StoreBack, format!("{me} can reach etcd again"))
+}
+
+/// Describes why this node cannot join: its name is taken, or etcd has lost data.
+pub(super) fn barred(me: &str, fact: &Fact) -> Finding {
+    let (kind, headline, advice) = match fact {
+        Fact::NameTaken => (
+            EventKind::NameTaken,
+            format!("two machines are called {me}"),
+            "The first machine keeps the name. Give the second a unique name (the setting `node`, or its host \
+             name), and restart woodward there.",
+        ),
+        _ => (
+            EventKind::StoreOlder,
+            format!("{me} found that etcd has lost data"),
+            "If etcd was restored or moved on purpose, run `woodward cluster confirm --etcd` on one node. \
+             Otherwise investigate etcd.",
+        ),
+    };
+
+    let cause = messages::fact(fact).1;
+    let text = Text { kind, severity: Critical, group: "", headline, cause, advice: advice.to_owned() };
+    text.until(EventKind::ClusterJoined, format!("{me} has joined the cluster"))
+}
+
+pub(super) fn unfenced(nodes: &BTreeMap<Name, String>) -> Finding {
+    let names = nodes.keys().map(|node| &**node).collect::<Vec<_>>().join(", ");
+    let causes: Vec<String> = nodes.iter().map(|(node, why)| format!("cannot fence {node}: {why}")).collect();
+    let steps = nodes
+        .keys()
+        .map(|node| format!("Make sure that {node} is off, then run `woodward cluster confirm {node}`. "));
+
+    let text = Text {
+        kind: EventKind::NodeFenced,
+        severity: Critical,
+        group: "",
+        headline: format!("{names} cannot be fenced"),
+        cause: causes.join("; "),
+        advice: steps.collect::<String>() + "Groups that require fencing wait, and woodward keeps trying.",
+    };
+    text.until(EventKind::ProblemClosed, format!("the fencing of {names} is no longer pending"))
+}
+
+pub(super) fn stuck(group: &str, me: &str) -> Finding {
+    let text = Text {
+        kind: EventKind::GroupStuck,
+        severity: Critical,
+        group,
+        headline: format!("{group} cannot be killed on {me}"),
+        cause: "A process is stuck in the kernel, possibly on a failed disk or file server.".to_owned(),
+        advice: format!("If the group is needed, power off {me}, so that another node can take over."),
+    };
+    text.until(EventKind::GroupActive, format!("{group} is up again"))
+}
+
+pub(super) fn no_failsafe(group: &str, why: &str) -> Finding {
+    let text = Text {
+        kind: EventKind::FailsafeUnavailable,
+        severity: Warning,
+        group,
+        headline: format!("{group} would stop if etcd failed"),
+        cause: format!("Failsafe mode is unavailable: {why}."),
+        advice:
+            "Check that all its nodes run with the same failsafe key, and that no firewall blocks the UDP \
+                 port of their `failsafe_address`."
+                .to_owned(),
+    };
+    text.until(EventKind::ProblemClosed, format!("failsafe mode is no longer a problem for {group}"))
+}

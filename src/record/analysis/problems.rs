@@ -1,0 +1,139 @@
+//! The list of open problems, as `GET /v1/problems` returns it. `status`, `top`, the web console, the metrics
+//! and the alerts all show this list. The daemon assembles it in `alert`.
+
+// The small build has no alerts, and no command that displays the list.
+#![cfg_attr(not(feature = "full"), allow(dead_code))]
+
+use serde::{Deserialize, Serialize};
+
+use crate::record::condition::{CRASH_LOOP, DOWN, Fault};
+use crate::record::state::Cause;
+
+/// How urgent a problem or a message is. The names are the usual values of Alertmanager's `severity` label.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Severity {
+    /// No action is needed. An open problem never has this severity.
+    Info,
+    /// An operator should have a look.
+    #[default]
+    Warning,
+    /// Something is down and needs an operator.
+    Critical,
+}
+
+impl Severity {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Severity::Info => "info",
+            Severity::Warning => "warning",
+            Severity::Critical => "critical",
+        }
+    }
+}
+
+/// The open problems of one daemon, worst first, and its silences.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ProblemList {
+    pub problems: Vec<OpenProblem>,
+    pub silences: Vec<Silence>,
+}
+
+impl ProblemList {
+    /// Returns whether a problem or a silence has exactly this path, which need not have a row.
+    pub(crate) fn mentions(&self, path: &str) -> bool {
+        let paths = self.problems.iter().map(|problem| &problem.path);
+        !path.is_empty()
+            && paths.chain(self.silences.iter().map(|silence| &silence.path)).any(|it| it == path)
+    }
+}
+
+/// One open problem. Its path and kind identify it, and the kind changes only with the severity.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct OpenProblem {
+    /// The service, supervisor or failover group. It is empty for a problem of the host.
+    pub path: String,
+    pub kind: String,
+    pub severity: Severity,
+    /// A headline, such as `shop/db is parked`.
+    pub summary: String,
+    /// The path of the root cause, such as the service that made a supervisor give up.
+    pub root: String,
+    /// The root cause, as a sentence.
+    pub cause: String,
+    /// The typed cause of the state of `root`, if that is a row.
+    pub root_cause: Option<Cause>,
+    /// The other paths that are down because of this problem.
+    pub affected: Vec<String>,
+    /// The time of the first sign of trouble, in milliseconds since 1970.
+    pub since: u64,
+    /// The number of failed runs since then.
+    pub failures: u32,
+    /// The command that an operator should run next.
+    pub next_step: String,
+    pub runbook: Option<String>,
+    /// Whether the fault is gone, but has not yet stayed away for long enough.
+    pub recovering: bool,
+    /// The silence that keeps this problem from being announced.
+    pub silence: Option<Silence>,
+}
+
+impl OpenProblem {
+    /// Returns the problem for a fault that began at `since`. A client uses this where no daemon keeps a list.
+    pub(crate) fn of(fault: &Fault, since: u64) -> OpenProblem {
+        OpenProblem {
+            path: fault.path.clone(),
+            kind: fault.kind.clone(),
+            severity: if fault.is_failure { Severity::Critical } else { Severity::Warning },
+            summary: summary(fault),
+            root: fault.culprit.clone(),
+            cause: fault.cause.clone(),
+            root_cause: fault.root_cause.clone(),
+            affected: fault.affected.clone(),
+            since,
+            next_step: match fault.path.as_str() {
+                _ if !fault.next_step.is_empty() => fault.next_step.clone(),
+                "" => "woodward events".to_owned(),
+                path => format!("woodward why {path}"),
+            },
+            ..OpenProblem::default()
+        }
+    }
+}
+
+/// Returns the headline of a fault.
+pub(crate) fn summary(fault: &Fault) -> String {
+    let what = match fault.kind.as_str() {
+        kind if fault.path.is_empty() => {
+            return crate::record::kinds::find(kind).map_or(kind, |kind| kind.subject).to_owned();
+        }
+        "parked" => "is parked",
+        "tree_ended" => "gave up",
+        "job_missed" => "has missed a run",
+        "out_of_memory" => "ran out of memory",
+        "tree_invalid" => "has an invalid tree file",
+        "unsupervised" => "is not supervised",
+        DOWN => "is down",
+        CRASH_LOOP => "keeps crashing",
+        _ if fault.is_failure => "has failed",
+        _ => "is degraded",
+    };
+
+    format!("{} {what}", fault.path)
+}
+
+/// An operator's request not to announce the problems at or below a path for some time.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Silence {
+    /// The silenced path. It is empty for a silence of everything, including the problems of the host.
+    pub path: String,
+    /// The operator, and the reason that the operator gave.
+    pub by: String,
+    pub text: Option<String>,
+    /// The start and the end, in milliseconds since 1970.
+    pub since: u64,
+    pub until: u64,
+}

@@ -1,0 +1,139 @@
+//! Tests the list of open problems, its silences, and that planned work is not announced.
+
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::support::bed::{Bed, write_program};
+use crate::support::daemon::kill_the_daemon;
+use crate::support::wait;
+
+const TREE: &str = r#"id = "t"
+[[child]]
+id = "db"
+command = "sleep 1000"
+limit = { intensity = 0 }
+[[child]]
+id = "web"
+command = "sleep 1001"
+limit = { intensity = 0 }
+"#;
+
+/// Starts a tree whose alerts [`messages`] returns.
+pub(crate) fn start(settings: &str, tree: &str) -> Bed {
+    let mut bed = Bed::new();
+    let program = bed.path().join("alert");
+    write_program(&program, &format!("#!/bin/sh\ncat >>{}\n", bed.write("messages", "").display()));
+
+    bed.settings(&format!("alert_command = \"{}\"\n{settings}", program.display()));
+    bed.write("tree.toml", tree);
+    bed.run(&["tree.toml"]);
+
+    bed
+}
+
+pub(crate) fn messages(bed: &Bed) -> Vec<Value> {
+    bed.read("messages").lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+}
+
+/// Waits for a message whose subject contains `text`.
+pub(crate) fn message(bed: &Bed, text: &str) -> Value {
+    wait::until_some(text, || messages(bed).into_iter().find(|it| it["subject"].to_string().contains(text)))
+}
+
+/// Returns the response of `/v1/problems`, or `null` if the daemon does not answer.
+pub(crate) fn list(bed: &Bed) -> Value {
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "--noproxy", "*", "--unix-socket"])
+        .arg(bed.socket())
+        .arg("http://localhost/v1/problems");
+
+    serde_json::from_slice(&curl.output().expect("curl runs").stdout).unwrap_or_default()
+}
+
+fn wait_for_event(bed: &Bed, kind: &str) {
+    bed.wait(kind, |bed| bed.client_ok(&["events", "--json"]).contains(kind));
+}
+
+#[test]
+fn the_list_exists_without_an_alert_channel() {
+    let bed = Bed::up(TREE);
+    bed.client_ok(&["signal", "db", "KILL"]);
+    bed.wait("the failure", |bed| bed.state("t/db") == "parked");
+
+    let problem = list(&bed)["problems"][0].clone();
+    assert_eq!([&problem["path"], &problem["kind"], &problem["severity"]], ["t/db", "parked", "critical"]);
+    wait_for_event(&bed, "problem_opened");
+
+    bed.client_ok(&["start", "db"]);
+    wait_for_event(&bed, "problem_closed");
+    assert_eq!(list(&bed)["problems"], serde_json::json!([]));
+    bed.stop();
+}
+
+#[test]
+fn a_silence_survives_a_crash_and_a_reboot_and_what_is_open_at_its_end_is_announced() {
+    let mut bed = start("", TREE);
+    bed.wait_until_up();
+    let output = bed.client_ok(&["silence", "db", "--for", "2h", "-m", "mirror cleaning"]);
+    assert!(output.starts_with("t/db: silenced until "), "{output}");
+
+    kill_the_daemon(&bed);
+    bed.wait("the next daemon", |bed| list(bed)["silences"][0]["path"] == "t/db");
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
+    let _ = std::fs::remove_dir_all(bed.path().join("state/t/run"));
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+
+    bed.client_ok(&["signal", "db", "KILL"]);
+    bed.client_ok(&["signal", "web", "KILL"]);
+    message(&bed, "t/web is parked");
+    assert!(!bed.read("messages").contains("t/db"));
+    assert_eq!(list(&bed)["problems"][1]["silence"]["text"], "mirror cleaning");
+
+    bed.client_ok(&["silence", "db", "--for", "1s"]);
+    assert_eq!(message(&bed, "t/db is parked")["severity"], "critical");
+    assert_eq!(list(&bed)["silences"], serde_json::json!([]));
+    bed.stop();
+}
+
+#[test]
+fn a_silence_needs_a_known_path_and_a_limited_time() {
+    let bed = Bed::up(TREE);
+    bed.client_ok(&["silence", "--all", "--for", "1h"]);
+
+    for (arguments, code, text) in [
+        (&["db"][..], 64, "--for"),
+        (&["--for", "1h"], 64, "PATH"),
+        (&["db", "--for", "0s"], 64, "from 1 second to 30 days"),
+        (&["db", "--for", "721h"], 64, "from 1 second to 30 days"),
+        (&["dbb", "--for", "1h"], 64, "no such path"),
+        (&["db", "--end"], 1, "woodward silence --all --end"),
+    ] {
+        let output = bed.client(&[&["silence"], arguments].concat());
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(text), "{output:?}");
+    }
+
+    assert!(bed.client_ok(&["silence", "--all", "--end"]).contains("the silence has ended"));
+    assert_eq!(bed.client_ok(&["silence", "db", "--end"]), "t/db: not silenced\n");
+    bed.stop();
+}
+
+#[test]
+fn the_alert_for_a_failed_deploy_advises_a_rollback_and_is_repeated() {
+    let bed = start("alert_repeat_every = \"1s\"\n", TREE);
+    bed.wait_until_up();
+    bed.write("tree.toml", &TREE.replace("\"sleep 1001\"", "\"false\"\nready.log = \"never\""));
+    assert!(!bed.client(&["apply"]).status.success());
+
+    let alert = message(&bed, "after the deploy of revision 2");
+    assert_eq!(alert["problems"][0]["command"], "woodward rollback t");
+    assert!(!alert["text"].to_string().contains("woodward start"), "{alert}");
+    assert_eq!(message(&bed, "Still open: t/web")["severity"], "critical");
+
+    bed.client_ok(&["rollback", "t"]);
+    assert_eq!(bed.state("t/web"), "up");
+    bed.stop();
+}
