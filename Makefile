@@ -1,6 +1,6 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help try check-more build quick debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof deploy-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs release-check bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
+.PHONY: help try quick-test build quick debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof deploy-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs release-check bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
 
 help:
 	@echo "Build and install"
@@ -21,8 +21,8 @@ help:
 	@echo "  make chaos           inject faults into the same services (SEED=1 FOR=10m)"
 	@echo "  make failover-demo   fail a tree over between three hosts with etcd, then run a whole site (root)"
 	@echo "Test"
-	@echo "  make check           the quick tests; needs no root and installs nothing"
-	@echo "  make check-more      also rustfmt, clippy, the unit tests and more black-box tests; needs Python 3"
+	@echo "  make quick-test      the quick tests; needs no root and installs nothing"
+	@echo "  make check           also rustfmt, clippy, the unit tests and more black-box tests; needs Python 3"
 	@echo "  make test            the test suite; needs root and installs about 1 GB of packages"
 	@echo "  make release-check   the packages, whole sites and long repetitions, with the release build (root, micromamba)"
 	@echo "  make lint            all linters"
@@ -58,7 +58,7 @@ QUICK = $(BUILT)/quick/woodward
 quick:
 	cargo build --profile quick
 
-# `make try`, `make demo` and `make check` share this build. With an example among the targets, Cargo gives the dependencies the same
+# `make try`, `make demo`, `make quick-test` and `make check` share this build. With an example among the targets, Cargo gives the dependencies the same
 # features as in a test, so the tests do not compile the program again.
 debug:
 	cargo build --bin woodward --example embed
@@ -268,7 +268,7 @@ TEST_THREADS ?= 8
 # These tests need only a shell and the basic tools of a Linux system.
 BASIC_TESTS = cli::acting:: cli::asking:: cli::tutorial:: cli::readme:: config::manual:: config::trees:: supervision::apply:: \
 	supervision::boot:: supervision::deploy:: supervision::revisions:: supervision::services:: supervision::stopping:: recovery::keeper_death::
-check:
+quick-test:
 	cargo test --quiet --package woodward-engine --test rules --test oracle
 	cargo test --quiet --test main -- --test-threads=$(TEST_THREADS) $(BASIC_TESTS) $(SLOW_TESTS:%=--skip %)
 
@@ -279,7 +279,7 @@ SLOW_TESTS = _as_root supervision::chaos:: supervision::many:: recovery::kills::
 # These unit tests need cgroups, network namespaces, a real-time priority or systemd.
 ROOT_UNIT_TESTS = os::failover::net::tests:: os::tests:: the_forwarder_gets_a_real_time_priority saved_overrides_stay_in_effect \
 	agrees_with_systemd_analyze
-check-more: lint-rust
+check: lint-rust
 	cargo test --quiet --package woodward-engine --test rules --test oracle
 	cargo test --quiet --lib -- --test-threads=$(TEST_THREADS) $(ROOT_UNIT_TESTS:%=--skip %)
 	cargo test --quiet --test main -- --test-threads=8 $(QUICK_TESTS) $(SLOW_TESTS:%=--skip %)
