@@ -214,7 +214,7 @@ impl<'a> ChildPlan<'a> {
                     say("limit", text + &counts.unwrap_or_default());
                 }
                 if let Some((plan, probe)) = self.worker.and_then(|plan| Some((plan, plan.ready.as_ref()?))) {
-                    let options = plan.probing().ready.describe();
+                    let options = plan.probing().for_ready(probe).describe_options();
                     let within = worker.ready.within.map(|time| format!(", within {}", span(time)));
                     say("ready", format!("{}{options}{}", fact::probe(probe), within.unwrap_or_default()));
                 }
@@ -292,7 +292,7 @@ fn restart_type_name(restart: &spec::Restart) -> String {
 fn describe_health_check(health: &Health, options: &ProbeOptions) -> String {
     let what = match &health.check {
         Check::Watchdog(time) => return format!("watchdog {}", span(*time)),
-        Check::Probe(probe) => fact::probe(probe) + &options.health.describe(),
+        Check::Probe(probe) => fact::probe(probe) + &options.for_health(probe).describe_options(),
         Check::Fresh { path, max_age } => format!("{} written within {}", path.display(), span(*max_age)),
     };
     let retry = options.retry_every.map(|time| format!(" ({} after a miss)", span(time))).unwrap_or_default();

@@ -76,7 +76,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         log_rate_limit,
         log_waits,
         supervisord,
-        ready,
+        ready: _,
         listen,
         lazy,
         calm_ends,
@@ -126,7 +126,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     keys.service(*log_rate_limit != new.log_rate_limit, "log_rate_limit");
     keys.service(*log_waits != new.log_waits, "log_overflow");
     keys.push(*supervisord != new.supervisord, "supervisord.conf", Effect::Restart);
-    keys.service(*ready != new.ready || old.probing().ready != new.probing().ready, "ready");
+    keys.service(old.ready_probe() != new.ready_probe(), "ready");
     keys.push(*bound != new.bound, "failover.isolate", Effect::Restart);
     keys.service(*listen != new.listen, "listen");
     keys.push(*lazy != new.lazy, "lazy", Effect::Restart);

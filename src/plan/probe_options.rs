@@ -1,25 +1,39 @@
-//! The settings of probes and health checks that are not part of [`Probe`](super::Probe) and
+//! The settings of probes and health checks that are not part of [`Probe`] and
 //! [`Health`](super::Health). Programs construct those two types, so they cannot gain fields.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::WorkerPlan;
+use super::{Probe, WorkerPlan};
 use crate::util::secrets::is_secret_header;
 
 /// Further settings of a service's readiness probe and health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProbeOptions {
-    /// The options of the readiness probe.
+    /// The HTTP options of the readiness probe.
     pub ready: HttpOptions,
-    /// The options of the health check.
+    /// The HTTP options of the health check.
     pub health: HttpOptions,
     /// The interval from the start of a failed health check to the start of the next one.
     pub retry_every: Option<Duration>,
     /// Whether an unhealthy service is only reported, and not restarted.
     pub(crate) reports_only: bool,
     pub(crate) memory: Option<MemoryMark>,
+    /// The CORBA operation that the readiness probe calls.
+    pub(crate) ready_operation: Option<String>,
+    /// The CORBA operation that the health check calls.
+    pub(crate) health_operation: Option<String>,
+}
+
+/// A probe together with the settings that the released [`Probe`] cannot hold. Probes are run, described and
+/// rendered in this form.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct ConfiguredProbe<'a> {
+    pub kind: &'a Probe,
+    pub http: &'a HttpOptions,
+    /// The operation that a `corbaloc` probe calls, or `None` if it only locates the object.
+    pub operation: Option<&'a str>,
 }
 
 /// The memory use above which a service is unhealthy. It is checked independently of the probe.
@@ -34,7 +48,7 @@ pub(crate) struct MemoryMark {
     pub start_after: Duration,
 }
 
-/// The options of one probe: the request headers and the TLS settings for `http`, or the operation for `corbaloc`.
+/// The request headers and the TLS settings of an `http` probe.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HttpOptions {
@@ -44,11 +58,25 @@ pub struct HttpOptions {
     pub ca_file: Option<PathBuf>,
     /// Whether any server certificate is accepted.
     pub skip_verify: bool,
-    /// The operation that a `corbaloc` probe calls, or `None` if it only locates the object.
-    pub(crate) operation: Option<String>,
 }
 
 impl ProbeOptions {
+    /// Adds its settings to the readiness probe.
+    pub(crate) fn for_ready<'a>(&'a self, kind: &'a Probe) -> ConfiguredProbe<'a> {
+        ConfiguredProbe { kind, http: &self.ready, operation: self.ready_operation.as_deref() }
+    }
+
+    /// Adds its settings to the probe of the health check.
+    pub(crate) fn for_health<'a>(&'a self, kind: &'a Probe) -> ConfiguredProbe<'a> {
+        ConfiguredProbe { kind, http: &self.health, operation: self.health_operation.as_deref() }
+    }
+
+    /// Gives the health check the settings of the readiness probe, which it repeats.
+    pub(crate) fn repeat_ready_as_health(&mut self) {
+        self.health = self.ready.clone();
+        self.health_operation = self.ready_operation.clone();
+    }
+
     /// Returns the value for [`WorkerPlan::probe_options`], which takes no memory if no option is set.
     pub(crate) fn boxed(self) -> Option<Box<ProbeOptions>> {
         (self != ProbeOptions::default()).then(|| Box::new(self))
@@ -67,21 +95,29 @@ impl ProbeOptions {
 
     /// Returns whether the health checks that run with both options are the same.
     pub(crate) fn has_same_health(&self, other: &ProbeOptions) -> bool {
-        (&self.health, self.retry_every) == (&other.health, other.retry_every)
+        self.health == other.health
+            && self.health_operation == other.health_operation
+            && self.retry_every == other.retry_every
     }
 }
 
 impl WorkerPlan {
+    /// Returns the readiness probe with its settings.
+    pub(crate) fn ready_probe(&self) -> Option<ConfiguredProbe<'_>> {
+        self.ready.as_ref().map(|kind| self.probing().for_ready(kind))
+    }
+
     /// Returns the options of the probes, or the defaults if the service has none.
     pub(crate) fn probing(&self) -> &ProbeOptions {
-        const PLAIN: HttpOptions =
-            HttpOptions { headers: Vec::new(), ca_file: None, skip_verify: false, operation: None };
+        const PLAIN: HttpOptions = HttpOptions { headers: Vec::new(), ca_file: None, skip_verify: false };
         static DEFAULTS: ProbeOptions = ProbeOptions {
             ready: PLAIN,
             health: PLAIN,
             retry_every: None,
             reports_only: false,
             memory: None,
+            ready_operation: None,
+            health_operation: None,
         };
         self.probe_options.as_deref().unwrap_or(&DEFAULTS)
     }
@@ -97,16 +133,18 @@ impl HttpOptions {
     pub(crate) fn check_headers(&self) -> Result<(), String> {
         self.headers.iter().try_for_each(|(name, value)| check_header(name, value))
     }
+}
 
+impl ConfiguredProbe<'_> {
     /// Describes the options for `status`, as in ` (header Authorization; CA file /ca.pem)`. The values of
     /// secret headers are left out.
-    pub(crate) fn describe(&self) -> String {
-        let headers = self.headers.iter().map(|(name, value)| match is_secret_header(name) {
+    pub(crate) fn describe_options(&self) -> String {
+        let headers = self.http.headers.iter().map(|(name, value)| match is_secret_header(name) {
             true => format!("header {name}"),
             false => format!("header {name}: {value}"),
         });
-        let ca_file = self.ca_file.iter().map(|file| format!("CA file {}", file.display()));
-        let unverified = self.skip_verify.then(|| "certificate not verified".to_owned());
+        let ca_file = self.http.ca_file.iter().map(|file| format!("CA file {}", file.display()));
+        let unverified = self.http.skip_verify.then(|| "certificate not verified".to_owned());
         let operation = self.operation.iter().map(|name| format!("calls {name}"));
         let parts: Vec<String> = headers.chain(ca_file).chain(unverified).chain(operation).collect();
         if parts.is_empty() { String::new() } else { format!(" ({})", parts.join("; ")) }

@@ -60,7 +60,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     drawing.write_before_kill();
     drawing.write_each("if unhealthy", |worker| worker.probing().describe_action());
     drawing.write_each("CORBA calls", |worker| {
-        worker.probing().health.operation.clone().or_else(|| worker.probing().ready.operation.clone())
+        worker.probing().health_operation.clone().or_else(|| worker.probing().ready_operation.clone())
     });
     drawing.write_each("scheduling", |worker| worker.identity.describe_scheduling());
     drawing.write_each("planned stops wait while busy", |worker| {

@@ -25,7 +25,6 @@ pub(super) fn arguments(of: &str, options: &HttpOptions) -> Vec<String> {
     let mut words: Vec<String> = variables.iter().map(|name| format!("--{of}header-from={name}")).collect();
     words.extend(options.ca_file.iter().map(|file| format!("--{of}ca-file={}", file.display())));
     words.extend(options.skip_verify.then(|| format!("--{of}insecure-skip-verify")));
-    words.extend(options.operation.iter().map(|name| format!("--{of}operation={name}")));
     words
 }
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 use woodward_engine::spec::{self, Kind, Shutdown};
 
 use super::{Deviates, Deviation, Options, Section, Unit, escape, probe_options, service};
-use crate::plan::probe_options::{HttpOptions, ProbeOptions};
+use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
 use crate::plan::{Check, Health, KillMode, Probe, WorkerPlan};
 use crate::tree::{self, units};
 
@@ -168,7 +168,7 @@ pub fn wrap(plan: &WorkerPlan, child: &spec::Child, options: &Options, command: 
     }
     let mut words = ready_command(options);
     words.extend(worker.is_external().then(|| EXTERNAL.to_owned()));
-    words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe, &plan.probing().ready)));
+    words.extend(plan.ready_probe().into_iter().flat_map(|probe| probe_args("", probe)));
     words.extend(settle_args(worker));
     if plan.after_ready.is_empty() {
         words.extend(
@@ -235,7 +235,7 @@ fn add_readiness_probe(
     match form {
         Detection::Polled => {
             let mut words = ready_command(options);
-            words.extend(plan.ready.iter().flat_map(|probe| probe_args("", probe, &plan.probing().ready)));
+            words.extend(plan.ready_probe().into_iter().flat_map(|probe| probe_args("", probe)));
             words.extend(
                 worker.ready.within.iter().flat_map(|time| ["--within".to_owned(), units::show(*time)]),
             );
@@ -402,9 +402,9 @@ fn settle_args(worker: &spec::Worker) -> Vec<String> {
 
 /// Returns the `woodward ready` arguments for a probe. `of` is the prefix of each option name: empty or
 /// `health-`.
-fn probe_args(of: &str, probe: &Probe, options: &HttpOptions) -> Vec<String> {
+fn probe_args(of: &str, probe: ConfiguredProbe<'_>) -> Vec<String> {
     let one = |name: &str, value: String| vec![format!("--{of}{name}={value}")];
-    match probe {
+    match probe.kind {
         Probe::Notify => Vec::new(),
         Probe::Fd(number) => one("fd", number.to_string()),
         Probe::Tcp(address) => one("tcp", address.clone()),
@@ -412,7 +412,7 @@ fn probe_args(of: &str, probe: &Probe, options: &HttpOptions) -> Vec<String> {
         Probe::Http { url, status } => {
             let mut words = one("http", url.clone());
             words.extend(status.iter().flat_map(|status| one("status", status.to_string())));
-            words.extend(probe_options::arguments(of, options));
+            words.extend(probe_options::arguments(of, probe.http));
             words
         }
         Probe::Exec(command) => {
@@ -432,7 +432,9 @@ fn probe_args(of: &str, probe: &Probe, options: &HttpOptions) -> Vec<String> {
             words
         }
         Probe::Corbaloc(reference) => {
-            [one("corbaloc", reference.clone()), probe_options::arguments(of, options)].concat()
+            let mut words = one("corbaloc", reference.clone());
+            words.extend(probe.operation.into_iter().flat_map(|name| one("operation", name.to_owned())));
+            words
         }
     }
 }
@@ -446,7 +448,7 @@ fn as_shell_script(command: &[String]) -> String {
 /// Returns the `woodward ready` arguments for a health check.
 fn health_check_args(health: &Health, options: &ProbeOptions) -> Vec<String> {
     let mut words = match &health.check {
-        Check::Probe(probe) => probe_args("health-", probe, &options.health),
+        Check::Probe(probe) => probe_args("health-", options.for_health(probe)),
         Check::Fresh { path, max_age } => {
             vec![format!("--health-file={}", path.display()), "--max-age".to_owned(), units::show(*max_age)]
         }

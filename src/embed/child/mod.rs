@@ -313,8 +313,8 @@ impl<K: Worker> Child<K> {
     /// ```
     pub fn corba_operation(mut self, name: impl Into<String>) -> Self {
         let options = self.kind.work().plan.probe_options.get_or_insert_default();
-        options.ready.operation = Some(name.into());
-        options.health.operation = options.ready.operation.clone();
+        options.ready_operation = Some(name.into());
+        options.health_operation = options.ready_operation.clone();
         self
     }
 

@@ -273,9 +273,7 @@ impl Dispatcher {
         row.is_some_and(|row| {
             let plan = row.key.and_then(|key| self.table.worker(key)).map(|entry| &entry.plan);
             row.state == State::Starting
-                && plan.is_some_and(|plan| {
-                    plan.ready != worker.ready || plan.probing().ready != worker.probing().ready
-                })
+                && plan.is_some_and(|plan| plan.ready_probe() != worker.ready_probe())
         })
     }
 

@@ -451,10 +451,10 @@ pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
 /// Runs check number `n` in a task, which sends the result to the dispatcher.
 fn spawn_check(worker: &Arc<WorkerState>, watched: &Watched, n: u32) -> AbortHandle {
     let (worker, check) = (worker.clone(), watched.health.check.clone());
-    let (options, last_look) = (watched.plan.probing().health.clone(), watched.last_observation.clone());
+    let (options, last_look) = (watched.plan.probing().clone(), watched.last_observation.clone());
     let task = spawn(async move {
         let answer = match &check {
-            Check::Probe(probe) => probe_once(&worker, probe, &options).await,
+            Check::Probe(probe) => probe_once(&worker, options.for_health(probe)).await,
             Check::Fresh { path, max_age } => still_fresh(path, *max_age, &last_look).await,
             Check::Watchdog(_) => return,
         };

@@ -22,7 +22,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use crate::plan::Probe;
-use crate::plan::probe_options::HttpOptions;
+use crate::plan::probe_options::ConfiguredProbe;
 use crate::util::values::durations::span;
 
 use corbaloc::corbaloc;
@@ -97,12 +97,12 @@ pub(crate) fn probed_address(probe: &Probe) -> Option<String> {
 }
 
 /// Runs one attempt of a network probe. Returns `None` for any other kind of probe.
-pub(crate) async fn try_network_probe(probe: &Probe, options: &HttpOptions) -> Option<Result<(), NotReady>> {
-    Some(match probe {
+pub(crate) async fn try_network_probe(probe: ConfiguredProbe<'_>) -> Option<Result<(), NotReady>> {
+    Some(match probe.kind {
         Probe::Tcp(address) => tcp(address).await,
         Probe::Unix(path) => unix(path).await,
-        Probe::Http { url, status } => http(url, *status, options).await,
-        Probe::Corbaloc(reference) => match &options.operation {
+        Probe::Http { url, status } => http(url, *status, probe.http).await,
+        Probe::Corbaloc(reference) => match probe.operation {
             Some(operation) => corbaloc::call(reference, operation).await,
             None => corbaloc(reference).await,
         },

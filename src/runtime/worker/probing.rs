@@ -13,7 +13,7 @@ use super::commands::ExtraVariables;
 use super::probe_output::ProbeOutput;
 use super::state::WorkerState;
 use crate::os::{ProcessEvent, SpawnError};
-use crate::plan::probe_options::HttpOptions;
+use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
 use crate::plan::{Check, Probe, container};
 use crate::record::format;
 use crate::runtime::apply::HOOK_TIMEOUT;
@@ -41,7 +41,7 @@ pub(super) fn start_readiness_probe(
         return None;
     }
     let task = spawn(async move {
-        let options = &worker.child.plan.probing().ready;
+        let configured = worker.child.plan.probing().for_ready(&probe);
         let report = |why: &NotReady| worker.mark_not_ready(&why.why);
         match &probe {
             Probe::Notify => {}
@@ -81,10 +81,10 @@ pub(super) fn start_readiness_probe(
                 poll_until_ready(ATTEMPT_TIMEOUT, attempt, report).await;
             }
             Probe::Exec(_) => {
-                poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, &probe, options), report).await
+                poll_until_ready(COMMAND_TIMEOUT, || probe_once(&worker, configured), report).await
             }
             Probe::Tcp(_) | Probe::Unix(_) | Probe::Http { .. } | Probe::Corbaloc(_) => {
-                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, &probe, options), report).await;
+                poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, configured), report).await;
             }
         }
         worker.mark_ready();
@@ -95,23 +95,22 @@ pub(super) fn start_readiness_probe(
 /// Runs one attempt of a probe. It fails for the kinds of probe that cannot be repeated.
 pub(in crate::runtime) async fn probe_once(
     worker: &Arc<WorkerState>,
-    probe: &Probe,
-    options: &HttpOptions,
+    probe: ConfiguredProbe<'_>,
 ) -> Result<(), NotReady> {
     if let (Probe::Tcp(address), Some(container), Some(wrapper)) =
-        (probe, &worker.child.plan.container, worker.pid())
+        (probe.kind, &worker.child.plan.container, worker.pid())
         && let Some(port) = container.port_behind(address)
     {
         return readiness::published_port(address, wrapper, port).await;
     }
-    match probe {
+    match probe.kind {
         Probe::Exec(command) if command.first().is_some_and(|name| name.starts_with(CHECK_PREFIX)) => {
             worker.context.tasks.run_check(&worker.child.path, &command[0]).await.map_err(NotReady::new)
         }
         Probe::Exec(command) => run_probe(worker, command).await,
-        _ => match readiness::try_network_probe(probe, options).await {
+        _ => match readiness::try_network_probe(probe).await {
             // Linux accepts connections for a stopped process until its backlog is full.
-            Some(Ok(())) if matches!(probe, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
+            Some(Ok(())) if matches!(probe.kind, Probe::Tcp(_) | Probe::Unix(_)) && worker.is_suspended() => {
                 Err(NotReady::new(
                     "the process is suspended; the kernel still accepts connections on its socket".to_owned(),
                 ))
@@ -135,7 +134,7 @@ pub(in crate::runtime) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Pr
             output.discard();
             result.is_ok()
         }
-        _ => probe_once(worker, probe, &Default::default()).await.is_ok(),
+        _ => probe_once(worker, ProbeOptions::default().for_health(probe)).await.is_ok(),
     }
 }
 

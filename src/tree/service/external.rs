@@ -164,7 +164,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     let repeated = whole.ready.clone().filter(|probe| probe.repeats() && settings.get("health").is_none());
     let mut probe_options = whole.probe_options;
     if let (Some(options), Some(_)) = (&mut probe_options, &repeated) {
-        options.health = options.ready.clone();
+        options.repeat_ready_as_health();
     }
     let health = whole.health.or_else(|| repeated.map(health::with_defaults));
     let runs_commands = matches!(whole.ready, Some(Probe::Exec(_)))

@@ -96,20 +96,25 @@ pub fn read_options(
     health: Option<&Health>,
     at: impl Fn(&str) -> PathBuf,
 ) -> Option<Box<ProbeOptions>> {
-    let http = |key: &str| {
-        let table =
-            settings.table(key).filter(|table| table.get("http").or(table.get("corbaloc")).is_some())?;
-        Some(http_options::read(table, &at))
-    };
+    let probe_table =
+        |key: &str| settings.table(key).filter(|table| table.get("http").or(table.get("corbaloc")).is_some());
     let mut options = ProbeOptions { memory: memory_mark(settings), ..ProbeOptions::default() };
     let action = settings.table("health").and_then(|table| table.keyword("action"));
     options.reports_only = action == Some("report") && (health.is_some() || options.memory.is_some());
-    if matches!(ready, Some(Probe::Http { .. } | Probe::Corbaloc(_))) {
-        options.ready = http("ready").unwrap_or_default();
+    if matches!(ready, Some(Probe::Http { .. } | Probe::Corbaloc(_)))
+        && let Some(table) = probe_table("ready")
+    {
+        options.ready = http_options::read(table, &at);
+        options.ready_operation = table.text("operation");
     }
     if let Some(health) = health.filter(|health| !matches!(health.check, Check::Watchdog(_))) {
         if matches!(health.check, Check::Probe(Probe::Http { .. } | Probe::Corbaloc(_))) {
-            options.health = http("health").unwrap_or_else(|| options.ready.clone());
+            if let Some(table) = probe_table("health") {
+                options.health = http_options::read(table, &at);
+                options.health_operation = table.text("operation");
+            } else {
+                options.repeat_ready_as_health();
+            }
         }
         // An inherited `retry_every` must not slow down a service that is checked more often than that.
         let retry_every = settings.table("health").and_then(|table| table.duration("retry_every"));

@@ -75,6 +75,5 @@ pub fn read(table: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> HttpOptions {
         },
         ca_file: table.text("ca_file").map(|path| at(&path)),
         skip_verify: table.boolean("insecure_skip_verify"),
-        operation: table.text("operation"),
     }
 }

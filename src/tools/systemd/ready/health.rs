@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use super::probe::{Prober, probe_once};
 use crate::os::{clock, pressure, sidecar};
-use crate::plan::probe_options::HttpOptions;
+use crate::plan::probe_options::ProbeOptions;
 use crate::plan::{Check, Health};
 use crate::runtime::health::watch::{StepContext, Watch, WatchAction};
 use crate::runtime::health::{LATE_AFTER, describe_failure};
@@ -105,12 +105,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                 WatchAction::StartCheck(n) => {
                     open = Some((
                         n,
-                        start_check(
-                            &health.check,
-                            &prober.options.health,
-                            &last_observation,
-                            prober.main_pid(),
-                        ),
+                        start_check(&health.check, &prober.options, &last_observation, prober.main_pid()),
                     ))
                 }
                 WatchAction::CancelCheck => open = None,
@@ -261,13 +256,13 @@ impl Dependencies {
 /// check.
 fn start_check<'a>(
     check: &'a Check,
-    options: &'a HttpOptions,
+    options: &'a ProbeOptions,
     last_observation: &'a LastObservation,
     main_pid: Option<i32>,
 ) -> CheckFuture<'a> {
     Box::pin(async move {
         match check {
-            Check::Probe(probe) => probe_once(probe, options, main_pid).await,
+            Check::Probe(probe) => probe_once(options.for_health(probe), main_pid).await,
             Check::Fresh { path, max_age } => still_fresh(path, *max_age, last_observation).await,
             Check::Watchdog(_) => Ok(()),
         }
@@ -312,10 +307,10 @@ mod tests {
         let (minute, hour) = (Duration::from_secs(60), Duration::from_secs(3600));
         let check = Check::Fresh { path: beat.path().to_owned(), max_age: minute };
         let last_observation = LastObservation::default();
-        assert_eq!(start_check(&check, &HttpOptions::default(), &last_observation, None).await, Ok(()));
+        assert_eq!(start_check(&check, &ProbeOptions::default(), &last_observation, None).await, Ok(()));
         let written = beat.as_file().metadata().unwrap().modified().unwrap();
         beat.as_file().set_modified(written - hour).unwrap();
         last_observation.set_forward(hour);
-        assert_eq!(start_check(&check, &HttpOptions::default(), &last_observation, None).await, Ok(()));
+        assert_eq!(start_check(&check, &ProbeOptions::default(), &last_observation, None).await, Ok(()));
     }
 }

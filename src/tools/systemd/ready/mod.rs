@@ -264,17 +264,13 @@ fn probe_options(ready: &ReadinessArgs, checks: &HealthArgs) -> Result<ProbeOpti
     let http =
         |variables: &[String], ca_file: &Option<PathBuf>, skip_verify| -> Result<HttpOptions, Failure> {
             let headers = variables.iter().map(header).collect::<Result<_, _>>()?;
-            Ok(HttpOptions { headers, ca_file: ca_file.clone(), skip_verify, operation: None })
+            Ok(HttpOptions { headers, ca_file: ca_file.clone(), skip_verify })
         };
     Ok(ProbeOptions {
-        ready: HttpOptions {
-            operation: ready.operation.clone(),
-            ..http(&ready.header_from, &ready.ca_file, ready.insecure_skip_verify)?
-        },
-        health: HttpOptions {
-            operation: checks.health_operation.clone(),
-            ..http(&checks.health_header_from, &checks.health_ca_file, checks.health_insecure_skip_verify)?
-        },
+        ready: http(&ready.header_from, &ready.ca_file, ready.insecure_skip_verify)?,
+        health: http(&checks.health_header_from, &checks.health_ca_file, checks.health_insecure_skip_verify)?,
+        ready_operation: ready.operation.clone(),
+        health_operation: checks.health_operation.clone(),
         reports_only: checks.health_action == "report",
         memory: None,
         retry_every: checks.retry_every.filter(|time| *time < checks.every),

@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use crate::os::clock;
 use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::Probe;
-use crate::plan::probe_options::{HttpOptions, ProbeOptions};
+use crate::plan::probe_options::{ConfiguredProbe, ProbeOptions};
 use crate::record::format::span;
 use crate::runtime::readiness::{
     self, ATTEMPT_TIMEOUT, COMMAND_TIMEOUT, FileStamp, NotReady, poll_until_ready,
@@ -153,7 +153,7 @@ impl Prober {
             (Some(probe @ Probe::Exec(_)), _) => {
                 poll_until_ready(
                     COMMAND_TIMEOUT,
-                    || probe_once(probe, &self.options.ready, self.main_pid()),
+                    || probe_once(self.options.for_ready(probe), self.main_pid()),
                     on_failure,
                 )
                 .await
@@ -161,7 +161,7 @@ impl Prober {
             (Some(probe), _) => {
                 poll_until_ready(
                     ATTEMPT_TIMEOUT,
-                    || probe_once(probe, &self.options.ready, self.main_pid()),
+                    || probe_once(self.options.for_ready(probe), self.main_pid()),
                     on_failure,
                 )
                 .await
@@ -171,14 +171,10 @@ impl Prober {
 }
 
 /// Runs a probe once. A command gets `main_pid` as `MAINPID`.
-pub(super) async fn probe_once(
-    probe: &Probe,
-    options: &HttpOptions,
-    main_pid: Option<i32>,
-) -> Result<(), NotReady> {
-    match probe {
+pub(super) async fn probe_once(probe: ConfiguredProbe<'_>, main_pid: Option<i32>) -> Result<(), NotReady> {
+    match probe.kind {
         Probe::Exec(command) => sidecar::run_probe(command, main_pid).await.map_err(NotReady::new),
-        _ => match readiness::try_network_probe(probe, options).await {
+        _ => match readiness::try_network_probe(probe).await {
             Some(answer) => answer,
             None => Err(NotReady::new("the probe cannot be run".to_owned())),
         },
