@@ -15,9 +15,8 @@ use std::collections::BTreeMap;
 
 use woodward_engine::spec::{Child, Children, Kind, Ready, Restart, Supervisor, Worker};
 
-use super::{
-    Choice, Deviates, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised,
-};
+use super::all_deviations::{self, AnyDeviation, Occurrence};
+use super::{Choice, Error, Mode, Options, Rendering, Section, Unit, escape, native, refuse, supervised};
 use crate::plan::{Plan, Probe, WorkerPlan, cut};
 
 /// The `[Service]` keys that the parent supervisor sets on a supervised subtree's unit. All others are
@@ -117,20 +116,18 @@ fn with_stand_ins(plan: &Plan, reasons: &Reasons, options: &Options) -> Plan {
 /// Returns the supervisors whose native units have a major deviation that was not accepted, each with the
 /// reason.
 fn needing_supervision(shown: &Plan, rendering: &Rendering, options: &Options) -> Reasons {
-    let mut all: BTreeMap<String, Vec<&Deviates>> = BTreeMap::new();
-    for deviates in rendering.unaccepted(options).filter(|deviates| deviates.deviation.is_heavy()) {
-        all.entry(enclosing_supervisor(shown, &deviates.path)).or_default().push(deviates);
+    let mut all: BTreeMap<String, Vec<Occurrence<'_>>> = BTreeMap::new();
+    for found in all_deviations::find(shown, rendering, |_| true) {
+        if found.deviation.is_heavy() && !found.deviation.is_accepted(options) {
+            all.entry(enclosing_supervisor(shown, &found.path)).or_default().push(found);
+        }
     }
-    let (name, text) = super::containment::NO_BUSY;
-    let with_busy = super::containment::supervisors_with_busy(shown).into_iter();
-    let with_busy = with_busy.map(|host| {
-        (host.to_owned(), format!("with plain units, {host} would have the deviation {name} ({text})"))
-    });
-    with_busy.chain(all.into_iter().map(|(host, all)| (host, format_reason(&all)))).collect()
+
+    all.into_iter().map(|(host, all)| (host, format_reason(&all))).collect()
 }
 
 /// Formats a reason: the first deviation in full, and the others by name.
-fn format_reason(all: &[&Deviates]) -> String {
+fn format_reason(all: &[Occurrence<'_>]) -> String {
     let Some(first) = all.first() else { return String::new() };
     let mut others: Vec<&str> = all.iter().map(|d| d.deviation.name()).collect();
     others.retain(|name| *name != first.deviation.name());
@@ -143,7 +140,9 @@ fn format_reason(all: &[&Deviates]) -> String {
     };
     format!(
         "with plain units, {} would have the deviation {} ({}){also}",
-        first.path, first.deviation, first.text
+        first.path,
+        first.deviation.name(),
+        first.text
     )
 }
 
@@ -207,11 +206,11 @@ fn finish(
         supervised::add_process_lines(unit, &cut, Some(path), restart != Restart::Temporary, options);
         mark_supervised(unit, reason);
     }
-    let contained = super::containment::deviations(shown);
+    let deviations = all_deviations::find(shown, &rendering, |_| true);
     let native = |path: &str| Choice {
         path: path.to_owned(),
         mode: Mode::Native,
-        reason: match deviation_names(path, &rendering, &contained) {
+        reason: match deviation_names(path, &deviations) {
             names if names.is_empty() => "plain systemd units behave like the tree".to_owned(),
             names => {
                 format!("plain systemd units behave like the tree, apart from these deviations: {names}")
@@ -231,11 +230,14 @@ fn finish(
 }
 
 /// Lists the names of the deviations of a supervisor and its direct children.
-fn deviation_names(path: &str, rendering: &Rendering, contained: &[super::containment::Found]) -> String {
-    let of_it = |at: &str| at == path || at.rsplit_once('/').is_some_and(|(above, _)| above == path);
-    let mut names: Vec<&str> =
-        rendering.deviations.iter().filter(|d| of_it(&d.path)).map(|d| d.deviation.name()).collect();
-    names.extend(contained.iter().filter(|found| found.path == path).map(|found| found.name));
+fn deviation_names(path: &str, all: &[Occurrence<'_>]) -> String {
+    let is_of_child = |found: &Occurrence<'_>| {
+        matches!(found.deviation, AnyDeviation::Rendered(_))
+            && found.path.rsplit_once('/').is_some_and(|(above, _)| above == path)
+    };
+    let own = all.iter().filter(|found| found.path == path || is_of_child(found));
+
+    let mut names: Vec<&str> = own.map(|found| found.deviation.name()).collect();
     names.sort();
     names.dedup();
     names.join(", ")
@@ -276,7 +278,7 @@ fn restart_of(plan: &Plan, path: &str) -> Restart {
 mod tests {
     use super::*;
     use crate::tree;
-    use crate::units::{Deviation, names};
+    use crate::units::{Deviates, Deviation, names};
 
     const TREE: &str = r#"
         id = "t"

@@ -12,8 +12,8 @@
 //! Every line of a unit records the tree key and the rule that produced it ([`Why`]). Anything that the
 //! target systemd release cannot express is reported as a [`Deviates`].
 
+pub(crate) mod all_deviations;
 pub mod auto;
-pub(crate) mod containment;
 pub mod deviation;
 pub mod escape;
 pub mod explain;

@@ -38,8 +38,7 @@ fn rendered(own: &str) -> String {
     let options = Options { mode: Mode::Native, ..units::tests::options() };
     let rendering = units::generate(&plan, &options).unwrap_or_else(|error| panic!("{own}: {error}"));
     let units: Vec<String> = rendering.units.iter().map(|unit| format!("{}\n{unit}", unit.name)).collect();
-    let named: Vec<&str> = units::containment::deviations(&plan).iter().map(|found| found.name).collect();
-    format!("{}{:?}{named:?}", units.concat(), rendering.deviations)
+    format!("{}{:?}", units.concat(), units::all_deviations::find(&plan, &rendering, |_| true))
         .replace(&*dir.path().to_string_lossy(), "/dir")
 }
 

@@ -9,6 +9,7 @@ use crate::tools::systemd::systemctl::{self, Manager};
 use crate::tools::systemd::unit_dir::UnitDir;
 use crate::tools::systemd::{Rendered, this_program};
 use crate::tree::{self};
+use crate::units::all_deviations::AnyDeviation;
 use crate::units::template::{self, Instances};
 use crate::units::{self, Deviation, Mode, Options, Release, Scope};
 use crate::util::diagnostic::Severity;
@@ -199,12 +200,7 @@ fn mode(text: &str) -> Result<Mode, String> {
 }
 
 fn deviation(text: &str) -> Result<String, String> {
-    let names = || {
-        Deviation::ALL
-            .iter()
-            .map(|deviation| deviation.name())
-            .chain(units::containment::ALL.map(|(name, _)| name))
-    };
+    let names = || AnyDeviation::all().map(AnyDeviation::name);
     if names().any(|name| name == text) { Ok(text.to_owned()) } else { Err(one_of(names())) }
 }
 

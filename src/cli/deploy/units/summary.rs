@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::tools::systemd::Rendered;
 use crate::ui::style::{WIDTH, blanks, wrap};
 use crate::units::manifest::{File, Step, What};
-use crate::units::{Mode, containment};
+use crate::units::{Mode, all_deviations};
 use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 
 /// The report of a rendering.
@@ -26,7 +26,7 @@ pub struct Report {
     pub units: Vec<Unit>,
     /// The mode that `auto` chose for each subtree, in tree order.
     pub choices: Vec<Choice>,
-    /// The deviations in tree order, followed by those of [`containment`].
+    /// The deviations in tree order, followed by those that follow from the plan alone.
     pub deviations: Vec<Deviation>,
     /// With `--template`, the units that the template cannot express.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -105,18 +105,10 @@ impl Report {
     /// Builds the report of a rendering.
     pub fn new(rendered: &Rendered) -> Report {
         let Rendered { plan, options, rendering, .. } = rendered;
-        let accepted = |deviation| options.accepted.contains(&deviation);
         let is_native = |path: &str| {
             options.mode == Mode::Native
                 || rendering.choices.iter().any(|choice| choice.path == path && choice.mode == Mode::Native)
         };
-        let uncontained = containment::deviations(plan).into_iter().filter(|found| is_native(&found.path));
-        let uncontained = uncontained.map(|found| Deviation {
-            path: found.path,
-            name: found.name,
-            text: found.text.to_owned(),
-            accepted: false,
-        });
         Report {
             tree: plan.tree.id.to_string(),
             mode: options.mode.name(),
@@ -135,16 +127,14 @@ impl Report {
                     reason: choice.reason.clone(),
                 })
                 .collect(),
-            deviations: rendering
-                .deviations
-                .iter()
-                .map(|deviates| Deviation {
-                    path: deviates.path.clone(),
-                    name: deviates.deviation.name(),
-                    text: deviates.text.clone(),
-                    accepted: accepted(deviates.deviation),
+            deviations: all_deviations::find(plan, rendering, is_native)
+                .into_iter()
+                .map(|found| Deviation {
+                    path: found.path,
+                    name: found.deviation.name(),
+                    text: found.text.to_owned(),
+                    accepted: found.deviation.is_accepted(options),
                 })
-                .chain(uncontained)
                 .collect(),
             misfits: rendered
                 .misfits
