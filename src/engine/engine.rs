@@ -1,4 +1,4 @@
-//! The [`Engine`] type and its main function, [`Engine::handle`].
+//! The [`Engine`] type and its main function, [`Engine::step`].
 //!
 //! The engine's other methods are in private modules, by subject:
 //!
@@ -13,6 +13,7 @@
 //! | `recovery` | Saving state and adopting running services |
 
 use crate::event::{Event, Gen, PathId, ReqId};
+use crate::exits::blame::Suspicions;
 use crate::fact::Incident;
 use crate::ordering::queued::Queued;
 use crate::records::child::{ChildIndex, Children};
@@ -21,7 +22,7 @@ use crate::records::node::{NodeIndex, Nodes, SharedReply};
 use crate::records::paths::PathTable;
 use crate::records::timers::{Alarm, TimerId, Timers};
 use crate::trial::Trial;
-use crate::{Effect, Time};
+use crate::{Effect, Input, Output, Time};
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -41,7 +42,7 @@ pub struct Engine {
     pub(crate) runnable: VecDeque<NodeIndex>,
     /// The incident to which the current decisions belong.
     pub(crate) current_incident: Incident,
-    pub(crate) effects: Vec<Effect>,
+    pub(crate) outputs: Vec<Output>,
     /// Requests that several children answer together.
     pub(crate) shared_replies: HashMap<ReqId, SharedReply>,
     /// Trial states to set once the next plan has created their paths.
@@ -52,6 +53,7 @@ pub struct Engine {
     pub(crate) saved_stops: std::collections::BTreeSet<String>,
     /// The generations that a rolling restart stops only with the embedder's permission.
     pub(crate) roll_guards: std::collections::BTreeSet<Gen>,
+    pub(crate) suspicions: Suspicions,
     last_generation: u64,
     last_incident: u64,
     stale_event_count: u64,
@@ -70,12 +72,13 @@ impl Default for Engine {
             queued: Queued::default(),
             runnable: VecDeque::new(),
             current_incident: Incident::default(),
-            effects: Vec::new(),
+            outputs: Vec::new(),
             shared_replies: HashMap::new(),
             expected_trials: Vec::new(),
             trees_without_trials: Vec::new(),
             saved_stops: Default::default(),
             roll_guards: Default::default(),
+            suspicions: Suspicions::default(),
             last_generation: 0,
             last_incident: 0,
             stale_event_count: 0,
@@ -89,10 +92,33 @@ impl Engine {
         Engine::default()
     }
 
-    /// Handles `event` at time `now` and appends the resulting effects. Any event is accepted in any state. A
+    /// Handles `input` at time `now` and appends the resulting outputs. Any input is accepted in any state. A
     /// `now` before that of the previous call is treated as no time having passed.
-    pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
-        self.begin_turn(now, effects);
+    pub fn step(&mut self, now: Time, input: Input, outputs: &mut Vec<Output>) {
+        match input {
+            Input::Event(event) => self.turn(now, outputs, |engine| engine.handle_event(event)),
+            Input::RunJob(path) => self.turn(now, outputs, |engine| engine.start_job_run(&path)),
+            Input::CancelJobRun(path) => self.turn(now, outputs, |engine| engine.stop_job_run(&path)),
+            Input::ContinueRoll(generation) => {
+                self.turn(now, outputs, |engine| engine.permit_roll(generation))
+            }
+            Input::ForgetTree(id) => self.turn(now, outputs, |engine| engine.drop_ended_tree(&id)),
+
+            Input::GuardRoll { generation, is_guarded } => self.set_roll_guard(generation, is_guarded),
+            Input::EnterQueue { generation, since } => self.pause_timeout(now, generation, since),
+            Input::LeaveQueue(generation) => self.resume_timeout(now, generation),
+            Input::ExcuseQueue(time) => self.queued.excuse(now, time),
+            Input::RefundLaunchTime { generation, waited } => self.refund_time(generation, waited),
+            Input::MoveStopDeadline { generation, to, killed } => {
+                self.move_stop_timer(generation, to, killed)
+            }
+            Input::ExpectTrials(trials) => self.expected_trials = trials,
+            Input::UseTrials { tree, enabled } => self.enable_trials(&tree, enabled),
+            Input::SetSavedStops(paths) => self.replace_saved_stops(paths),
+        }
+    }
+
+    fn handle_event(&mut self, event: Event) {
         let child = self.child_of_event(&event);
         match (event, child) {
             (Event::Request { id, path, verb }, _) => self.handle_request(id, &path, verb),
@@ -100,7 +126,6 @@ impl Engine {
             (event, Some(child_index)) => self.handle_outcome(event, child_index),
             (_, None) => self.stale_event_count += 1,
         }
-        self.end_turn(effects);
     }
 
     fn handle_outcome(&mut self, event: Event, child_index: ChildIndex) {
@@ -127,7 +152,7 @@ impl Engine {
                 break;
             }
             self.timers.pop();
-            if timer_is_valid(&self.child, &self.paths, at, timer, alarm) {
+            if timer_is_valid(&self.child, &self.nodes, &self.paths, at, timer, alarm) {
                 if let Some(child_index) = alarm.child() {
                     self.child[child_index].timer = TimerId::default();
                     self.mark_dirty(child_index);
@@ -142,18 +167,32 @@ impl Engine {
         }
     }
 
-    pub(crate) fn begin_turn(&mut self, now: Time, effects: &mut Vec<Effect>) {
+    /// Makes a change, and then every decision that follows from it.
+    pub(crate) fn turn<T>(
+        &mut self,
+        now: Time,
+        outputs: &mut Vec<Output>,
+        change: impl FnOnce(&mut Engine) -> T,
+    ) -> T {
         self.now = self.now.max(now);
         self.paths.free_removed();
-        std::mem::swap(&mut self.effects, effects);
+        std::mem::swap(&mut self.outputs, outputs);
+
+        let result = change(self);
+        self.run_supervisors();
+        while self.retry_waiting_dependents() {
+            self.run_supervisors();
+        }
+        self.reply_to_finished_applies();
+
+        let Engine { timers, child, nodes, paths, .. } = self;
+        timers.tidy(|at, timer, alarm| timer_is_valid(child, nodes, paths, at, timer, alarm));
+        std::mem::swap(&mut self.outputs, outputs);
+        result
     }
 
-    pub(crate) fn end_turn(&mut self, effects: &mut Vec<Effect>) {
-        self.run_supervisors();
-        self.reply_to_finished_applies();
-        let Engine { timers, child, paths, .. } = self;
-        timers.tidy(|at, timer, alarm| timer_is_valid(child, paths, at, timer, alarm));
-        std::mem::swap(&mut self.effects, effects);
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.outputs.push(Output::Effect(effect));
     }
 
     /// Returns the time at which the engine next needs an [`Event::Tick`].
@@ -204,7 +243,7 @@ impl Engine {
     /// Appends the paths whose row or saved state may have changed since the last call, including removed
     /// paths.
     ///
-    /// Call this before the next `handle`, which frees the IDs of removed paths.
+    /// Call this before the next `step`, which frees the IDs of removed paths.
     pub fn take_changed(&mut self, into: &mut Vec<PathId>) {
         while let Some((id, child)) = self.paths.pop_dirty() {
             if let Some(child_index) = child {
@@ -225,9 +264,16 @@ impl Engine {
     }
 }
 
-/// Returns whether a timer in the heap is still in effect: its child still has this timer, or its hold still
-/// ends at this time.
-fn timer_is_valid(child: &Children, places: &PathTable, at: Time, timer: TimerId, alarm: Alarm) -> bool {
+/// Returns whether a timer in the heap is still in effect: its child still has this timer, its hold still
+/// ends at this time, or its supervisor is still busy.
+fn timer_is_valid(
+    child: &Children,
+    nodes: &Nodes,
+    places: &PathTable,
+    at: Time,
+    timer: TimerId,
+    alarm: Alarm,
+) -> bool {
     match (alarm, alarm.child()) {
         (_, Some(child_index)) => child[child_index].timer == timer,
         (Alarm::Release(path), None) => places[path]
@@ -235,6 +281,9 @@ fn timer_is_valid(child: &Children, places: &PathTable, at: Time, timer: TimerId
             .as_ref()
             .and_then(|sticky| sticky.hold)
             .is_some_and(|hold| hold.until == Some(at)),
+        (Alarm::Stalled(node_index), None) => {
+            nodes[node_index].stall_check == at && !nodes[node_index].ops.is_empty()
+        }
         (_, None) => false,
     }
 }
@@ -251,8 +300,8 @@ impl Hasher for GenHasher {
         }
     }
 
-    fn write_u64(&mut self, node_index: u64) {
-        self.0 = node_index ^ (node_index.wrapping_mul(0x9e37_79b9_7f4a_7c15) & (0x7f << 57));
+    fn write_u64(&mut self, value: u64) {
+        self.0 = value ^ (value.wrapping_mul(0x9e37_79b9_7f4a_7c15) & (0x7f << 57));
     }
 
     fn finish(&self) -> u64 {

@@ -1,7 +1,7 @@
 //! The supervision logic of woodward: OTP's `supervisor` for any number of trees, as a pure state machine.
 //!
-//! [`Engine::handle`] takes the current time and one input [`Event`], and appends [`Effect`]s. It accepts any
-//! event in any state, and never blocks, reads a clock or does I/O. The *embedder* (the program that drives
+//! [`Engine::step`] takes the current time and one [`Input`], and appends [`Output`]s. It accepts any
+//! input in any state, and never blocks, reads a clock or does I/O. The *embedder* (the program that drives
 //! the engine) carries out the effects in order and reports each outcome as another input event.
 //!
 //! The rules are exactly those of OTP's `supervisor`, plus the extensions that [`spec`] marks as *beyond
@@ -30,6 +30,8 @@ pub use engine::Engine;
 pub use event::{Apply, Event, Exit, FailedStart, Gen, Key, PathId, Reason, ReqId, Verb};
 pub use exits::account;
 pub use fact::{ByApply, Fact, Incident, What};
+pub use interface::input::Input;
+pub use interface::output::{Blame, Output};
 pub use interface::{effect, event, fact, spec, time, view};
 #[doc(hidden)]
 pub use ordering::queued::QUEUE_STALL;

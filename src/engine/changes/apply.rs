@@ -27,6 +27,7 @@
 //!
 //! Restart windows, counters and delays are kept. A supervisor that only waits for readiness handles its part
 //! at once; otherwise the part is queued like a request. A newer part replaces one that is still queued.
+//! The apply does not wait for an operation that it has nothing to do with.
 //!
 //! Every child that an apply starts is on trial: see [`crate::trial`].
 
@@ -54,19 +55,19 @@ pub(crate) type ApplyToken = Arc<Vec<(Key, Key)>>;
 /// The part of a new plan that concerns one supervisor.
 #[derive(Debug)]
 pub(crate) struct ApplyPart {
-    sup: Arc<SupervisorSpec>,
-    token: ApplyToken,
+    pub sup: Arc<SupervisorSpec>,
+    pub token: ApplyToken,
     incident: Incident,
 }
 
 /// An [`ApplyPart`] that waits for children to stop before the plans are swapped.
 #[derive(Debug)]
 pub(crate) struct PendingSwap {
-    part: ApplyPart,
+    pub part: ApplyPart,
     /// Children to start after the swap, if they still exist.
     to_start: Vec<ChildIndex>,
-    /// In dependency order, the children that must be down before the swap and may start only after it.
-    must_be_down: Vec<ChildIndex>,
+    /// The children that must be down before the swap and may start only after it.
+    pub must_be_down: Vec<ChildIndex>,
     /// In dependency order, the children that are marked to stop only because of this swap.
     pub marked: Vec<ChildIndex>,
     /// Children that keep running during the swap and are then restarted one at a time.
@@ -170,6 +171,8 @@ impl Engine {
     /// changed.
     pub(crate) fn apply_part(&mut self, node_index: NodeIndex, part: ApplyPart) {
         self.current_incident = part.incident;
+        let conflicting =
+            self.find_operations(node_index, |op| !self.can_apply_beside(node_index, op, &part));
         let waits = self.nodes[node_index].swap.take();
         for child_index in waits.iter().flat_map(|swap| &swap.marked).copied() {
             if self.is_child_of(child_index, node_index)
@@ -253,14 +256,12 @@ impl Engine {
                 Some(Box::new(PendingSwap { part, to_start, must_be_down, marked, rolling }));
             self.wake(node_index);
         } else {
-            let old = self.nodes[node_index].op.take().unwrap_or_default();
             let token = Some(part.token.clone());
             let swap =
                 Some(Box::new(PendingSwap { part, to_start, must_be_down, marked: Vec::new(), rolling }));
             let stop = live.into_iter().collect();
-            self.nodes[node_index].op =
-                Some(Op { stop, swap, token, incident: self.current_incident, ..old });
-            self.wake(node_index);
+            let op = Op { stop, swap, token, incident: self.current_incident, ..Op::default() };
+            self.merge_operations(node_index, op, &conflicting);
         }
         self.mark_children_dirty(node_index);
     }
@@ -291,8 +292,8 @@ impl Engine {
 
     /// In listed order, returns whether `child_index` is to start after the pending swap.
     pub(crate) fn starts_after_swap(&self, child_index: ChildIndex) -> bool {
-        let op = self.node_of(child_index).op.as_ref();
-        op.and_then(|op| op.swap.as_ref()).is_some_and(|swap| swap.to_start.contains(&child_index))
+        let mut swaps = self.node_of(child_index).ops.iter().filter_map(|op| op.swap.as_ref());
+        swaps.any(|swap| swap.to_start.contains(&child_index))
     }
 
     /// In dependency order, returns whether `child_index` must not start before the pending swap.
@@ -312,9 +313,7 @@ impl Engine {
         {
             self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
             self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Overtaken));
-            if let Some(op) = &mut self.nodes[node_index].op {
-                op.forget(child_index);
-            }
+            self.remove_from_operation(child_index);
             again.retain(|&other| other != child_index);
             self.drop_child(child_index);
         }
@@ -362,6 +361,7 @@ impl Engine {
             }
         }
         self.sort_children_by_plan(node_index);
+        self.suspicions.is_plan_changed = true;
         for &child_index in &again {
             self.put_on_trial(self.child[child_index].path);
             self.queue_for_start(child_index);
@@ -416,7 +416,7 @@ impl Engine {
             self.unlink_edges(child_index);
         }
         if self.nodes[node_index].by_dependencies() {
-            self.nodes[node_index].op = None;
+            self.nodes[node_index].ops.clear();
             self.link_all_edges(node_index);
             for child_index in all {
                 self.nodes[node_index].notice(child_index);
@@ -425,18 +425,29 @@ impl Engine {
             let node = &mut self.nodes[node_index];
             node.changed.clear();
             node.barred.clear();
-            let old = node.op.take().unwrap_or_default();
+            let old = node.ops.pop().unwrap_or_default();
+            let others = std::mem::take(&mut node.ops);
+            self.nodes[node_index].ops = others.into_iter().map(|op| self.sorted(op)).collect();
+
             let mut start: HashSet<ChildIndex> = old.start.iter().chain(again.iter().copied()).collect();
-            start.extend(self.unblocked_waiting_children(node_index, was_listed));
+            // The waiting members of a restart group belong to the operation that restarts the group.
+            if self.nodes[node_index].ops.is_empty() || self.is_restarted_alone(node_index) {
+                start.extend(self.unblocked_waiting_children(node_index, was_listed));
+            }
             let start = all.into_iter().rev().filter(|child_index| start.contains(child_index)).collect();
-            self.nodes[node_index].op =
-                Some(Op { start, swap: None, token: Some(token), incident: self.current_incident, ..old });
+            self.nodes[node_index].ops.push(Op {
+                start,
+                swap: None,
+                token: Some(token),
+                incident: self.current_incident,
+                ..old
+            });
         }
         self.mark_children_dirty(node_index);
         self.wake(node_index);
     }
 
-    /// In listed order, returns the waiting children that no sibling's pending restart will start. The
+    /// In listed order, returns the waiting children that no operation or pending restart will start. The
     /// sibling that they waited for may have been removed, or the strategy may have changed.
     pub(crate) fn unblocked_waiting_children(
         &self,
@@ -457,7 +468,9 @@ impl Engine {
             ChildStatus::Starting | ChildStatus::Up { ready: false } => !was_listed,
             _ => false,
         };
-        self.children(node_index).filter(waits).collect()
+        let ops = &self.nodes[node_index].ops;
+        let is_unclaimed = |child_index: &ChildIndex| !ops.iter().any(|op| self.is_part_of(op, *child_index));
+        self.children(node_index).filter(waits).filter(is_unclaimed).collect()
     }
 
     /// Sorts the children into the order of the plan, with those added through the API at the end.

@@ -12,12 +12,19 @@
 use super::apply::ApplyToken;
 use crate::event::{Gen, PathId};
 use crate::fact::{ByApply, Incident, What};
+use crate::ordering::listed::Op;
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
-use crate::records::node::NodeIndex;
+use crate::records::node::{Msg, NodeIndex};
 use crate::records::plan::SupervisorSpec;
 use crate::spec::Strategy;
-use crate::{Effect, Engine, Time};
+use crate::trial::MIN_UPTIME;
+use crate::{Engine, Time, Verb};
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long an instance that hangs in its start or stop delays the routine restarts of the rest of its pool.
+const LONGEST_TURN: Duration = Duration::from_secs(300);
 
 /// A rolling restart in progress.
 #[derive(Debug)]
@@ -36,9 +43,8 @@ pub(crate) struct RollingRestart {
 }
 
 impl Engine {
-    /// Sets whether a rolling restart needs [`Engine::continue_roll`] to stop this generation.
-    #[doc(hidden)]
-    pub fn guard_roll(&mut self, generation: Gen, is_guarded: bool) {
+    /// Sets whether a rolling restart needs a permission to stop this generation.
+    pub(crate) fn set_roll_guard(&mut self, generation: Gen, is_guarded: bool) {
         if is_guarded {
             self.roll_guards.insert(generation);
         } else {
@@ -57,14 +63,55 @@ impl Engine {
     }
 
     /// Permits a rolling restart to stop this generation.
-    #[doc(hidden)]
-    pub fn continue_roll(&mut self, now: Time, generation: Gen, effects: &mut Vec<Effect>) {
-        self.begin_turn(now, effects);
+    pub(crate) fn permit_roll(&mut self, generation: Gen) {
         self.roll_guards.remove(&generation);
         if let Some(&child_index) = self.generations.get(&generation) {
             self.wake(self.child[child_index].node);
         }
-        self.end_turn(effects);
+    }
+
+    /// Returns whether a routine restart of this generation has to wait so that its pool keeps serving: another
+    /// instance is being restarted, or has not come back from its restart.
+    #[doc(hidden)]
+    pub fn waits_for_pool(&self, now: Time, generation: Gen) -> bool {
+        let Some(&child_index) = self.generations.get(&generation) else { return false };
+        let node = self.node_of(child_index);
+        let is_peer = |&other: &ChildIndex| other != child_index && self.are_in_one_pool(child_index, other);
+
+        let is_restarting = |other: ChildIndex| {
+            let peer = &self.child[other];
+            let elapsed = now.since(peer.history.since);
+            match peer.state {
+                ChildStatus::Up { ready: true } => {
+                    peer.mark || elapsed < MIN_UPTIME && !self.is_new_instance(other)
+                }
+                ChildStatus::Parked => self.is_on_trial(other) && !self.is_held(other),
+                ChildStatus::Down | ChildStatus::Done | ChildStatus::Pending { .. } => false,
+                _ => elapsed < LONGEST_TURN && !self.is_new_instance(other),
+            }
+        };
+        let is_queued_restart = |msg: &Msg| match msg {
+            Msg::Request(request) if matches!(request.verb, Verb::Restart { .. }) => {
+                self.paths[request.to].child.as_ref().is_some_and(is_peer)
+            }
+            _ => false,
+        };
+
+        self.children(self.child[child_index].node).filter(is_peer).any(is_restarting)
+            || node.mail.iter().any(is_queued_restart)
+    }
+
+    /// Returns whether a child was added at run time and has never been restarted. Such children can come and
+    /// go all the time.
+    fn is_new_instance(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        self.paths[child.path].dynamic && child.history.restarts == 0
+    }
+
+    /// Returns whether two siblings do the same work.
+    pub(crate) fn are_in_one_pool(&self, one: ChildIndex, other: ChildIndex) -> bool {
+        let pool = |child_index: ChildIndex| self.child[child_index].worker().map_or(0, |worker| worker.pool);
+        self.node_of(one).sup.is_pool() || pool(one) != 0 && pool(one) == pool(other)
     }
 
     /// Returns the `changed` children that are to be restarted one at a time.
@@ -169,13 +216,26 @@ impl Engine {
                 && needed.any(|other| self.child[other].node == node && is_down(other))
     }
 
-    /// Restarts the next instance if the previous one is ready. Called when the supervisor is idle. Returns
-    /// whether a restart was begun.
+    /// Returns whether an operation has to finish before the rolling restart continues.
+    fn delays_roll(&self, node_index: NodeIndex, op: &Op, roll: &RollingRestart) -> bool {
+        let is_of_same_apply =
+            op.token.as_ref().zip(roll.token.as_ref()).is_some_and(|(a, b)| Arc::ptr_eq(a, b));
+        let instances = roll.remaining.iter().map(|&(child_index, _)| child_index);
+        is_of_same_apply
+            || !self.can_run_beside(node_index, op, instances.chain(roll.awaited.iter().copied()))
+    }
+
+    /// Restarts the next instance if the previous one is ready. Returns whether a restart was begun.
     pub(crate) fn advance_rolling_restart(&mut self, node_index: NodeIndex) -> bool {
         let Some(mut roll) = self.nodes[node_index].roll.take() else { return false };
         if self.nodes[node_index].is_ending() {
             return false;
         }
+        if self.nodes[node_index].ops.iter().any(|op| self.delays_roll(node_index, op, &roll)) {
+            self.nodes[node_index].roll = Some(roll);
+            return false;
+        }
+
         roll.guarded = None;
         let is_awaited = |child_index: &ChildIndex| {
             let child = &self.child[*child_index];

@@ -8,6 +8,8 @@
 //!  apply ─► Next ─► Starting ─► Probation ─► None
 //!             start   ready for 1 s   ready for 10 s
 //! ```
+//!
+//! After an apply, a child also stays in `Starting` until it has been ready for its own minimum uptime.
 
 use crate::Engine;
 use crate::event::PathId;
@@ -47,8 +49,13 @@ impl Child {
             return trial;
         }
         let ready_for = now.since(self.history.since);
+        let min_uptime = self.worker().and_then(|worker| worker.limit.as_ref()?.min_uptime);
+        let is_short_run =
+            !self.history.trial_by_operator && min_uptime.is_some_and(|least| ready_for < least);
+
         match self.state {
             ChildStatus::Done => Trial::None,
+            _ if is_short_run => trial,
             ChildStatus::Up { ready: true } if ready_for >= PROBATION => Trial::None,
             ChildStatus::Up { ready: true } if ready_for >= MIN_UPTIME => Trial::Probation,
             _ => trial,
@@ -89,15 +96,12 @@ impl Engine {
             _ if self.child[child_index].history.trial_by_operator => false,
             ChildStatus::Waiting => matches!(trial, Trial::Next | Trial::Starting),
             ChildStatus::Starting | ChildStatus::Up { .. } => trial == Trial::Starting,
+            ChildStatus::Pending { .. } if self.child[child_index].awaited_dependency().is_some() => {
+                trial == Trial::Starting
+            }
             ChildStatus::Parked => self.is_on_trial(child_index),
             _ => false,
         }
-    }
-
-    /// Sets the trials of these paths as soon as the next `Apply`, `AddTree` or `adopt` has made the paths known.
-    #[doc(hidden)]
-    pub fn expect_trials(&mut self, trials: Vec<(String, Trial)>) {
-        self.expected_trials = trials;
     }
 
     /// Sets those of the expected trials whose paths are known by now.
@@ -192,8 +196,7 @@ impl Engine {
     }
 
     /// Sets whether the starts in a tree are trials from now on. By default they are.
-    #[doc(hidden)]
-    pub fn use_trials(&mut self, tree: &str, enabled: bool) {
+    pub(crate) fn enable_trials(&mut self, tree: &str, enabled: bool) {
         self.trees_without_trials.retain(|other| other != tree);
         if !enabled {
             self.trees_without_trials.push(tree.to_owned());

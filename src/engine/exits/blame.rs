@@ -1,79 +1,195 @@
-//! Charges a failure to its cause: a child that fails because of a dependency does not count toward any restart limit.
+//! Charges a failure to its cause: a child that fails because of a dependency does not count toward any restart
+//! limit.
 //!
-//! This applies under [`crate::spec::Supervisor::contains_failures`], to the siblings in a child's `after`. The engine can
-//! learn of the two exits in any order:
+//! This applies under [`crate::spec::Supervisor::contains_failures`], to the child's [suspects](super::suspects).
+//! The engine can learn of the two exits in any order:
 //!
 //! | The dependency | The child |
 //! |---|---|
 //! | is down or restarting | waits for it, and then starts |
-//! | has restarted under the running child, and has been back for less than [`AFTERMATH`] | starts at once |
+//! | has restarted under the running child | starts at once |
 //! | exits at most [`GRACE`] later | has been restarted as usual, and that restart is taken off the count |
 //!
 //! Giving up cannot be taken back, so the restart that would exceed a limit is decided only after [`GRACE`].
 //!
-//! None of this can repeat without a count. A child starts only when its dependencies are up, so each uncounted restart needs
-//! another exit of a dependency.
+//! The start order makes a child wait for a direct dependency. For any other, the child's retry stays pending
+//! until the dependency is back. A new engine repeats pending retries, so that wait need not be saved.
+//!
+//! A crash loop cannot escape the count, because each uncounted restart needs another exit of a dependency, or
+//! a run of [`INDEPENDENCE`] while the dependency is down.
 
-use crate::event::Gen;
-use crate::fact::{Fact, What};
 use crate::records::child::{ChildIndex, ChildStatus};
-use crate::records::node::NodeIndex;
+use crate::records::node::{Msg, NodeIndex};
 use crate::records::timers::Alarm;
 use crate::spec::Strategy;
-use crate::{Effect, Engine};
+use crate::{Blame, Engine, Exit, Output, PathId, Time};
+use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
 use std::time::Duration;
 
-/// How much later than a child's exit the exit of its dependency may be reported. A dying server closes its connections
-/// before it can be reaped.
+/// How much later than a child's exit the exit of its dependency may be reported. A dying server closes its
+/// connections before it can be reaped.
 const GRACE: Duration = Duration::from_secs(1);
-/// How long a child may take to notice that its dependency was restarted.
+/// How long after the restart of a dependency any failure is charged to it.
 const AFTERMATH: Duration = Duration::from_secs(5);
+/// How long an idle child may take to notice the restart of a dependency. An even later failure is charged to
+/// the dependency only if it would otherwise exceed a limit.
+const LATE_NOTICE: Duration = Duration::from_secs(600);
+/// A child that has run for this long without an indirect dependency may not need it, and does not wait for it.
+const INDEPENDENCE: Duration = Duration::from_secs(60);
+/// SIGABRT and SIGPIPE, which are the signals that a lost connection can lead to.
+const OWN_SIGNALS: [i32; 2] = [6, 13];
+
+/// The failures that a dependency has caused, or may yet turn out to have caused.
+#[derive(Debug, Default)]
+pub(crate) struct Suspicions {
+    /// The children that have failed within [`GRACE`], oldest first.
+    recent: VecDeque<(Time, ChildIndex)>,
+    /// The suspects of those children, so that the exit of any other child needs no search.
+    suspected: HashSet<ChildIndex>,
+    /// The children that wait for each indirect dependency. Some may have stopped waiting.
+    waiting: BTreeMap<PathId, BTreeSet<ChildIndex>>,
+    /// An apply may have changed what the waiting children depend on.
+    pub is_plan_changed: bool,
+}
+
+impl Suspicions {
+    fn expire(&mut self, now: Time) {
+        let expired = self.recent.partition_point(|&(at, _)| now.since(at) > GRACE);
+        self.recent.drain(..expired);
+        if self.recent.is_empty() {
+            self.suspected.clear();
+        }
+    }
+}
 
 impl Engine {
-    /// Returns whether the children that name `dependency` in `after` can use it.
-    pub(crate) fn is_available(&self, dependency: ChildIndex) -> bool {
-        let child = &self.child[dependency];
-        let is_giving_up = self.node_of(dependency).sup.contains_failures
-            && child.sub.is_some_and(|node_index| self.nodes[node_index].is_ending());
-        matches!(child.state, ChildStatus::Up { ready: true } | ChildStatus::Done)
-            && !child.mark
-            && !is_giving_up
-    }
-
-    /// Returns the dependencies to which a failure of `child_index` can be charged.
-    fn suspects(&self, child_index: ChildIndex) -> impl Iterator<Item = ChildIndex> + '_ {
-        let applies = || self.node_of(child_index).sup.contains_failures && !self.is_external(child_index);
-        let edges = self.child[child_index].edges.as_deref().filter(|_| applies());
-        let after = edges.into_iter().flat_map(|edges| &edges.after).copied();
-        after.filter(|&dependency| !self.child[dependency].summary.job)
-    }
-
     /// Returns the dependency to which a failure of `child_index` is charged now, if there is one.
     pub(crate) fn blamed_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
-        let is_down = |&dependency: &ChildIndex| {
-            // The child's restart group would start a finished dependency again, and nothing would count that loop.
-            let is_revived = self.node_of(dependency).sup.strategy == Strategy::OneForAll
-                && self.child[dependency].state == ChildStatus::Down
-                && !self.is_held(dependency);
-            !self.is_available(dependency) && !is_revived
-        };
-        let is_just_back = |&dependency: &ChildIndex| {
-            let dependency = &self.child[dependency];
-            dependency.state == (ChildStatus::Up { ready: true })
-                && dependency.generation > self.child[child_index].generation
-                && self.now.since(dependency.at) < AFTERMATH
-        };
-        self.suspects(child_index).find(is_down).or_else(|| self.suspects(child_index).find(is_just_back))
+        self.missing_dependency(child_index).or_else(|| self.restarted_dependency(child_index))
     }
 
-    /// Records that the failure of `child_index` belongs to the incident of `dependency`. See [`Fact::blamed_dependency`].
+    /// Returns a dependency that has restarted under the child, if the failure can be a result of that.
+    fn restarted_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
+        let child = &self.child[child_index];
+        let was_killed = !child.is_sick()
+            && matches!(child.history.exit, Some(Exit::Signal(signal)) if !OWN_SIGNALS.contains(&signal));
+
+        self.suspects(child_index).find(|&dependency| {
+            let dependency = &self.child[dependency];
+            let elapsed = self.now.since(dependency.at);
+            dependency.state == (ChildStatus::Up { ready: true })
+                && dependency.generation > child.generation
+                && (elapsed < AFTERMATH
+                    || !was_killed && (elapsed < LATE_NOTICE || self.is_at_limit(child_index)))
+        })
+    }
+
+    /// Returns whether one more counted restart of the child would exceed its limit.
+    fn is_at_limit(&self, child_index: ChildIndex) -> bool {
+        let child = &self.child[child_index];
+        let node = self.node_of(child_index);
+        match child.worker().and_then(|worker| worker.limit.as_ref()) {
+            Some(limit) => {
+                let used =
+                    child.extensions.as_ref().map_or(0, |own| own.window.count(self.now, limit.period));
+                used >= limit.intensity
+            }
+            None => node.window.count(self.now, node.sup.period) >= node.sup.intensity,
+        }
+    }
+
+    /// Records that the failure of `child_index` belongs to the incident of `dependency`.
     pub(crate) fn record_blame(&mut self, child_index: ChildIndex, dependency: ChildIndex) {
         let incident = self.child[dependency].incident;
-        (self.current_incident, self.child[child_index].incident) = (incident, incident);
+        self.current_incident = incident;
+        self.child[child_index].incident = incident;
         self.mark_dirty(child_index);
-        let what = What::DraggedAlong { with: self.child[dependency].path };
-        let path = self.child[child_index].path;
-        self.effects.push(Effect::Fact(Fact { incident, path, generation: Gen(0), what }));
+
+        let child = &self.child[child_index];
+        let dependency = self.child[dependency].path;
+        self.outputs.push(Output::Blame(Blame {
+            incident,
+            path: child.path,
+            generation: child.generation,
+            dependency,
+        }));
+    }
+
+    /// Notes whether a ready child that is failing now has long done without `dependency`.
+    pub(crate) fn note_independence(&mut self, child_index: ChildIndex, dependency: ChildIndex) {
+        let since = self.child[child_index].at.max(self.child[dependency].history.since);
+        if self.now.since(since) >= INDEPENDENCE {
+            self.child[child_index].extensions().independent = Some(self.child[child_index].generation);
+        }
+    }
+
+    /// Restarts a failed child without a count, now or when its dependency is back. Returns `false` if no
+    /// dependency is to blame.
+    pub(crate) fn restart_if_blameless(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
+        if self.child[child_index].awaited_dependency().is_none() {
+            let Some(dependency) = self.blamed_dependency(child_index) else { return false };
+            self.record_blame(child_index, dependency);
+            if self.child[child_index].state == (ChildStatus::Up { ready: true }) {
+                self.note_independence(child_index, dependency);
+            }
+        }
+
+        let child = &self.child[child_index];
+        let is_independent =
+            child.extensions.as_ref().is_some_and(|it| it.independent == Some(child.generation));
+        match self.missing_dependency(child_index) {
+            Some(dependency) if !is_independent && !self.is_direct_dependency(child_index, dependency) => {
+                self.wait_for_dependency(node_index, child_index, dependency)
+            }
+            _ => self.restart_group(node_index, child_index, false),
+        }
+        true
+    }
+
+    /// Stops the restart group of a failed child, and keeps its retry pending until `dependency` is back.
+    fn wait_for_dependency(
+        &mut self,
+        node_index: NodeIndex,
+        child_index: ChildIndex,
+        dependency: ChildIndex,
+    ) {
+        let path = self.child[dependency].path;
+        self.child[child_index].extensions().awaited_dependency = Some(path);
+        self.suspicions.waiting.entry(path).or_default().insert(child_index);
+
+        // An unhealthy child is stopped first, and is then retried.
+        if !matches!(self.child[child_index].state, ChildStatus::Up { .. }) {
+            self.cancel_timer(child_index);
+            self.set_state(child_index, ChildStatus::Pending { until: None });
+        }
+
+        // Under `one_for_all` the group can include the dependency, so it is left alone until the retry.
+        let node = &self.nodes[node_index];
+        let group = if node.by_dependencies() && node.sup.strategy == Strategy::OneForAll {
+            vec![child_index]
+        } else {
+            self.restart_group_of(node_index, child_index)
+        };
+        self.begin_group_restart(node_index, child_index, &group, false);
+    }
+
+    /// Queues the retries of the children whose indirect dependency is back or gone. Returns whether there are
+    /// any.
+    pub(crate) fn retry_waiting_dependents(&mut self) -> bool {
+        let is_plan_changed = std::mem::take(&mut self.suspicions.is_plan_changed);
+        let is_over =
+            |&path: &PathId| is_plan_changed || !self.paths[path].child.is_some_and(|it| self.is_missing(it));
+        let over: Vec<PathId> = self.suspicions.waiting.keys().copied().filter(is_over).collect();
+
+        for path in over {
+            for child_index in self.suspicions.waiting.remove(&path).unwrap_or_default() {
+                let child = &self.child[child_index];
+                if self.is_child_of(child_index, child.node) && child.awaited_dependency() == Some(path) {
+                    self.post(child.node, Msg::Retry(child.path));
+                }
+            }
+        }
+        !self.runnable.is_empty()
     }
 
     /// Returns whether a dependency of `child_index` may have died without the engine knowing it yet.
@@ -92,16 +208,9 @@ impl Engine {
             && self.now < until
             && node.sup.strategy != Strategy::OneForAll
             && !self.follows_long_run(child_index);
-        let is_at_limit = || match child.worker().and_then(|worker| worker.limit.as_ref()) {
-            Some(limit) => {
-                let used =
-                    child.extensions.as_ref().map_or(0, |own| own.window.count(self.now, limit.period));
-                used >= limit.intensity
-            }
-            None => node.window.count(self.now, node.sup.period) >= node.sup.intensity,
-        };
-        let postpones = may_wait && is_at_limit();
+        let postpones = may_wait && self.is_at_limit(child_index);
         if postpones {
+            self.suspect_dependencies(child_index);
             self.set_state(child_index, ChildStatus::Pending { until: None });
             self.set_timer(child_index, until, Alarm::BackoffElapsed(child_index));
         }
@@ -115,26 +224,62 @@ impl Engine {
             let charges = &mut self.child[child_index].extensions().charges;
             charges.retain(|&at| now.since(at) <= GRACE);
             charges.push(now);
+            self.suspect_dependencies(child_index);
         }
+    }
+
+    /// Makes the exit of any dependency within [`GRACE`] excuse the latest failure of a child.
+    fn suspect_dependencies(&mut self, child_index: ChildIndex) {
+        let suspects: Vec<ChildIndex> = self.suspects(child_index).collect();
+        self.suspicions.expire(self.now);
+        self.suspicions.suspected.extend(suspects);
+        self.suspicions.recent.push_back((self.now, child_index));
     }
 
     /// Takes the latest failures of its dependents off the count, because `dependency` has exited by itself.
     pub(crate) fn take_back_charges(&mut self, dependency: ChildIndex) {
-        let child = &self.child[dependency];
-        let node_index = child.node;
-        let node = &self.nodes[node_index];
+        self.suspicions.expire(self.now);
         // The exit of a marked child counts as its stop, so the charge of the dependent is the only one.
-        let applies = node.sup.contains_failures && !node.is_ending() && !child.mark;
-        let Some(edges) = child.edges.as_ref().filter(|_| applies) else { return };
-        for child_index in edges.dependents.clone() {
-            let charges = self.take_back_charges_of(child_index);
-            let state = self.child[child_index].state;
-            if charges > 0 || state == (ChildStatus::Pending { until: None }) {
-                self.record_blame(child_index, dependency);
-                if state.is_pending() && !self.is_held(child_index) {
-                    self.restart_group(node_index, child_index, false);
-                }
+        let is_stop = self.child[dependency].mark || self.node_of(dependency).is_ending();
+        if is_stop || !self.suspicions.suspected.contains(&dependency) {
+            return;
+        }
+
+        for (at, child_index) in std::mem::take(&mut self.suspicions.recent) {
+            if !self.is_child_of(child_index, self.child[child_index].node)
+                || self.node_of(child_index).is_ending()
+            {
+                continue;
             }
+            if self.suspects(child_index).any(|suspect| suspect == dependency) {
+                self.excuse(child_index, dependency);
+            } else {
+                self.suspicions.recent.push_back((at, child_index));
+            }
+        }
+    }
+
+    /// Charges the latest failures of a child to `dependency` after all.
+    fn excuse(&mut self, child_index: ChildIndex, dependency: ChildIndex) {
+        let charges = self.take_back_charges_of(child_index);
+        let child = &self.child[child_index];
+        let is_undecided =
+            child.state == (ChildStatus::Pending { until: None }) && child.awaited_dependency().is_none();
+        if charges == 0 && !is_undecided {
+            return;
+        }
+
+        self.record_blame(child_index, dependency);
+        if !self.child[child_index].state.is_pending() || self.is_held(child_index) {
+            return;
+        }
+
+        if self.is_direct_dependency(child_index, dependency) {
+            self.restart_group(self.child[child_index].node, child_index, false);
+        } else {
+            self.child[child_index].extensions().awaited_dependency = Some(self.child[dependency].path);
+            self.cancel_timer(child_index);
+            self.queue_retry(child_index);
         }
     }
 

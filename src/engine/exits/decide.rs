@@ -114,7 +114,10 @@ impl Engine {
         self.child[child_index].extensions().sick = self.child[child_index].generation;
         self.mark_dirty(child_index);
         self.record_fact(child_index, What::ReportChildTerminated { reason: Reason::Sick });
-        if self.child[child_index].is_temporary() {
+        if self.child[child_index].summary.job {
+            // The run fails as if its time were up, and nothing is restarted.
+            self.request_stop_because(child_index, Stop::TooLate);
+        } else if self.child[child_index].is_temporary() {
             self.child[child_index].desired = DesiredState::Down;
             self.bring_down(child_index);
         } else {
@@ -147,11 +150,9 @@ impl Engine {
 
     /// Counts a restart of `child_index`, and either restarts its group or handles the exceeded limit.
     fn count_and_restart(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
-        if let Some(dependency) = self.blamed_dependency(child_index) {
-            self.record_blame(child_index, dependency);
-            return self.restart_group(node_index, child_index, false);
-        }
-        if self.postpone_verdict(node_index, child_index) {
+        if self.restart_if_blameless(node_index, child_index)
+            || self.postpone_verdict(node_index, child_index)
+        {
             return;
         }
         let plain = self.child[child_index].summary.plain;
@@ -320,7 +321,7 @@ impl Engine {
 
     /// Stops the running members of `group`. If `now` is false, the group starts only after the backoff of
     /// `child_index`.
-    fn begin_group_restart(
+    pub(crate) fn begin_group_restart(
         &mut self,
         node_index: NodeIndex,
         child_index: ChildIndex,
@@ -353,7 +354,7 @@ impl Engine {
         }
     }
 
-    fn is_restarted_alone(&self, node_index: NodeIndex) -> bool {
+    pub(crate) fn is_restarted_alone(&self, node_index: NodeIndex) -> bool {
         matches!(self.nodes[node_index].sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne)
     }
 
@@ -506,6 +507,7 @@ impl Engine {
                     (self.child[child_index].node, self.child[child_index].generation);
                 self.post(node_index, Msg::DelayElapsed(child_index, generation));
             }
+            Alarm::Stalled(node_index) => self.wake(node_index),
             Alarm::Release(path) => self.release(path),
         }
     }

@@ -6,4 +6,5 @@ pub(super) mod decide;
 pub(super) mod final_exit;
 pub(super) mod outcome;
 pub(super) mod restart;
+mod suspects;
 pub(super) mod uptime;

@@ -50,8 +50,9 @@ impl Engine {
         self.set_state(child_index, ChildStatus::Starting);
         self.record_fact(child_index, What::Starting);
         let child = &mut self.child[child_index];
+        let key = child.key;
         if child.summary.plain {
-            self.effects.push(Effect::Start { generation, path, key: child.key, first });
+            self.emit(Effect::Start { generation, path, key, first });
             return;
         }
         if let Some(extensions) = &mut child.extensions {
@@ -59,13 +60,13 @@ impl Engine {
         }
         match &child.item.kind {
             ChildKind::Worker(_) => {
-                self.effects.push(Effect::Start { generation, path, key: child.key, first });
+                self.emit(Effect::Start { generation, path, key, first });
                 self.set_start_timeout(child_index);
             }
             ChildKind::Supervisor(sup) => {
                 let node = Node::new(Some(child_index), path, sup.clone(), Phase::Opening);
                 child.sub = Some(self.nodes.add(node));
-                self.effects.push(Effect::Open { generation, path });
+                self.emit(Effect::Open { generation, path });
                 if self.is_root(child_index) {
                     self.clear_tree_end(child_index);
                 }
@@ -166,7 +167,7 @@ impl Engine {
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
                 self.finish_without_process(child_index, Reply::Ignored, false)
             }
-            ChildStatus::Stopping { .. } => self.finish_requested_stop(child_index, Reason::Shutdown),
+            ChildStatus::Stopping { why, .. } => self.finish_stop(child_index, why, Reason::Shutdown),
             _ => {}
         }
     }
@@ -201,7 +202,7 @@ impl Engine {
 
     pub(crate) fn remove_from_operation(&mut self, child_index: ChildIndex) {
         let node_index = self.child[child_index].node;
-        if let Some(op) = &mut self.nodes[node_index].op {
+        for op in &mut self.nodes[node_index].ops {
             op.forget(child_index);
         }
     }
@@ -222,8 +223,8 @@ impl Engine {
         self.drop_unopened_supervisor(child_index);
         if self.child[child_index].summary.job {
             self.handle_failed_job_start(child_index, why);
-        } else if let ChildStatus::Stopping { .. } = self.child[child_index].state {
-            self.finish_requested_stop(child_index, Reason::Shutdown);
+        } else if let ChildStatus::Stopping { why: stop, .. } = self.child[child_index].state {
+            self.finish_stop(child_index, stop, Reason::Shutdown);
         } else {
             self.fail_start(child_index, why);
         }
@@ -364,6 +365,7 @@ impl Engine {
         let generation = self.child[child_index].generation;
         self.generations.remove(&generation);
         self.cancel_timer(child_index);
+        self.child[child_index].history.exit = Some(exit);
         let ends = match self.child[child_index].summary.plain && !asked {
             true => Some(&DEFAULT_ENDS),
             false => self.child[child_index].worker().map(|worker| &worker.ends),
@@ -396,12 +398,14 @@ impl Engine {
                 None => self.new_incident(),
             };
         }
+        if let Some(dependency) = blamed {
+            self.note_independence(child_index, dependency);
+        }
         self.reset_backoff_if_stable(child_index);
         let is_short_run = self.has_reached_min_uptime(child_index) == Some(false);
         self.clear_count_after_long_run(child_index);
         self.child[child_index].at = self.now;
-        let history = &mut self.child[child_index].history;
-        (history.exit, history.reason) = (Some(exit), Some(reason));
+        self.child[child_index].history.reason = Some(reason);
         self.record_fact(child_index, What::Ended { exit, reason, asked });
         if self.child[child_index].summary.job {
             return self.handle_job_exit(child_index, reason);
@@ -412,26 +416,7 @@ impl Engine {
             return;
         }
         match state {
-            ChildStatus::Stopping { why: Stop::Asked, .. } => self.finish_requested_stop(child_index, reason),
-            ChildStatus::Stopping { why: Stop::Declined, .. } => {
-                self.finish_without_process(child_index, Reply::Ignored, true)
-            }
-            ChildStatus::Stopping { why: Stop::TooLate, .. } => {
-                if self.is_initial_start(child_index)
-                    || self.is_in_flight(child_index)
-                    || self.nodes[node_index].is_ending()
-                {
-                    self.fail_start(child_index, FailedStart::TooLate);
-                } else {
-                    self.reply_to_waiters(
-                        child_index,
-                        |of| of == WaitKind::OperatorStart,
-                        Reply::Error(ErrorKind::StartFailed),
-                    );
-                    self.set_state(child_index, ChildStatus::Ended { reason, early: false });
-                    self.post(node_index, Msg::Exited(child_index, generation));
-                }
-            }
+            ChildStatus::Stopping { why, .. } => self.finish_stop(child_index, why, reason),
             ChildStatus::Up { ready: true } => {
                 let early = is_short_run && !self.prevents_restart(child_index, reason, exit);
                 self.set_state(child_index, ChildStatus::Ended { reason, early });
@@ -443,6 +428,36 @@ impl Engine {
                 self.take_back_charges(child_index);
             }
             _ => self.handle_exit_before_ready(child_index, exit, reason, generation),
+        }
+    }
+
+    /// Continues after a child that was being stopped has exited, or has turned out never to have started.
+    fn finish_stop(&mut self, child_index: ChildIndex, why: Stop, reason: Reason) {
+        let node_index = self.child[child_index].node;
+        self.cancel_timer(child_index);
+
+        match why {
+            Stop::Asked => self.finish_requested_stop(child_index, reason),
+            Stop::Declined => self.finish_without_process(child_index, Reply::Ignored, true),
+            Stop::TooLate => {
+                if self.is_initial_start(child_index)
+                    || self.is_in_flight(child_index)
+                    || self.nodes[node_index].is_ending()
+                {
+                    self.fail_start(child_index, FailedStart::TooLate);
+                } else {
+                    self.reply_to_waiters(
+                        child_index,
+                        |of| of == WaitKind::OperatorStart,
+                        Reply::Error(ErrorKind::StartFailed),
+                    );
+                    self.set_state(
+                        child_index,
+                        ChildStatus::Ended { reason: Reason::NotReady, early: false },
+                    );
+                    self.post(node_index, Msg::Exited(child_index, self.child[child_index].generation));
+                }
+            }
         }
     }
 
@@ -503,7 +518,7 @@ impl Engine {
         let node = self.node_of(child_index);
         let goes = node.is_ending()
             || self.child[child_index].mark
-            || node.op.as_ref().is_some_and(|op| op.stop.iter().any(|other| other == child_index));
+            || node.ops.iter().any(|op| op.stop.iter().any(|other| other == child_index));
         if !goes && self.is_starting(child_index) {
             self.current_incident = self.child[child_index].incident;
             self.request_stop_because(child_index, Stop::TooLate);

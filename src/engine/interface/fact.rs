@@ -24,19 +24,6 @@ pub struct Fact {
     pub what: What,
 }
 
-impl Fact {
-    /// Returns the dependency, if this event says that the child's failure is charged to a dependency and is not counted.
-    ///
-    /// [`What`] cannot gain a variant, so that event is a [`What::DraggedAlong`] without a generation.
-    #[doc(hidden)]
-    pub fn blamed_dependency(&self) -> Option<PathId> {
-        match self.what {
-            What::DraggedAlong { with } if self.generation == Gen(0) => Some(with),
-            _ => None,
-        }
-    }
-}
-
 /// The kind of a [`Fact`], with its details.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum What {
@@ -84,8 +71,9 @@ pub enum What {
         /// The restart counts against the child's own limit, not the supervisor's.
         own_limit: bool,
     },
-    /// The child is restarted because it is in the restart group of a sibling. Without a generation, it has failed because
-    /// of that sibling, which is one of its dependencies.
+    /// The child is restarted because it is in the restart group of a sibling.
+    ///
+    /// [`crate::Engine::handle`] also reports a [`crate::Blame`] in this way, without a generation.
     DraggedAlong {
         /// The sibling that caused it.
         with: PathId,

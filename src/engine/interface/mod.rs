@@ -3,6 +3,9 @@
 pub mod effect;
 pub mod event;
 pub mod fact;
+pub(super) mod input;
+pub(super) mod output;
+mod released;
 pub mod spec;
 pub mod time;
 pub mod view;

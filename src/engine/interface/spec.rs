@@ -42,8 +42,9 @@ pub struct Supervisor {
     pub retry_after: Option<Duration>,
     /// *Beyond OTP.* This supervisor does not start with its siblings, but only when an operator starts it.
     pub manual: bool,
-    /// *Beyond OTP.* A child that fails because a sibling in its `after` is down is not counted, and a worker that fails
-    /// right after an operator has started it is parked.
+    /// *Beyond OTP.* A child that fails because a direct or indirect dependency is down is not counted. A worker
+    /// that fails right after an operator has started it is parked. A child that hangs in its start or stop
+    /// does not delay its independent siblings.
     pub contains_failures: bool,
     /// The children, in start order, or the template of `simple_one_for_one`.
     pub children: Children,

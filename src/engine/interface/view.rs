@@ -254,6 +254,8 @@ impl Engine {
                 })
             })
             .map(|&dependency| self.child[dependency].path);
+        let awaited =
+            child.awaited_dependency().filter(|&path| child.state.is_pending() && self.paths.contains(path));
         let ends = child.sub.is_some_and(|node_index| self.nodes[node_index].is_ending());
         Row {
             key: sup.is_none().then_some(child.key),
@@ -267,6 +269,7 @@ impl Engine {
                 ChildStatus::Starting | ChildStatus::Up { ready: false } => State::Starting,
                 ChildStatus::Up { ready: true } => State::Up,
                 ChildStatus::Ended { .. } | ChildStatus::Stopping { .. } => State::Stopping,
+                ChildStatus::Pending { .. } if awaited.is_some() => State::Waiting,
                 ChildStatus::Pending { .. } => State::Backoff,
                 ChildStatus::Done => State::Done,
                 ChildStatus::Parked if self.is_acknowledged(child.path) => State::Stopped,
@@ -274,7 +277,7 @@ impl Engine {
             },
             manual: self.awaits_manual_start(child.path),
             next: self.has_timer(child_index).then_some(child.deadline),
-            waits_for,
+            waits_for: waits_for.or(awaited),
             used,
             ..self.row_of_path(child.path)
         }

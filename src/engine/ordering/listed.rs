@@ -8,6 +8,7 @@
 //!   operation. The running members of the new restart group stop, and then that group starts together with
 //!   the children that were still to be started. The final action is kept.
 //! * An operation waits for readiness only if it has another child to start.
+//! * Unrelated work can pass an operation that is held up: see [`super::overlap`].
 //!
 //! A pool (`simple_one_for_one`) also uses listed order, but when it stops, all instances are asked to stop
 //! at once.
@@ -18,7 +19,8 @@ use crate::fact::{Incident, What};
 use crate::records::child::{ChildIndex, ChildStatus, DesiredState};
 use crate::records::node::{Msg, NodeIndex, WaitKind};
 use crate::spec::Strategy;
-use crate::{Engine, Reason, Reply};
+use crate::trial::Trial;
+use crate::{Engine, Reason, Reply, Time};
 
 /// A stack of children that needs no allocation for a single element.
 #[derive(Debug, Default)]
@@ -108,6 +110,11 @@ pub(crate) enum FinalAction {
 }
 
 impl Op {
+    /// Returns the child whose turn it is to stop or start.
+    pub fn current(&self) -> Option<ChildIndex> {
+        self.stop.last().or(self.start.last())
+    }
+
     /// Removes a child from the pending stops and starts.
     pub fn forget(&mut self, child_index: ChildIndex) {
         self.stop = self.stop.iter().filter(|&other| other != child_index).collect();
@@ -118,7 +125,7 @@ impl Op {
 /// What a supervisor is waiting for after it has advanced as far as it can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// It waits for an outcome and handles no messages.
+    /// It waits for an outcome, and handles no messages until the operation has stalled.
     Blocked,
     /// It only waits for readiness, and handles urgent messages.
     AwaitingReady,
@@ -140,51 +147,99 @@ impl Engine {
         }
     }
 
-    /// Advances the current operation as far as possible.
+    /// Advances the supervisor's operations as far as possible.
     pub(crate) fn advance_operation(&mut self, node_index: NodeIndex) -> Progress {
-        loop {
-            let Some(op) = &self.nodes[node_index].op else { return Progress::Idle };
-            self.current_incident = op.incident;
-            if let Some(child_index) = op.stop.last() {
-                match self.child[child_index].state {
-                    ChildStatus::Up { .. } | ChildStatus::Starting => {
-                        self.request_stop(child_index);
-                        return Progress::Blocked;
-                    }
-                    ChildStatus::Stopping { .. } => return Progress::Blocked,
-                    state => {
-                        self.pop_stop(node_index);
-                        if let ChildStatus::Ended { reason, .. } = state {
-                            self.check_shutdown_error(child_index, reason);
-                        }
-                        self.settle_stopped_child(child_index);
-                    }
+        // A step can finish or replace any operation, so the search begins again after each one.
+        while (0..self.nodes[node_index].ops.len()).any(|at| self.take_step(node_index, at)) {}
+
+        let node = &self.nodes[node_index];
+        if node.by_dependencies() {
+            self.advance_by_dependencies(node_index)
+        } else if node.is_ending() || !node.ops.iter().all(|op| self.awaits_readiness(op)) {
+            Progress::Blocked
+        } else if node.ops.is_empty() {
+            self.nodes[node_index].stall_check = Time(0);
+            Progress::Idle
+        } else {
+            Progress::AwaitingReady
+        }
+    }
+
+    /// Returns whether an operation waits only for the readiness of a child, in order to start the next one.
+    pub(crate) fn awaits_readiness(&self, op: &Op) -> bool {
+        let is_unready = |child_index: ChildIndex| match self.child[child_index].state {
+            ChildStatus::Up { ready } => !ready,
+            // The child failed while it was not its turn, and the message about that is still queued.
+            ChildStatus::Ended { early, .. } => early && self.node_of(child_index).sup.contains_failures,
+            _ => false,
+        };
+        op.stop.len() == 0
+            && op.swap.is_none()
+            && op.start.len() > 1
+            && op.start.last().is_some_and(is_unready)
+    }
+
+    /// Takes the next step of the operation at index `at`. Returns `false` if the operation has to wait.
+    fn take_step(&mut self, node_index: NodeIndex, at: usize) -> bool {
+        let op = &mut self.nodes[node_index].ops[at];
+        self.current_incident = op.incident;
+
+        if let Some(child_index) = op.stop.last() {
+            return self.take_stop_step(node_index, at, child_index);
+        }
+        if let Some(swap) = op.swap.take() {
+            // The swap adds its starts to the last operation.
+            self.nodes[node_index].ops[at..].rotate_left(1);
+            self.swap_plans(node_index, *swap);
+            return true;
+        }
+        if let Some(child_index) = op.start.last() {
+            return self.take_start_step(node_index, at, child_index);
+        }
+
+        match op.then {
+            FinalAction::Exit(reason) => self.finish_supervisor(node_index, reason),
+            FinalAction::KeepRunning => drop(self.nodes[node_index].ops.remove(at)),
+        }
+        true
+    }
+
+    fn take_stop_step(&mut self, node_index: NodeIndex, at: usize, child_index: ChildIndex) -> bool {
+        match self.child[child_index].state {
+            ChildStatus::Up { .. } | ChildStatus::Starting => self.request_stop(child_index),
+            ChildStatus::Stopping { .. } => return false,
+            state => {
+                self.pop_stop(node_index, at);
+                if let ChildStatus::Ended { reason, .. } = state {
+                    self.check_shutdown_error(child_index, reason);
                 }
-            } else if op.swap.is_some() {
-                let swap = self.nodes[node_index].op.as_mut().and_then(|op| op.swap.take());
-                swap.into_iter().for_each(|swap| self.swap_plans(node_index, *swap));
-                if self.nodes[node_index].by_dependencies() {
-                    return self.advance_by_dependencies(node_index);
-                }
-            } else if let Some(child_index) = op.start.last() {
-                match self.child[child_index].state {
-                    ChildStatus::Starting | ChildStatus::Stopping { .. } => return Progress::Blocked,
-                    ChildStatus::Up { ready: false } if op.start.len() > 1 => return Progress::AwaitingReady,
-                    ChildStatus::Waiting if self.may_start(child_index) => self.begin_start(child_index),
-                    ChildStatus::Waiting => {
-                        self.pop_start(node_index);
-                        self.set_state(child_index, ChildStatus::Down);
-                    }
-                    _ => self.pop_start(node_index),
-                }
-            } else {
-                if let FinalAction::Exit(reason) = op.then {
-                    self.finish_supervisor(node_index, reason);
-                    return Progress::Blocked;
-                }
-                self.nodes[node_index].op = None;
+                self.settle_stopped_child(child_index);
             }
         }
+        true
+    }
+
+    fn take_start_step(&mut self, node_index: NodeIndex, at: usize, child_index: ChildIndex) -> bool {
+        let op = &self.nodes[node_index].ops[at];
+        if self.awaits_readiness(op) {
+            // An apply that was merged into the operation waits only for its own starts, which are trials.
+            let is_on_trial = |other: ChildIndex| self.child[other].history.trial != Trial::None;
+            if op.token.is_some() && !op.start.iter().any(is_on_trial) {
+                self.nodes[node_index].ops[at].token = None;
+            }
+            return false;
+        }
+
+        match self.child[child_index].state {
+            ChildStatus::Starting | ChildStatus::Stopping { .. } => return false,
+            ChildStatus::Waiting if self.may_start(child_index) => self.begin_start(child_index),
+            ChildStatus::Waiting => {
+                self.pop_start(node_index, at);
+                self.set_state(child_index, ChildStatus::Down);
+            }
+            _ => self.pop_start(node_index, at),
+        }
+        true
     }
 
     /// Returns whether a child may start. A held child starts only at an operator's request.
@@ -192,8 +247,8 @@ impl Engine {
         !self.is_held(child_index) || self.has_start_request(child_index)
     }
 
-    fn pop_stop(&mut self, node_index: NodeIndex) {
-        if let Some(child_index) = self.nodes[node_index].op.as_mut().and_then(|op| op.stop.pop()) {
+    fn pop_stop(&mut self, node_index: NodeIndex, at: usize) {
+        if let Some(child_index) = self.nodes[node_index].ops[at].stop.pop() {
             self.mark_dirty(child_index);
             let time = self.shutdown_time_in_chain(child_index);
             if let Some(deadline) = &mut self.nodes[node_index].deadline {
@@ -202,33 +257,61 @@ impl Engine {
         }
     }
 
-    fn pop_start(&mut self, node_index: NodeIndex) {
-        if let Some(child_index) = self.nodes[node_index].op.as_mut().and_then(|op| op.start.pop()) {
+    fn pop_start(&mut self, node_index: NodeIndex, at: usize) {
+        if let Some(child_index) = self.nodes[node_index].ops[at].start.pop() {
             self.mark_dirty(child_index);
         }
     }
 
-    /// Begins an operation, or merges it into one that waits for readiness.
-    pub(crate) fn begin_operation(&mut self, node_index: NodeIndex, mut op: Op) {
+    /// Begins an operation, and merges it with the unfinished operations that it cannot run beside.
+    pub(crate) fn begin_operation(&mut self, node_index: NodeIndex, op: Op) {
         self.mark_operation_dirty(&op);
-        if let Some(old) = self.nodes[node_index].op.take() {
-            let mut start: Vec<ChildIndex> = op.start.iter().chain(old.start.iter()).collect();
-            start.sort_by_key(|&child_index| std::cmp::Reverse(self.child[child_index].seq));
-            start.dedup();
-            let mut stop: Vec<ChildIndex> = op.stop.iter().chain(old.stop.iter()).collect();
-            stop.sort_by_key(|&child_index| self.child[child_index].seq);
-            stop.dedup();
-            op = Op {
-                stop: stop.into_iter().collect(),
-                start: start.into_iter().collect(),
+        let conflicts =
+            |old: &Op| !self.can_run_beside(node_index, old, op.stop.iter().chain(op.start.iter()));
+        let conflicting = self.find_operations(node_index, conflicts);
+        self.merge_operations(node_index, op, &conflicting);
+    }
+
+    /// Returns the indices of the operations that match, in ascending order.
+    pub(crate) fn find_operations(&self, node_index: NodeIndex, matches: impl Fn(&Op) -> bool) -> Vec<usize> {
+        let ops = &self.nodes[node_index].ops;
+        (0..ops.len()).filter(|&at| matches(&ops[at])).collect()
+    }
+
+    /// Adds an operation, which takes over the remaining work of the operations at the indices `others`.
+    pub(crate) fn merge_operations(&mut self, node_index: NodeIndex, mut op: Op, others: &[usize]) {
+        for &at in others.iter().rev() {
+            let old = self.nodes[node_index].ops.remove(at);
+            op = self.sorted(Op {
+                stop: op.stop.iter().chain(old.stop.iter()).collect(),
+                start: op.start.iter().chain(old.start.iter()).collect(),
                 then: old.then,
                 swap: op.swap.or(old.swap),
                 token: op.token.or(old.token),
                 ..op
-            };
+            });
         }
-        self.nodes[node_index].op = Some(op);
+
+        let ops = &mut self.nodes[node_index].ops;
+        // Most supervisors never have a second operation.
+        ops.reserve_exact(1);
+        ops.push(op);
         self.wake(node_index);
+    }
+
+    /// Puts the stops and starts of an operation into the current order of the children.
+    pub(crate) fn sorted(&self, op: Op) -> Op {
+        let in_start_order = |stack: &ChildStack| {
+            let mut children: Vec<ChildIndex> = stack.iter().collect();
+            children.sort_by_key(|&child_index| self.child[child_index].seq);
+            children.dedup();
+            children.into_iter()
+        };
+        Op {
+            stop: in_start_order(&op.stop).collect(),
+            start: in_start_order(&op.start).rev().collect(),
+            ..op
+        }
     }
 
     pub(crate) fn bring_up_listed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
@@ -317,7 +400,7 @@ impl Engine {
         self.bring_up_listed(node_index, child_index);
     }
 
-    /// Replaces the current operation with one that stops all children and then exits with `reason`.
+    /// Replaces all operations with one that stops all children and then exits with `reason`.
     pub(crate) fn stop_all_listed(&mut self, node_index: NodeIndex, reason: Reason) {
         let stop: ChildStack = self
             .children(node_index)
@@ -333,7 +416,7 @@ impl Engine {
         let op =
             Op { stop, then: FinalAction::Exit(reason), incident: self.current_incident, ..Op::default() };
         self.mark_operation_dirty(&op);
-        if let Some(old) = self.nodes[node_index].op.replace(op) {
+        for old in std::mem::replace(&mut self.nodes[node_index].ops, vec![op]) {
             self.mark_operation_dirty(&old);
         }
     }
@@ -341,19 +424,21 @@ impl Engine {
     /// Returns whether the current operation is waiting for `child_index` to start.
     pub(crate) fn is_in_flight(&self, child_index: ChildIndex) -> bool {
         self.node_of(child_index)
-            .op
-            .as_ref()
-            .is_some_and(|op| op.stop.len() == 0 && op.start.last() == Some(child_index))
+            .ops
+            .iter()
+            .any(|op| op.stop.len() == 0 && op.start.last() == Some(child_index))
     }
 
     /// Removes the starts that must not proceed from the current operation, after the start of `child_index` has
     /// failed.
     pub(crate) fn trim_operation_after_failure(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
+        if self.is_restarted_alone(node_index) {
+            return self.remove_from_operation(child_index);
+        }
+
+        // The other strategies have at most one operation.
         let node = &mut self.nodes[node_index];
-        let Some(op) = &mut node.op else { return };
-        if matches!(node.sup.strategy, Strategy::OneForOne | Strategy::SimpleOneForOne) {
-            op.forget(child_index);
-        } else {
+        if let Some(op) = node.ops.first_mut() {
             // Later children wait for the retry, which restarts the whole group. Requested starts continue,
             // and so do starts that an apply has moved in front of the failed child.
             let goes_on = |other: &ChildIndex| {
@@ -368,8 +453,7 @@ impl Engine {
 
     /// An operator stops a child that the operation is starting or still has to start. The operation continues without it.
     pub(crate) fn cancel_start(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
-        let Some(op) = &self.nodes[node_index].op else { return false };
-        if !op.start.iter().any(|other| other == child_index) {
+        if !self.nodes[node_index].ops.iter().any(|op| op.start.iter().any(|other| other == child_index)) {
             return false;
         }
         match self.child[child_index].state {
@@ -379,9 +463,7 @@ impl Engine {
                 self.request_stop_because(child_index, crate::records::child::Stop::Declined)
             }
             ChildStatus::Waiting | ChildStatus::Pending { .. } | ChildStatus::Down => {
-                if let Some(op) = &mut self.nodes[node_index].op {
-                    op.forget(child_index);
-                }
+                self.remove_from_operation(child_index);
                 self.mark_dirty(child_index);
                 self.reply_to_waiters(
                     child_index,

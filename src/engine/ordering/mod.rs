@@ -2,5 +2,6 @@
 
 pub(super) mod dependencies;
 pub(super) mod listed;
+mod overlap;
 pub(super) mod queued;
 pub(super) mod stop;

@@ -35,6 +35,11 @@ struct Pause {
 }
 
 impl Queued {
+    /// Notes that the embedder itself has held up the queue for this `time`.
+    pub fn excuse(&mut self, now: Time, time: Duration) {
+        self.last_move = now.min(self.last_move + time);
+    }
+
     fn stalled_at(&self, now: Time) -> Duration {
         self.stalled + now.since(self.last_move).saturating_sub(QUEUE_STALL)
     }
@@ -52,8 +57,7 @@ impl Engine {
     }
 
     /// Pauses the timeout of a generation that has been waiting for its turn `since` the given time.
-    #[doc(hidden)]
-    pub fn enter_queue(&mut self, now: Time, generation: Gen, since: Time) {
+    pub(crate) fn pause_timeout(&mut self, now: Time, generation: Gen, since: Time) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
         let (timer, left) = (self.child[child_index].timer, self.child[child_index].deadline.since(since));
         if timer.timeout_of(child_index).is_none() || self.pause_of(child_index, timer).is_some() {
@@ -68,38 +72,34 @@ impl Engine {
     }
 
     /// Notes that the queue has moved, and lets the timeout of the generation that has left it continue.
-    /// Returns whether a timer has changed.
-    #[doc(hidden)]
-    pub fn leave_queue(&mut self, now: Time, generation: Gen) -> bool {
+    pub(crate) fn resume_timeout(&mut self, now: Time, generation: Gen) {
         if self.queued.pauses.is_empty() {
-            return false;
+            return;
         }
-        (self.queued.stalled, self.queued.last_move) = (self.queued.stalled_at(now), now);
-        let Some(pause) = self.queued.pauses.remove(&generation) else { return false };
+        self.queued.stalled = self.queued.stalled_at(now);
+        self.queued.last_move = now;
+
+        let Some(pause) = self.queued.pauses.remove(&generation) else { return };
         if self.queued.pauses.is_empty() {
             self.queued.pauses.shrink_to_fit();
         }
-        let Some(&child_index) = self.generations.get(&generation) else { return false };
-        let Some(alarm) =
-            pause.timer.timeout_of(child_index).filter(|_| self.child[child_index].timer == pause.timer)
-        else {
-            return false;
-        };
-        self.set_timer(child_index, now + self.queued.time_left(pause, now), alarm);
-        true
+
+        if let Some(&child_index) = self.generations.get(&generation)
+            && self.child[child_index].timer == pause.timer
+            && let Some(alarm) = pause.timer.timeout_of(child_index)
+        {
+            self.set_timer(child_index, now + self.queued.time_left(pause, now), alarm);
+        }
     }
 
-    /// Notes that the embedder itself has just been too busy to serve the queue for this `time`, which therefore
-    /// does not count as a stuck queue.
-    #[doc(hidden)]
-    pub fn excuse_queue(&mut self, now: Time, time: Duration) {
-        self.queued.last_move = now.min(self.queued.last_move + time);
+    /// Returns whether the timeout of a generation is paused.
+    pub(crate) fn is_paused(&self, generation: Gen) -> bool {
+        let child = self.generations.get(&generation);
+        child.is_some_and(|&child_index| self.pause_of(child_index, self.child[child_index].timer).is_some())
     }
 
-    /// Gives back the time that a process has `waited` between leaving the queue and being executed. That time
-    /// is not paused in advance, because a program whose execution hangs must time out.
-    #[doc(hidden)]
-    pub fn refund_launch_time(&mut self, generation: Gen, waited: Duration) {
+    /// Adds the time that a process has `waited` for its execution to the timeout of its generation.
+    pub(crate) fn refund_time(&mut self, generation: Gen, waited: Duration) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
         let timer = self.child[child_index].timer;
         if let Some(pause) = self.pause_of(child_index, timer) {

@@ -53,7 +53,7 @@ impl Engine {
             self.stop_supervisor(sub, Reason::Shutdown);
         } else {
             let generation = self.child[child_index].generation;
-            self.effects.push(Effect::Ask { generation, within });
+            self.emit(Effect::Ask { generation, within });
             if let Some(within) = within {
                 self.set_timer(child_index, self.now + within, Alarm::StopTimeout(child_index));
             }
@@ -65,7 +65,7 @@ impl Engine {
         self.set_state(child_index, ChildStatus::Stopping { why, killed: true });
         self.record_fact(child_index, What::Killed);
         let generation = self.child[child_index].generation;
-        self.effects.push(Effect::Kill { generation });
+        self.emit(Effect::Kill { generation });
         self.set_timer(child_index, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(child_index));
     }
 
@@ -80,7 +80,7 @@ impl Engine {
         if let ChildStatus::Stopping { killed: true, .. } = self.child[child_index].state {
             self.record_fact(child_index, What::Stuck);
             let generation = self.child[child_index].generation;
-            self.effects.push(Effect::Kill { generation });
+            self.emit(Effect::Kill { generation });
             self.set_timer(child_index, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(child_index));
         }
     }
@@ -140,9 +140,7 @@ impl Engine {
     }
 
     /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it counts as stuck.
-    /// The embedder calls this when it delays the signal to collect evidence.
-    #[doc(hidden)]
-    pub fn move_stop_deadline(&mut self, generation: crate::Gen, to: crate::Time, killed: bool) {
+    pub(crate) fn move_stop_timer(&mut self, generation: crate::Gen, to: crate::Time, killed: bool) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
         let alarm = self.child[child_index].timer.timeout_of(child_index);
         if let (Some(alarm @ Alarm::StopTimeout(_)), false) | (Some(alarm @ Alarm::RepeatKill(_)), true) =
@@ -307,6 +305,8 @@ impl Engine {
             let until = (self.child[child_index].at + delay).max(self.now);
             self.set_state(child_index, ChildStatus::Pending { until: Some(until) });
             self.set_timer(child_index, until, Alarm::BackoffElapsed(child_index));
+        } else if goes_up && !requested && self.child[child_index].awaited_dependency().is_some() {
+            self.queue_retry(child_index);
         } else if goes_up && (requested || !self.child[child_index].is_temporary()) {
             self.set_state(child_index, ChildStatus::Waiting);
         } else if let Some(until) = self.paths[self.child[child_index].path].parked().filter(|_| !ending) {

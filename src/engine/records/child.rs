@@ -11,7 +11,8 @@
 //! * `Up{ready:false}`: the program was executed but is not ready yet.
 //! * `Ended`: the child has exited, but its supervisor has not handled the exit. OTP reports such a child as
 //!   running.
-//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox, or a timer postpones it.
+//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox, or waits for a timer
+//!   or for an indirect dependency.
 //! * `Pending{Some}`: the restart has been counted and waits for its backoff.
 //!
 //! Only [`Engine::set_state`] changes the state.
@@ -169,6 +170,10 @@ pub(crate) struct Extensions {
     pub window: RestartWindow,
     /// The times of the latest counted restarts, which the exit of a dependency can still take back.
     pub charges: Vec<Time>,
+    /// The indirect dependency that has caused the child's failure, and that its retry waits for.
+    pub awaited_dependency: Option<PathId>,
+    /// The generation that had long run without the dependency to which its failure is charged.
+    pub independent: Option<Gen>,
     /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
     /// exits.
     pub sick: Gen,
@@ -229,6 +234,11 @@ impl Child {
         self.extensions
             .as_ref()
             .is_some_and(|extensions| extensions.unexecuted == self.generation && self.generation != Gen(0))
+    }
+
+    /// See [`Extensions::awaited_dependency`].
+    pub fn awaited_dependency(&self) -> Option<PathId> {
+        self.extensions.as_ref()?.awaited_dependency
     }
 
     /// See [`Extensions::gave_up`].
@@ -320,6 +330,16 @@ impl Engine {
         child.history.trial = child.trial_at(self.now);
         child.history.trial_by_operator &= child.history.trial != Trial::None;
         child.state = state;
+        if let Some(extensions) = &mut child.extensions
+            && !matches!(
+                state,
+                ChildStatus::Stopping { .. }
+                    | ChildStatus::Ended { .. }
+                    | ChildStatus::Pending { until: None }
+            )
+        {
+            extensions.awaited_dependency = None;
+        }
         if let ChildStatus::Up { ready: true } = state {
             child.was_ready = true;
         }
@@ -480,7 +500,7 @@ impl Engine {
     pub(crate) fn record_fact(&mut self, child_index: ChildIndex, what: What) {
         let child = &self.child[child_index];
         let fact = Fact { incident: child.incident, path: child.path, generation: child.generation, what };
-        self.effects.push(Effect::Fact(fact));
+        self.emit(Effect::Fact(fact));
     }
 
     pub(crate) fn is_held(&self, child_index: ChildIndex) -> bool {

@@ -12,7 +12,7 @@ use crate::effect::{Effect, ErrorKind, TreeEnd};
 use crate::event::ReqId;
 use crate::fact::What;
 use crate::spec::{self, Exhausted, Order, Restart, Shutdown};
-use crate::{Engine, Reply, Time};
+use crate::{Engine, Reply};
 use std::sync::Arc;
 
 /// The state of a tree in addition to its root's child record.
@@ -104,20 +104,22 @@ impl Engine {
         }
     }
 
-    /// Forgets a tree that has ended, with everything an operator has set on its paths. Returns `false` if it still runs.
-    #[doc(hidden)]
-    pub fn forget_tree(&mut self, now: Time, id: &str, effects: &mut Vec<Effect>) -> bool {
-        let Some(place) = self.paths.below(FOREST, id) else { return true };
-        let Some(root) = self.paths[place].child else { return true };
-        if self.child[root].state != ChildStatus::Down && self.child[root].state != ChildStatus::Done {
-            return false;
+    /// Returns whether a tree has been added and has not been forgotten.
+    pub fn has_tree(&self, id: &str) -> bool {
+        self.paths.below(FOREST, id).is_some_and(|place| self.paths[place].child.is_some())
+    }
+
+    /// Forgets a tree that has ended, with everything that an operator has set on its paths.
+    pub(crate) fn drop_ended_tree(&mut self, id: &str) {
+        let Some(place) = self.paths.below(FOREST, id) else { return };
+        let Some(root) = self.paths[place].child else { return };
+        if !matches!(self.child[root].state, ChildStatus::Down | ChildStatus::Done) {
+            return;
         }
-        self.begin_turn(now, effects);
+
         self.trees.retain(|tree| tree.root != root);
         self.remove_planned_path(place);
         self.drop_child(root);
-        self.end_turn(effects);
-        true
     }
 
     pub(crate) fn set_tree_end(&mut self, root: ChildIndex, how: TreeEnd) {
@@ -160,6 +162,6 @@ impl Engine {
         self.child[root].was_ready = false;
         let path = self.child[root].path;
         self.record_fact(root, What::TreeEnded { how });
-        self.effects.push(Effect::TreeEnded { path, how });
+        self.emit(Effect::TreeEnded { path, how });
     }
 }

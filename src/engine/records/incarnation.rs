@@ -160,7 +160,7 @@ impl Engine {
         node.roll = None;
         let mail = std::mem::take(&mut node.mail);
         let stoppers = std::mem::take(&mut node.stoppers);
-        let (child, gave_up, cause) = (node.child, node.gave_up, node.op.take().map(|op| op.incident));
+        let (child, gave_up, cause) = (node.child, node.gave_up, node.ops.pop().map(|op| op.incident));
         for msg in mail {
             if let Msg::Request(request) = msg {
                 self.reply(request.id, Reply::Error(ErrorKind::Noproc));
@@ -184,7 +184,7 @@ impl Engine {
             self.child[child_index].incident = cause;
         }
         let (generation, path) = (self.child[child_index].generation, self.child[child_index].path);
-        self.effects.push(Effect::Close { generation, path });
+        self.emit(Effect::Close { generation, path });
         let parks = gave_up == Some(Exhausted::Park)
             && !matches!(self.child[child_index].state, ChildStatus::Stopping { .. });
         self.handle_exit(child_index, Exit::Reason(reason), parks.then(|| self.retry_time(child_index)));

@@ -1,8 +1,8 @@
 //! The record of a running supervisor. A supervisor gets a new record, with an empty mailbox, each time that it starts.
 //!
 //! A supervisor handles its messages in arrival order. In listed order ([`crate::ordering::listed`]) it carries out one
-//! operation at a time, and its mailbox is closed unless that operation only waits for readiness. In
-//! dependency order ([`crate::ordering::dependencies`]) the mailbox is always open.
+//! operation at a time, and its mailbox is closed unless that operation only waits for readiness or has
+//! stalled. In dependency order ([`crate::ordering::dependencies`]) the mailbox is always open.
 //!
 //! The outcomes of children are not messages: they change the child at once and wake the supervisor. An
 //! unrequested exit is both. The child becomes `Ended` at once, and a message determines when the supervisor
@@ -67,6 +67,21 @@ pub(crate) enum Msg {
     /// A new plan is to be applied.
     Apply(Box<ApplyPart>),
     Request(Box<Request>),
+}
+
+impl Msg {
+    /// Returns whether the message is merged into an operation that waits for readiness.
+    pub fn is_urgent(&self) -> bool {
+        match self {
+            Msg::Exited(..) | Msg::Unhealthy(..) | Msg::Retry(_) | Msg::DelayElapsed(..) => true,
+            // The child may never become ready, and the new plan may be the fix.
+            Msg::Apply(_) => true,
+            Msg::Release => false,
+            Msg::Request(request) => {
+                matches!(request.verb, Verb::StopSelf(_) | Verb::TerminateChild(_) | Verb::Stop { .. })
+            }
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -139,7 +154,10 @@ pub(crate) struct Node {
     pub len: u32,
     pub last_seq: u32,
     pub mail: VecDeque<Msg>,
-    pub op: Option<Op>,
+    /// In listed order, the unfinished operations. There are several only if one has been set aside.
+    pub ops: Vec<Op>,
+    /// When the supervisor next checks whether an operation has stalled.
+    pub stall_check: Time,
     pub suspended: bool,
     /// The supervisor is in the engine's run queue.
     pub queued: bool,
@@ -184,7 +202,8 @@ impl Node {
             len: 0,
             last_seq: 0,
             mail: VecDeque::new(),
-            op: None,
+            ops: Vec::new(),
+            stall_check: Time(0),
             suspended: false,
             queued: false,
             window: RestartWindow::default(),
@@ -223,7 +242,7 @@ impl Node {
 
     /// Returns whether the supervisor has work to do besides its mailbox.
     pub fn wants_to_look(&self) -> bool {
-        self.op.is_some() || !self.changed.is_empty() || !self.ready || self.roll.is_some()
+        !self.ops.is_empty() || !self.changed.is_empty() || !self.ready || self.roll.is_some()
     }
 
     /// Removes a dropped child from the work lists.
@@ -309,43 +328,23 @@ impl Engine {
                 self.advance_operation(node_index)
             };
             match progress {
-                Progress::Blocked => return,
+                Progress::Blocked if self.nodes[node_index].is_ending() => return,
+                Progress::Blocked => {}
                 Progress::AwaitingReady => self.report_started(node_index),
-                Progress::Idle => {
-                    self.check_ready(node_index);
-                    if self.advance_rolling_restart(node_index) {
-                        continue;
-                    }
-                }
+                Progress::Idle => self.check_ready(node_index),
             }
+            if self.advance_rolling_restart(node_index) {
+                continue;
+            }
+
             if self.nodes[node_index].suspended {
                 return;
             }
-            let msg = match progress {
-                Progress::AwaitingReady => self.take_urgent_message(node_index),
-                _ => self.nodes[node_index].mail.pop_front(),
-            };
-            match msg {
+            match self.take_admitted_message(node_index, progress) {
                 Some(msg) => self.handle_message(node_index, msg),
                 None => return,
             }
         }
-    }
-
-    /// Takes the next message that may be handled while the operation waits for readiness. Releases, and
-    /// requests other than stops, stay queued.
-    fn take_urgent_message(&mut self, node_index: NodeIndex) -> Option<Msg> {
-        let mail = &mut self.nodes[node_index].mail;
-        let i = mail.iter().position(|msg| match msg {
-            Msg::Exited(..) | Msg::Unhealthy(..) | Msg::Retry(_) | Msg::DelayElapsed(..) => true,
-            // The child may never become ready, and the new plan may be the fix.
-            Msg::Apply(_) => true,
-            Msg::Release => false,
-            Msg::Request(request) => {
-                matches!(request.verb, Verb::StopSelf(_) | Verb::TerminateChild(_) | Verb::Stop { .. })
-            }
-        })?;
-        mail.remove(i)
     }
 
     fn handle_message(&mut self, node_index: NodeIndex, msg: Msg) {
@@ -418,7 +417,7 @@ impl Engine {
             }
             reply = self.shared_replies.remove(&id).and_then(|shared| shared.error).unwrap_or(reply);
         }
-        self.effects.push(Effect::Reply { id, reply });
+        self.emit(Effect::Reply { id, reply });
     }
 
     /// Replies to the requests that wait for this child and whose kind matches `filter`.

@@ -2,7 +2,7 @@
 //!
 //! Operator overrides (`hold`, `stop`), parking, restart counts and whether a child was ever started belong
 //! to the path, not to the child record of one incarnation. Records of planned paths are kept. The record of
-//! a dynamically added child is freed with that child, at the next call of `handle`.
+//! a dynamically added child is freed with that child, at the next turn.
 
 use super::child::ChildIndex;
 use crate::event::{Exit, Gen, PathId, Reason};
@@ -77,7 +77,7 @@ pub(crate) struct StickyState {
 pub(crate) struct PathTable {
     records: Vec<PathRecord>,
     free: Vec<PathId>,
-    /// Paths that were removed in this call of `handle`, to be freed in the next.
+    /// Paths that were removed in this turn, to be freed in the next.
     removed: Vec<PathId>,
     dirty: Vec<PathId>,
     /// The number of paths that an operator has held or stopped. If it is zero, `is_held` need not check any
@@ -265,7 +265,7 @@ impl PathTable {
         }
     }
 
-    /// Schedules a record to be freed at the next call of `handle`, unless a child is added there first.
+    /// Schedules a record to be freed at the next turn, unless a child is added there first.
     pub fn vanish(&mut self, id: PathId) {
         self.touch(id);
         self.removed.push(id);
@@ -293,7 +293,7 @@ impl PathTable {
         self.records.iter().enumerate().map(|(i, place)| (PathId(i as u32), place))
     }
 
-    /// Frees the records that were removed in the previous call of `handle`.
+    /// Frees the records that were removed in the previous turn.
     pub fn free_removed(&mut self) {
         for id in std::mem::take(&mut self.removed) {
             if self[id].child.is_none() && self.contains(id) {
@@ -308,9 +308,9 @@ impl PathTable {
     }
 
     fn free_subtree(&mut self, id: PathId) {
-        let below = self[id].below.take();
-        for (_, id) in below.into_iter().flat_map(|below| *below) {
-            self.free_subtree(id);
+        // The order decides which IDs are reused, so a replay must not depend on that of a hash map.
+        for below in self.all_below(id) {
+            self.free_subtree(below);
         }
         let parent = self[id].parent;
         let name = self[id].name.clone();

@@ -179,6 +179,13 @@ impl SupervisorSpec {
         self.valid && self.items.iter().filter_map(|item| item.supervisor()).all(|sup| sup.is_sound())
     }
 
+    /// Returns whether both supervisors order and restart their children by the same rules.
+    pub fn has_rules_of(&self, other: &SupervisorSpec) -> bool {
+        self.strategy == other.strategy
+            && self.order == other.order
+            && self.contains_failures == other.contains_failures
+    }
+
     pub fn is_pool(&self) -> bool {
         self.strategy == Strategy::SimpleOneForOne
     }

@@ -4,6 +4,7 @@
 //! cancelled.
 
 use super::child::ChildIndex;
+use super::node::NodeIndex;
 use crate::event::PathId;
 use crate::time::Time;
 use std::cmp::Reverse;
@@ -28,6 +29,8 @@ pub(crate) enum Alarm {
     SubtreeTimeout(ChildIndex),
     /// A hold on this path expires.
     Release(PathId),
+    /// An operation of this supervisor may have stalled.
+    Stalled(NodeIndex),
 }
 
 /// Identifies a child's valid timer. 0 means that it has none. The lowest two bits are the kind of timeout, so
@@ -52,7 +55,7 @@ impl Alarm {
             | Alarm::BackoffElapsed(child_index)
             | Alarm::Unpark(child_index)
             | Alarm::SubtreeTimeout(child_index) => Some(child_index),
-            Alarm::Release(_) => None,
+            Alarm::Release(_) | Alarm::Stalled(_) => None,
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::records::paths::{FOREST, PathHistory};
 use crate::records::timers::Alarm;
 use crate::spec;
 use crate::view::Hold;
-use crate::{Effect, Engine, Time};
+use crate::{Engine, Output, Time};
 use std::time::Duration;
 
 pub use crate::records::child::{ChildStatus as SavedState, Stop};
@@ -228,9 +228,6 @@ impl Engine {
         let child = &self.child[child_index];
         let node = &self.nodes[child.node];
         let seq = |other: ChildIndex| self.child[other].seq;
-        let listed = |slots: Option<&crate::ordering::listed::ChildStack>| {
-            slots.is_some_and(|slots| slots.contains(child_index, seq))
-        };
         SavedChild {
             state: child.state,
             wanted: child.desired == DesiredState::Up,
@@ -242,8 +239,9 @@ impl Engine {
             delay: child.extensions.as_ref().map_or(Duration::ZERO, |extensions| extensions.delay),
             sick: child.is_sick(),
             key: node.sup.is_pool().then_some(child.wanted_key),
-            stops: child.mark || listed(node.op.as_ref().map(|op| &op.stop)),
-            starts: listed(node.op.as_ref().map(|op| &op.start)) || self.starts_after_swap(child_index),
+            stops: child.mark || node.ops.iter().any(|op| op.stop.contains(child_index, seq)),
+            starts: node.ops.iter().any(|op| op.start.contains(child_index, seq))
+                || self.starts_after_swap(child_index),
             supervisor: child.sub.and_then(|node_index| {
                 let node = &self.nodes[node_index];
                 let ending = match node.phase {
@@ -280,20 +278,28 @@ impl Engine {
     ///
     /// Returns the processes that are no longer wanted. The embedder must kill them and does not report their
     /// exit. Returns `None` if a tree with this name is already running.
-    pub fn adopt(
+    pub fn adopt_tree(
         &mut self,
         now: Time,
         tree: spec::Tree,
         saved: &Saved,
         found: Vec<Found>,
-        effects: &mut Vec<Effect>,
+        outputs: &mut Vec<Output>,
     ) -> Option<Vec<Found>> {
-        self.begin_turn(now, effects);
+        self.turn(now, outputs, |engine| engine.insert_adopted_tree(tree, saved, found))
+    }
+
+    fn insert_adopted_tree(
+        &mut self,
+        tree: spec::Tree,
+        saved: &Saved,
+        found: Vec<Found>,
+    ) -> Option<Vec<Found>> {
         self.reserve_generations(saved.last_generation);
         self.reserve_incidents(saved.last_incident);
         self.current_incident = self.new_incident();
         let name = tree.id.clone();
-        let left = self.insert_tree(tree).map(|root| {
+        self.insert_tree(tree).map(|root| {
             let mut memory = RestoreInput::default();
             self.load_saved_paths(&name, saved, &mut memory);
             self.child[root].history = self.paths[self.child[root].path].take_past();
@@ -303,9 +309,7 @@ impl Engine {
             self.restore_tree(root, &mut memory);
             left.extend(memory.left().filter(|found| !matches!(found.fate, Fate::Ended(_))));
             left
-        });
-        self.end_turn(effects);
-        left
+        })
     }
 
     fn load_saved_paths(&mut self, tree: &str, saved: &Saved, memory: &mut RestoreInput) {

@@ -181,7 +181,7 @@ impl Engine {
             generation,
             what: What::Adopted,
         };
-        self.effects.push(Effect::Fact(fact));
+        self.emit(Effect::Fact(fact));
         let state = saved.map(|saved| saved.state).filter(|state| state.is_live());
         match (state, fate) {
             (
@@ -193,13 +193,13 @@ impl Engine {
             }
             (Some(state @ ChildStatus::Stopping { killed: true, .. }), _) => {
                 self.restore_state(child_index, state);
-                self.effects.push(Effect::Kill { generation });
+                self.emit(Effect::Kill { generation });
                 self.set_timer(child_index, self.now + KILL_RETRY_INTERVAL, Alarm::RepeatKill(child_index));
             }
             (Some(state @ ChildStatus::Stopping { .. }), _) => {
                 self.restore_state(child_index, state);
                 let within = until.map(|until| until.since(self.now));
-                self.effects.push(Effect::Ask { generation, within });
+                self.emit(Effect::Ask { generation, within });
                 if let Some(until) = until {
                     self.set_timer(child_index, until, Alarm::StopTimeout(child_index));
                 }
@@ -288,7 +288,7 @@ impl Engine {
         (node.window, node.ready) = (window, open.as_ref().is_some_and(|open| open.ready));
         let node_index = self.nodes.add(node);
         self.child[child_index].sub = Some(node_index);
-        self.effects.push(Effect::Open { generation, path });
+        self.emit(Effect::Open { generation, path });
         self.restore_children(node_index, open.is_some(), memory);
         if let Some(open) = &open
             && let Some(reason) = open.ending
@@ -379,7 +379,7 @@ impl Engine {
                     .unwrap_or(self.current_incident),
                 ..Op::default()
             };
-            self.nodes[node_index].op = (op.stop.len() + op.start.len() > 0).then_some(op);
+            self.nodes[node_index].ops = Vec::from_iter(op.current().is_some().then_some(op));
         }
         for (child_index, exit) in ends {
             self.handle_exit(child_index, exit, None);

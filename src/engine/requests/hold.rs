@@ -240,7 +240,7 @@ impl Engine {
             .child
             .map_or_else(|| place.history(), |child_index| self.child[child_index].history)
             .generation;
-        self.effects.push(Effect::Fact(Fact { incident: self.current_incident, path, generation, what }));
+        self.emit(Effect::Fact(Fact { incident: self.current_incident, path, generation, what }));
     }
 
     /// Returns the child record of the root of the tree that contains this supervisor.

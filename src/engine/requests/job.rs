@@ -1,7 +1,7 @@
 //! Jobs: one-shots that run whenever the embedder or an operator asks, and not when their supervisor starts.
 //!
-//! The engine knows no calendar. The embedder asks [`Engine::job_status`] when a job is due, and then calls
-//! [`Engine::run_job`].
+//! The engine knows no calendar. The embedder asks [`Engine::job_status`] when a job is due, and then sends
+//! [`crate::Input::RunJob`].
 //!
 //! * An idle job is `Done` and a running job is ready, so a job never delays its supervisor or its siblings.
 //! * However a run ends, the job is idle again. Nothing is restarted and no restart is counted.
@@ -14,7 +14,7 @@ use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::node::WaitKind;
 use crate::spec::Strategy;
 use crate::trial::Trial;
-use crate::{Effect, Engine, Reason, Reply, Time};
+use crate::{Engine, Reason, Reply};
 
 /// Whether a job can be run now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Engine {
         }
         let Some(child_index) = child else { return JobStatus::Unsupervised };
         let node = self.node_of(child_index);
-        let is_swapping = node.swap.is_some() || node.op.as_ref().is_some_and(|op| op.swap.is_some());
+        let is_swapping = node.swap.is_some() || node.ops.iter().any(|op| op.swap.is_some());
         if self.child[child_index].state.is_live() {
             JobStatus::Running
         } else if self.is_held(child_index) {
@@ -82,32 +82,28 @@ impl Engine {
         }
     }
 
-    /// Starts a run of the job at `id`, if it is [`JobStatus::Idle`].
-    #[doc(hidden)]
-    pub fn run_job(&mut self, now: Time, id: PathId, effects: &mut Vec<Effect>) {
+    /// Starts a run of the job at `path`, if it is [`JobStatus::Idle`].
+    pub(crate) fn start_job_run(&mut self, path: &str) {
+        let Some(id) = self.paths.find(path) else { return };
         let Some(child_index) = self.paths[id].child.filter(|_| self.job_status(id) == JobStatus::Idle)
         else {
             return;
         };
-        self.begin_turn(now, effects);
         self.current_incident = self.new_incident();
         self.child[child_index].history.trial = Trial::None;
         self.start_generation(child_index);
-        self.end_turn(effects);
     }
 
-    /// Stops the current run of the job at `id`, without suspending the job.
-    #[doc(hidden)]
-    pub fn cancel_job_run(&mut self, now: Time, id: PathId, effects: &mut Vec<Effect>) {
+    /// Stops the current run of the job at `path`, without suspending the job.
+    pub(crate) fn stop_job_run(&mut self, path: &str) {
+        let Some(id) = self.paths.find(path) else { return };
         let runs = |&child_index: &ChildIndex| {
             self.child[child_index].summary.job
                 && matches!(self.child[child_index].state, ChildStatus::Starting | ChildStatus::Up { .. })
         };
         let Some(child_index) = self.paths[id].child.filter(runs) else { return };
-        self.begin_turn(now, effects);
         self.current_incident = self.child[child_index].incident;
         self.request_stop_because(child_index, Stop::Declined);
-        self.end_turn(effects);
     }
 
     /// Handles a job's turn to start. It runs only if that was requested, and the request then waits for the result.
@@ -165,7 +161,7 @@ impl Engine {
         self.cancel_timer(child_index);
         self.reply_to_waiters(child_index, |of| of == WaitKind::JobResult, reply);
         let (child, node) = (&self.child[child_index], self.node_of(child_index));
-        if child.mark || node.op.as_ref().is_some_and(|op| op.stop.iter().any(|other| other == child_index)) {
+        if child.mark || node.ops.iter().any(|op| op.stop.iter().any(|other| other == child_index)) {
             return self.finish_requested_stop(child_index, reason);
         }
         let is_ending = node.is_ending();

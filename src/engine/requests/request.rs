@@ -74,9 +74,9 @@ impl Engine {
             && !node.is_ending()
             && !self.is_being_cancelled(child_index)
             && node
-                .op
-                .as_ref()
-                .is_some_and(|op| op.stop.len() == 0 && op.start.iter().any(|other| other == child_index))
+                .ops
+                .iter()
+                .any(|op| op.stop.len() == 0 && op.start.iter().any(|other| other == child_index))
             && matches!(
                 self.child[child_index].state,
                 ChildStatus::Starting | ChildStatus::Up { ready: false } | ChildStatus::Waiting
@@ -277,9 +277,7 @@ impl Engine {
             state if state.is_live() => Reply::Error(ErrorKind::Running),
             _ => {
                 self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::Overtaken));
-                if let Some(op) = &mut self.nodes[node_index].op {
-                    op.forget(child_index);
-                }
+                self.remove_from_operation(child_index);
                 let path = self.child[child_index].path;
                 self.drop_child(child_index);
                 self.set_drop_reason(path, Reason::Normal);

@@ -4,9 +4,13 @@
 //! * Every request is answered exactly once.
 //! * Each path has at most one live generation.
 //! * No child starts while its supervisor is not open or is stopping.
-//! * In listed order, children start one at a time and stop in reverse order.
+//! * In listed order, children stop in reverse order. With OTP's semantics they start one at a time.
 //! * In dependency order, no child starts before its dependencies.
 //! * Restarts stay within the limit.
+//! * A failure is charged only to a dependency.
+//! * A job runs exactly when it is due and idle, and is never restarted.
+//! * Once the processes behave, every apply, stop and restart finishes.
+//! * The trace of all inputs reproduces the engine's state.
 //! * Every stop finishes and leaves nothing running.
 //!
 //! A failure prints its seed and the path of a file for `woodward replay`. `WOODWARD_WORLDS` sets the number

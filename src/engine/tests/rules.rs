@@ -1,5 +1,7 @@
 //! Scripted tests for the supervision rules that go beyond OTP.
 
+#[path = "rules/chain.rs"]
+mod chain;
 #[path = "rules/contain.rs"]
 mod contain;
 #[path = "rules/essential.rs"]
@@ -18,6 +20,8 @@ mod queued;
 mod reload;
 #[path = "rules/steps.rs"]
 mod steps;
+#[path = "rules/unrelated.rs"]
+mod unrelated;
 #[path = "rules/uptime.rs"]
 mod uptime;
 

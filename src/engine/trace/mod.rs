@@ -11,11 +11,15 @@
 //! at 9 failed 2 ended code:1
 //! at 20 request 2 acs/log hold 5000
 //! at 25 tick
+//! # The other inputs have the names of their variants, followed by their fields.
+//! at 30 run_job acs/backup
+//! at 31 guard_roll 4 on
 //! ```
 //!
 //! `add_tree` and `apply` use the definitions below the tree's name, and `start_child NAME` uses those below
 //! `@REQUEST/NAME`. Paths contain no spaces. Such a file fully determines what the engine does.
 
+mod inputs;
 mod read;
 
 use crate::event::{Event, Exit, FailedStart, Reason, Verb};
@@ -23,10 +27,18 @@ use crate::spec::{
     AutoShutdown, Child, Children, Exhausted, Kind, Restart, Shutdown, Status, Strategy, Supervisor, Tree,
     Worker,
 };
-use crate::{Effect, Engine, Time};
+use crate::{Effect, Engine, Input, Time};
 use std::fmt::{self, Display, Write};
 
-/// A recorded sequence of input events.
+/// A recorded sequence of inputs.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Trace {
+    /// The inputs in order, each with its time.
+    pub inputs: Vec<(Time, Input)>,
+}
+
+/// A [`Trace`] that has only input events.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Replay {
     /// The input events in order, each with its time.
@@ -91,8 +103,15 @@ impl Iterator for Stepper {
 
 impl Display for Replay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, event) in &self.events {
-            if let Event::Request { id, verb, .. } = event {
+        let inputs = self.events.iter().map(|(at, event)| (*at, event.clone().into())).collect();
+        Trace { inputs }.fmt(f)
+    }
+}
+
+impl Display for Trace {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, input) in &self.inputs {
+            if let Input::Event(Event::Request { id, verb, .. }) = input {
                 match verb {
                     Verb::AddTree(tree) => write_supervisor(f, &tree.id, "", &tree.root)?,
                     Verb::Apply(apply) => write_supervisor(f, &apply.tree.id, "", &apply.tree.root)?,
@@ -100,7 +119,7 @@ impl Display for Replay {
                     _ => {}
                 }
             }
-            writeln!(f, "at {} {}", at.0, line_of(event))?;
+            writeln!(f, "at {} {input}", at.0)?;
         }
         Ok(())
     }

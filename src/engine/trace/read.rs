@@ -1,12 +1,14 @@
 //! Parses replay files.
 
-use super::{AUTO_SHUTDOWNS, EXHAUSTED, REASONS, RESTARTS, Replay, ReplayError, STRATEGIES, value_of};
-use crate::Time;
+use super::{
+    AUTO_SHUTDOWNS, EXHAUSTED, REASONS, RESTARTS, Replay, ReplayError, STRATEGIES, Trace, inputs, value_of,
+};
 use crate::event::{Apply, Event, Exit, FailedStart, Gen, Key, ReqId, Verb};
 use crate::spec::{
     Backoff, Child, Children, Ends, InitialStart, Kind, Limit, Order, Ready, Restart, Shutdown, Status,
     Strategy, Supervisor, Tree, Worker,
 };
+use crate::{Input, Time};
 use std::collections::HashMap;
 use std::str::FromStr;
 use std::time::Duration;
@@ -18,25 +20,48 @@ impl FromStr for Replay {
     type Err = ReplayError;
 
     fn from_str(text: &str) -> Result<Replay, ReplayError> {
-        let mut replay = Replay::default();
-        let mut definitions = Definitions::new();
-        for (i, line) in text.lines().enumerate() {
-            let words: Vec<&str> = line.split_whitespace().collect();
-            let read = match words.as_slice() {
-                [] => Ok(()),
-                [word, ..] if word.starts_with('#') => Ok(()),
-                ["supervisor", path, keys @ ..] => define(&mut definitions, path, keys, true),
-                ["worker", path, keys @ ..] => define(&mut definitions, path, keys, false),
-                ["at", at, event @ ..] => parse_number(at).and_then(|at| {
-                    replay.events.push((Time(at), read_event(event, &mut definitions)?));
-                    Ok(())
-                }),
-                [word, ..] => Err(format!("`{word}` is not one of supervisor, worker, at")),
-            };
-            read.map_err(|problem| ReplayError { line: i + 1, problem })?;
-        }
-        Ok(replay)
+        Ok(Replay { events: read_lines(text, read_event)? })
     }
+}
+
+impl FromStr for Trace {
+    type Err = ReplayError;
+
+    fn from_str(text: &str) -> Result<Trace, ReplayError> {
+        Ok(Trace { inputs: read_lines(text, read_input)? })
+    }
+}
+
+fn read_input(words: &[&str], definitions: &mut Definitions<'_>) -> Result<Input, String> {
+    match inputs::read(words)? {
+        Some(input) => Ok(input),
+        None => read_event(words, definitions).map(Input::Event),
+    }
+}
+
+/// Reads a file, and passes the words after each `at TIME` to `read_step`.
+fn read_lines<T>(
+    text: &str,
+    read_step: impl Fn(&[&str], &mut Definitions<'_>) -> Result<T, String>,
+) -> Result<Vec<(Time, T)>, ReplayError> {
+    let mut steps = Vec::new();
+    let mut definitions = Definitions::new();
+    for (i, line) in text.lines().enumerate() {
+        let words: Vec<&str> = line.split_whitespace().collect();
+        let read = match words.as_slice() {
+            [] => Ok(()),
+            [word, ..] if word.starts_with('#') => Ok(()),
+            ["supervisor", path, keys @ ..] => define(&mut definitions, path, keys, true),
+            ["worker", path, keys @ ..] => define(&mut definitions, path, keys, false),
+            ["at", at, event @ ..] => parse_number(at).and_then(|at| {
+                steps.push((Time(at), read_step(event, &mut definitions)?));
+                Ok(())
+            }),
+            [word, ..] => Err(format!("`{word}` is not one of supervisor, worker, at")),
+        };
+        read.map_err(|problem| ReplayError { line: i + 1, problem })?;
+    }
+    Ok(steps)
 }
 
 /// The `name=value` pairs and flags of one line.
@@ -68,7 +93,7 @@ impl<'a> Keys<'a> {
     }
 }
 
-fn parse_number<T: FromStr>(text: &str) -> Result<T, String> {
+pub(super) fn parse_number<T: FromStr>(text: &str) -> Result<T, String> {
     text.parse().map_err(|_| format!("`{text}` is not a number in the allowed range"))
 }
 

@@ -82,10 +82,12 @@ pub fn random_child(
     auto: AutoShutdown,
 ) -> Child {
     let beyond = !flavour.otp_only;
-    let oneshot = beyond && random.chance(12);
+    let oneshot = beyond && random.chance(22);
+    // A template cannot be a job.
+    let job = oneshot && level < 9 && random.chance(50);
     let restart =
         random.pick(&[Restart::Permanent, Restart::Permanent, Restart::Transient, Restart::Temporary]);
-    let restart = if oneshot && restart == Restart::Permanent { Restart::Transient } else { restart };
+    let restart = if job || oneshot && restart == Restart::Permanent { Restart::Transient } else { restart };
     let is_supervisor = level < 3 && random.chance(35);
     let ms = |random: &mut Random, most: u64| Duration::from_millis(random.next() % most);
     Child {
@@ -112,7 +114,7 @@ pub fn random_child(
             Kind::Worker(Worker {
                 key: Key(0),
                 oneshot,
-                job: false,
+                job,
                 ready: Ready {
                     probe: beyond && random.chance(30),
                     within: (beyond && random.chance(30)).then(|| ms(random, 2000)),

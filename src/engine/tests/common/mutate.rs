@@ -74,7 +74,7 @@ fn change_child(random: &mut Random, child: &mut Child, auto: AutoShutdown) {
         0 => {
             child.restart = random.pick(&[Restart::Permanent, Restart::Transient, Restart::Temporary]);
             let oneshot = matches!(&child.kind, Kind::Worker(worker) if worker.oneshot);
-            if oneshot && child.restart == Restart::Permanent {
+            if child.is_job() || oneshot && child.restart == Restart::Permanent {
                 child.restart = Restart::Transient;
             }
             child.significant &= child.restart != Restart::Permanent && auto != AutoShutdown::Never;

@@ -12,6 +12,7 @@
 //! | `a extended 500` | the child asks for 500 ms more |
 //! | `a queued`, `a launched` | the child enters or leaves the embedder's launch queue |
 //! | `a waited 50` | its command was executed 50 ms after it left that queue |
+//! | `a due` | a run of the job is due |
 //! | `a exit 1`, `a signal 9` | the child exits |
 //! | `apply of NAME` | applies a named plan |
 //! | `at 500` | advances the clock to 500 ms and fires all timers on the way |
@@ -31,8 +32,8 @@ use woodward_engine::effect::TreeEnd;
 use woodward_engine::event::FailedStart;
 use woodward_engine::trace::Replay;
 use woodward_engine::{
-    Effect, Engine, Event, Exit, Fate, Found, Gen, Key, PathId, Prospect, Reply, ReqId, Saved, Time, Verb,
-    What,
+    Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Key, Output, PathId, Prospect, Reply, ReqId, Saved,
+    Time, Verb, What,
 };
 
 /// Runs a script and checks that each input produces exactly the expected output.
@@ -69,7 +70,7 @@ pub struct ScriptRunner {
     plans: HashMap<String, Event>,
     running: HashMap<String, Gen>,
     requests: u64,
-    events: Vec<Event>,
+    events: Vec<Input>,
     output: Vec<String>,
     supervisors: Vec<PathId>,
 }
@@ -142,14 +143,14 @@ impl ScriptRunner {
             ["found", found @ ..] => return self.adopt(found),
             ["apply", "of", plan] => self.apply(plan),
             ["at", ms] => return self.advance_to(Time(ms.parse().expect("milliseconds"))),
-            [who, "queued"] => return self.engine.enter_queue(self.now, generation(who), self.now),
-            [who, "launched"] => {
-                self.engine.leave_queue(self.now, generation(who));
-                return;
+            [who, "due"] => return self.feed_engine(Input::RunJob(full_path(who).into())),
+            [who, "queued"] => {
+                return self.feed_engine(Input::EnterQueue { generation: generation(who), since: self.now });
             }
+            [who, "launched"] => return self.feed_engine(Input::LeaveQueue(generation(who))),
             [who, "waited", ms] => {
                 let waited = Duration::from_millis(ms.parse().expect("milliseconds"));
-                return self.engine.refund_launch_time(generation(who), waited);
+                return self.feed_engine(Input::RefundLaunchTime { generation: generation(who), waited });
             }
             [who, "started"] => Event::Started { generation: generation(who) },
             [who, "ready"] => Event::Ready { generation: generation(who) },
@@ -194,7 +195,7 @@ impl ScriptRunner {
         let found: Vec<Found> = found.iter().enumerate().map(read).collect();
         self.running = found.iter().map(|found| (found.path.clone(), found.generation)).collect();
         let mut effects = Vec::new();
-        let unwanted = self.engine.adopt(self.now, *tree, &self.saved, found, &mut effects);
+        let unwanted = self.engine.adopt_tree(self.now, *tree, &self.saved, found, &mut effects);
         for lost in unwanted.expect("no such tree lives") {
             self.output.push(format!("unwanted {}", lost.path));
         }
@@ -219,7 +220,7 @@ impl ScriptRunner {
             fate: Fate::Started,
         });
         let mut effects = Vec::new();
-        next.engine.adopt(self.now, *tree, &self.engine.save(), found.collect(), &mut effects);
+        next.engine.adopt_tree(self.now, *tree, &self.engine.save(), found.collect(), &mut effects);
         (next.now, next.running, next.requests) = (self.now, self.running, self.requests);
         next.record_effects(effects);
         next.drain_events();
@@ -242,8 +243,8 @@ impl ScriptRunner {
         self.now = end;
     }
 
-    pub fn feed_engine(&mut self, event: Event) {
-        self.events.push(event);
+    pub fn feed_engine(&mut self, input: impl Into<Input>) {
+        self.events.push(input.into());
         self.drain_events();
     }
 
@@ -251,16 +252,21 @@ impl ScriptRunner {
         while !self.events.is_empty() {
             let event = self.events.remove(0);
             let mut effects = Vec::new();
-            self.engine.handle(self.now, event, &mut effects);
+            self.engine.step(self.now, event, &mut effects);
             self.record_effects(effects);
         }
     }
 
-    fn record_effects(&mut self, effects: Vec<Effect>) {
-        for effect in effects {
-            if let Some(line) = self.carry_out(effect) {
-                self.output.push(line);
-            }
+    fn record_effects(&mut self, outputs: Vec<Output>) {
+        for output in outputs {
+            let line = match output {
+                Output::Effect(effect) => self.carry_out(effect),
+                Output::Blame(blame) => {
+                    Some(format!("{} blames {}", self.name(blame.path), self.name(blame.dependency)))
+                }
+                other => panic!("cannot play {other:?}"),
+            };
+            self.output.extend(line);
         }
     }
 
@@ -269,13 +275,13 @@ impl ScriptRunner {
             Effect::Start { generation, path, key, .. } => {
                 self.running.insert(self.engine.path(path), generation);
                 if key == Key(0) {
-                    self.events.push(Event::Started { generation });
+                    self.events.push(Event::Started { generation }.into());
                 }
                 format!("start {}", self.name(path))
             }
             Effect::Open { generation, path } => {
                 self.supervisors.push(path);
-                self.events.push(Event::Started { generation });
+                self.events.push(Event::Started { generation }.into());
                 format!("open {}", self.name(path))
             }
             Effect::Close { path, .. } => format!("close {}", self.name(path)),
@@ -302,9 +308,6 @@ impl ScriptRunner {
                     What::LimitExceeded { .. } => format!("limit {name}"),
                     What::Parked { until: None } => format!("parked {name}"),
                     What::Parked { until: Some(until) } => format!("parked {name} {}", until.0),
-                    What::DraggedAlong { .. } => {
-                        format!("{name} blames {}", self.name(fact.blamed_dependency()?))
-                    }
                     What::Adopted => format!("adopted {name}"),
                     What::Stuck => format!("stuck {name}"),
                     What::Ready if self.supervisors.contains(&fact.path) => format!("ready {name}"),

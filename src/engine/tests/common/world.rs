@@ -3,18 +3,24 @@
 //! The world tracks the expected state itself and checks the engine's invariants against it. All input is
 //! recorded, so that a violation can be saved as a replay file.
 
+#[path = "world/inputs.rs"]
+mod inputs;
+#[path = "world/liveness.rs"]
+mod liveness;
+
 use crate::forest::{TreeOptions, random_child, random_tree};
 use crate::mutate::mutate;
 use crate::random::Random;
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 use woodward_engine::adopt::{SavedPath, SavedState};
 use woodward_engine::event::{FailedStart, PathId};
 use woodward_engine::spec::*;
-use woodward_engine::trace::Replay;
+use woodward_engine::trace::Trace;
 use woodward_engine::trial::Trial;
 use woodward_engine::{
-    Apply, Effect, Engine, Event, Exit, Fate, Found, Gen, Reason, Reply, ReqId, Saved, Time, Verb, What,
+    Apply, Blame, Effect, Engine, Event, Exit, Fate, Found, Gen, Input, Output, Reason, Reply, ReqId, Saved,
+    Time, Verb, What,
 };
 
 /// The features and faults that a random world includes.
@@ -62,7 +68,7 @@ pub struct World {
     mix: WorldOptions,
     engine: Engine,
     now: Time,
-    pub replay: Replay,
+    pub replay: Trace,
     tree: Tree,
     processes: BTreeMap<Gen, Process>,
     /// Live generation by path.
@@ -79,14 +85,14 @@ pub struct World {
     unanswered: HashSet<ReqId>,
     requests: u64,
     last_gen: u64,
-    suspended: HashSet<String>,
+    suspended: BTreeSet<String>,
     /// Supervisors whose children an apply may have reordered.
     reordered: HashSet<String>,
     /// Supervisors whose `order` has changed, and children whose dependencies have changed. Start order is
     /// not checked for them.
     order_unchecked: HashSet<String>,
     names: Vec<String>,
-    effects: Vec<Effect>,
+    effects: Vec<Output>,
     /// The state as stored by an embedder that saves only the changed paths.
     saved_incrementally: BTreeMap<String, SavedPath>,
     changed: Vec<PathId>,
@@ -94,6 +100,12 @@ pub struct World {
     adopting: bool,
     /// The last start attempt.
     starting: Gen,
+    /// The generations that a rolling restart may not stop without permission.
+    guarded: BTreeSet<Gen>,
+    /// The supervisors that have had `contains_failures`, whose operations can overlap.
+    containing: HashSet<String>,
+    /// The paths that have been planned as jobs.
+    jobs: BTreeSet<String>,
 }
 
 impl World {
@@ -105,7 +117,7 @@ impl World {
             mix,
             engine: Engine::new(),
             now: Time(1000),
-            replay: Replay::default(),
+            replay: Trace::default(),
             tree,
             processes: BTreeMap::new(),
             live: HashMap::new(),
@@ -118,7 +130,7 @@ impl World {
             unanswered: HashSet::new(),
             requests: 0,
             last_gen: 0,
-            suspended: HashSet::new(),
+            suspended: BTreeSet::new(),
             reordered: HashSet::new(),
             order_unchecked: HashSet::new(),
             names: Vec::new(),
@@ -127,6 +139,9 @@ impl World {
             changed: Vec::new(),
             adopting: false,
             starting: Gen(0),
+            guarded: BTreeSet::new(),
+            containing: HashSet::new(),
+            jobs: BTreeSet::new(),
         };
         let root = world.tree.root.clone();
         world.register_supervisor("t", &root);
@@ -136,6 +151,9 @@ impl World {
     fn register_supervisor(&mut self, path: &str, sup: &Supervisor) {
         self.orders.insert(path.into(), (sup.order, sup.strategy));
         self.names.push(path.into());
+        if sup.contains_failures {
+            self.containing.insert(path.into());
+        }
         match &sup.children {
             Children::List(list) => {
                 for child in list {
@@ -153,6 +171,9 @@ impl World {
     fn register_child(&mut self, above: &str, child: &Child) {
         let path = format!("{above}/{}", child.id);
         self.after.insert(path.clone(), child.after.iter().map(|id| format!("{above}/{id}")).collect());
+        if child.is_job() {
+            self.jobs.insert(path.clone());
+        }
         match &child.kind {
             Kind::Supervisor(sup) => self.register_supervisor(&path, sup),
             Kind::Worker(_) => self.names.push(path),
@@ -166,7 +187,14 @@ impl World {
         for _ in 0..steps {
             self.step();
         }
+        if self.random.chance(30) {
+            self.check_that_everything_settles();
+        }
         self.stop();
+        if self.mix.daemon_crashes == 0 && self.random.chance(10) {
+            self.check_trace();
+        }
+        self.check_forgetting();
     }
 
     fn step(&mut self) {
@@ -178,6 +206,9 @@ impl World {
         }
         if self.random.chance(self.mix.applies) {
             self.apply();
+        }
+        if !self.mix.otp_only && self.random.chance(25) {
+            self.send_other_input();
         }
         match self.random.below(20) {
             0..10 => self.progress(),
@@ -423,9 +454,10 @@ impl World {
         let saved = if remembers { whole } else { Saved::default() };
         self.engine = Engine::new();
         self.engine.reserve_generations(Gen(self.last_gen));
-        self.replay = Replay::default();
+        self.replay = Trace::default();
         self.unanswered.clear();
         self.suspended.clear();
+        self.guarded.clear();
         self.open.clear();
         self.ending.clear();
         if !remembers {
@@ -468,7 +500,7 @@ impl World {
             }
         }
         let mut effects = Vec::new();
-        let unwanted = self.engine.adopt(self.now, self.tree.clone(), &saved, found, &mut effects);
+        let unwanted = self.engine.adopt_tree(self.now, self.tree.clone(), &saved, found, &mut effects);
         for lost in unwanted.expect("no such tree lives in a new engine") {
             self.forget(lost.generation);
         }
@@ -610,10 +642,11 @@ impl World {
         self.feed_engine(Event::Request { id, path: path.into(), verb });
     }
 
-    fn feed_engine(&mut self, event: Event) {
-        self.replay.events.push((self.now, event.clone()));
+    fn feed_engine(&mut self, input: impl Into<Input>) {
+        let input = input.into();
+        self.replay.inputs.push((self.now, input.clone()));
         let mut effects = std::mem::take(&mut self.effects);
-        self.engine.handle(self.now, event, &mut effects);
+        self.engine.step(self.now, input, &mut effects);
         self.save_changes();
         self.check_effects(effects);
         if let Some(at) = self.engine.next_deadline() {
@@ -621,9 +654,13 @@ impl World {
         }
     }
 
-    fn check_effects(&mut self, mut effects: Vec<Effect>) {
-        for effect in effects.drain(..) {
-            self.check_effect(effect);
+    fn check_effects(&mut self, mut effects: Vec<Output>) {
+        for output in effects.drain(..) {
+            match output {
+                Output::Effect(effect) => self.check_effect(effect),
+                Output::Blame(blame) => self.check_blame(blame),
+                other => panic!("no check for {other:?}"),
+            }
         }
         self.effects = effects;
         self.position =
@@ -663,20 +700,11 @@ impl World {
                     What::LimitExceeded { .. } if self.engine.trial(fact.path) != Trial::None => {
                         self.windows.remove(path.rsplit_once('/').map_or("", |(above, _)| above));
                     }
-                    What::DraggedAlong { with } if fact.blamed_dependency().is_some() => {
-                        let above = path.rsplit_once('/').map_or("", |(above, _)| above);
-                        let dependency = self.engine.path(with);
-                        let is_planned =
-                            self.after.get(&path).is_some_and(|after| after.contains(&dependency));
-                        let is_changed = self.mix.applies > 0 || self.order_unchecked.contains(above);
-                        assert!(is_planned || is_changed, "{path} blames {dependency}");
-                        // The restarts of the last second may have been taken back.
-                        let is_recent = |at: Time| self.now.since(at) <= Duration::from_secs(1);
-                        if let Some(window) = self.windows.get_mut(above) {
-                            window.retain(|(at, of)| *of != path || !is_recent(*at));
-                        }
-                    }
                     What::Restart { count, intensity, period, own_limit, .. } if count > 0 => {
+                        assert!(
+                            self.mix.applies > 0 || !self.jobs.contains(&path),
+                            "the job {path} is restarted"
+                        );
                         assert!(count <= intensity, "{path}: restart {count} of {intensity}");
                         if !own_limit {
                             let above = path.rsplit_once('/').map_or("", |(above, _)| above).to_owned();
@@ -694,6 +722,29 @@ impl World {
                 }
             }
         }
+    }
+
+    fn check_blame(&mut self, blame: Blame) {
+        let path = self.engine.path(blame.path);
+        let dependency = self.engine.path(blame.dependency);
+        assert!(self.mix.applies > 0 || self.depends_on(&path, &dependency), "{path} blames {dependency}");
+
+        // The restarts of the last second may have been taken back.
+        let above = path.rsplit_once('/').map_or("", |(above, _)| above);
+        let is_recent = |at: Time| self.now.since(at) <= Duration::from_secs(1);
+        if let Some(window) = self.windows.get_mut(above) {
+            window.retain(|(at, of)| *of != path || !is_recent(*at));
+        }
+    }
+
+    /// Returns whether a chain of `after` leads from `path` or a supervisor above it to `dependency` or a
+    /// supervisor above it.
+    fn depends_on(&self, path: &str, dependency: &str) -> bool {
+        let leads_there = |next: &String| {
+            format!("{dependency}/").starts_with(&format!("{next}/")) || self.depends_on(next, dependency)
+        };
+        self.after.get(path).into_iter().flatten().any(leads_there)
+            || path.rsplit_once('/').is_some_and(|(above, _)| self.depends_on(above, dependency))
     }
 
     fn check_start(&mut self, generation: Gen, path: woodward_engine::PathId, is_supervisor: bool) {
@@ -716,6 +767,8 @@ impl World {
             assert!(!self.ending.contains(above), "{path} is started and {above} is stopping");
             if let Some((Order::Listed, strategy)) = self.orders.get(above)
                 && !self.order_unchecked.contains(above)
+                && !self.containing.contains(above)
+                && !self.jobs.contains(&path)
             {
                 let starting: Vec<&Process> = self
                     .processes
@@ -723,6 +776,7 @@ impl World {
                     .filter(|p| {
                         p.run == StartStage::Requested
                             && !p.stopping
+                            && !self.jobs.contains(&p.path)
                             && p.path.rsplit_once('/').is_some_and(|(a, _)| a == above)
                     })
                     .collect();
@@ -734,7 +788,7 @@ impl World {
                 || path.rsplit_once('/').is_some_and(|(above, _)| self.order_unchecked.contains(above))
         };
         let after = self.after.get(&path).filter(|_| !is_strange(&path));
-        for before in after.into_iter().flatten() {
+        for before in after.into_iter().flatten().filter(|before| !self.jobs.contains(*before)) {
             let process = self.live.get(before).map(|g| &self.processes[g]);
             let is_there = process.is_none_or(|p| p.run != StartStage::Requested && !p.stopping);
             assert!(is_there, "{path} is started after {process:?}");

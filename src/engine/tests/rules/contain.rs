@@ -71,7 +71,7 @@ fn a_child_that_notices_a_restart_late_is_excused_once() {
          a exit 1 => a blames q, start a
          a exit 1 => restart a 2, start a
          at 5000 =>
-         b exit 1 => restart b 3, start b"
+         b signal 9 => restart b 3, start b"
     );
     check(&queue("intensity=5", ""), &script);
 }
@@ -304,4 +304,20 @@ fn the_trial_of_a_manual_start_survives_the_daemon_and_is_not_that_of_an_apply()
          a failed => reply StartFailed, parked a",
     );
     assert!(has_failed_apply(&applied));
+}
+
+#[test]
+fn the_trial_of_an_apply_lasts_for_the_minimum_uptime() {
+    let tree = PAIR.replace("t/a", "t/a limit=3,600,park min_uptime=20000");
+    for (time, expected) in [(19999, "parked a"), (20000, "restart a 0, start a")] {
+        let script = format!(
+            "boot => open t, start a, start b, ready t, reply ok
+             apply of new => ask a 5000
+             a exit 0 => start a
+             a started => reply ok
+             at {time} =>
+             a exit 1 => {expected}"
+        );
+        check_apply(&tree, &[("new", &tree.replace("t/a", "t/a key=1"))], &script);
+    }
 }

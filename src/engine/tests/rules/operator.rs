@@ -2,7 +2,7 @@
 
 use woodward_engine::view::State;
 
-use crate::play::check_apply;
+use crate::play::{check, check_apply};
 
 /// Plays a script and returns the rows below the root as `name state`, followed by `manual` where that is set.
 #[track_caller]
@@ -115,4 +115,31 @@ fn a_hold_protects_a_service_from_the_restart_of_a_supervisor_above_it() {
          s/camera: release => reply ok, ask s/camera 5000",
     );
     assert!(rows.contains("camera Stopping"), "{rows}");
+}
+
+#[test]
+fn a_start_that_fails_while_it_is_being_stopped_is_over() {
+    for outcome in ["failed", "declined"] {
+        let script = format!(
+            "boot => open t, start a
+             at 100 => ask a 5000
+             a {outcome} => restart a 1, start a
+             a: stop => ask a 5000
+             a {outcome} => reply ok, ready t, reply ok"
+        );
+        check("supervisor t initial_start=retry\nworker t/a key=1 within=100", &script);
+    }
+}
+
+#[test]
+fn an_unhealthy_job_fails_its_run_and_restarts_nothing() {
+    check(
+        "supervisor t intensity=0
+         worker t/job oneshot job restart=transient",
+        "boot => open t, ready t, reply ok
+         job: start => start job
+         job sick => ask job 5000
+         job exit 0 => reply StartFailed
+         job due => start job",
+    );
 }

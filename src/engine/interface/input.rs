@@ -1,0 +1,79 @@
+//! Everything that can change the state of the engine.
+
+use crate::event::{Event, Gen};
+use crate::time::Time;
+use crate::trial::Trial;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// An input of [`crate::Engine::step`]. An input that names an unknown path or generation does nothing.
+///
+/// The first five variants lead to decisions. The others only adjust timeouts and later decisions. They have
+/// no output and leave every [`crate::PathId`] valid, so they may be sent while effects are being carried out.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Input {
+    /// The outcome of an effect, a request, or the passing of time.
+    Event(Event),
+    /// Starts a run of the job at this path, if the job is idle.
+    RunJob(Box<str>),
+    /// Stops the current run of the job at this path, without suspending the job.
+    CancelJobRun(Box<str>),
+    /// Permits a rolling restart to stop this guarded generation.
+    ContinueRoll(Gen),
+    /// Forgets this tree and everything that an operator has set on its paths, if the tree has ended.
+    ForgetTree(Box<str>),
+
+    /// Sets whether a rolling restart needs [`Input::ContinueRoll`] to stop a generation.
+    GuardRoll {
+        /// The generation that may be busy.
+        generation: Gen,
+        /// Whether the permission is needed.
+        is_guarded: bool,
+    },
+    /// Pauses the timeout of a generation whose next process waits in the embedder's launch queue.
+    EnterQueue {
+        /// The generation that waits.
+        generation: Gen,
+        /// When it began to wait.
+        since: Time,
+    },
+    /// The launch queue has moved, and the timeout of the generation that has left it continues.
+    LeaveQueue(Gen),
+    /// The embedder was too busy to serve the launch queue for this time, so the queue was not stuck.
+    ExcuseQueue(Duration),
+    /// Gives back the time between leaving the launch queue and being executed. That time is not paused in
+    /// advance, because a program whose execution hangs must time out.
+    RefundLaunchTime {
+        /// The generation whose process was executed.
+        generation: Gen,
+        /// The time to give back.
+        waited: Duration,
+    },
+    /// Moves a stop timeout, because the embedder has delayed the signal.
+    MoveStopDeadline {
+        /// The generation that is being stopped.
+        generation: Gen,
+        /// The new deadline.
+        to: Time,
+        /// Moves the time at which a killed generation counts as stuck instead.
+        killed: bool,
+    },
+    /// Sets the trials of these paths as soon as a new plan or an adoption has made the paths known.
+    ExpectTrials(Vec<(String, Trial)>),
+    /// Sets whether the starts in a tree are trials from now on. By default they are.
+    UseTrials {
+        /// The id of the tree.
+        tree: Box<str>,
+        /// Whether its starts are trials.
+        enabled: bool,
+    },
+    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's children.
+    SetSavedStops(BTreeSet<String>),
+}
+
+impl From<Event> for Input {
+    fn from(event: Event) -> Input {
+        Input::Event(event)
+    }
+}

@@ -1,0 +1,29 @@
+//! Everything that the engine returns to its embedder.
+
+use crate::effect::Effect;
+use crate::event::{Gen, PathId};
+use crate::fact::Incident;
+
+/// An output of [`crate::Engine::step`]. Outputs must be handled in order.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub enum Output {
+    /// An action to carry out, or an event for the history.
+    Effect(Effect),
+    /// An event for the history: a failure is charged to a dependency, and is not counted.
+    Blame(Blame),
+}
+
+/// The failure of a child, and the dependency that caused it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Blame {
+    /// The incident of the dependency.
+    pub incident: Incident,
+    /// The child that has failed.
+    pub path: PathId,
+    /// The child's latest generation.
+    pub generation: Gen,
+    /// The dependency, which need not be a sibling.
+    pub dependency: PathId,
+}

@@ -1,0 +1,139 @@
+//! The released methods that change the engine's state, as wrappers around [`Engine::step`].
+
+use crate::trial::Trial;
+use crate::{Blame, Effect, Engine, Event, Fact, Found, Gen, Input, Output, PathId, Saved, Time, What, spec};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Converts an output for the released methods, which report blame as [`Fact::blamed_dependency`] reads it.
+fn to_effect(output: Output) -> Effect {
+    match output {
+        Output::Effect(effect) => effect,
+        Output::Blame(Blame { incident, path, dependency, .. }) => {
+            let what = What::DraggedAlong { with: dependency };
+            Effect::Fact(Fact { incident, path, generation: Gen(0), what })
+        }
+    }
+}
+
+impl Fact {
+    /// Returns the dependency, if this event of [`Engine::handle`] stands for an [`Output::Blame`].
+    #[doc(hidden)]
+    pub fn blamed_dependency(&self) -> Option<PathId> {
+        match self.what {
+            What::DraggedAlong { with } if self.generation == Gen(0) => Some(with),
+            _ => None,
+        }
+    }
+}
+
+impl Engine {
+    fn step_to_effects(&mut self, now: Time, input: Input, effects: &mut Vec<Effect>) {
+        // The engine's own buffer is unused between steps, and borrowing it saves an allocation.
+        let mut outputs = std::mem::take(&mut self.outputs);
+        self.step(now, input, &mut outputs);
+        effects.extend(outputs.drain(..).map(to_effect));
+        self.outputs = outputs;
+    }
+
+    /// Like [`Engine::step`], for an embedder that needs only [`Event`]s and [`Effect`]s.
+    pub fn handle(&mut self, now: Time, event: Event, effects: &mut Vec<Effect>) {
+        self.step_to_effects(now, Input::Event(event), effects);
+    }
+
+    /// Like [`Engine::adopt_tree`], for an embedder that needs only [`Effect`]s.
+    pub fn adopt(
+        &mut self,
+        now: Time,
+        tree: spec::Tree,
+        saved: &Saved,
+        found: Vec<Found>,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Vec<Found>> {
+        let mut outputs = Vec::new();
+        let unwanted = self.adopt_tree(now, tree, saved, found, &mut outputs);
+        effects.extend(outputs.into_iter().map(to_effect));
+        unwanted
+    }
+
+    /// Sends [`Input::RunJob`].
+    #[doc(hidden)]
+    pub fn run_job(&mut self, now: Time, id: PathId, effects: &mut Vec<Effect>) {
+        self.step_to_effects(now, Input::RunJob(self.path(id).into()), effects);
+    }
+
+    /// Sends [`Input::CancelJobRun`].
+    #[doc(hidden)]
+    pub fn cancel_job_run(&mut self, now: Time, id: PathId, effects: &mut Vec<Effect>) {
+        self.step_to_effects(now, Input::CancelJobRun(self.path(id).into()), effects);
+    }
+
+    /// Sends [`Input::ContinueRoll`].
+    #[doc(hidden)]
+    pub fn continue_roll(&mut self, now: Time, generation: Gen, effects: &mut Vec<Effect>) {
+        self.step_to_effects(now, Input::ContinueRoll(generation), effects);
+    }
+
+    /// Sends [`Input::ForgetTree`]. Returns `false` if the tree still runs.
+    #[doc(hidden)]
+    pub fn forget_tree(&mut self, now: Time, id: &str, effects: &mut Vec<Effect>) -> bool {
+        self.step_to_effects(now, Input::ForgetTree(id.into()), effects);
+        !self.has_tree(id)
+    }
+
+    /// Sends [`Input::GuardRoll`].
+    #[doc(hidden)]
+    pub fn guard_roll(&mut self, generation: Gen, is_guarded: bool) {
+        self.step_to_effects(self.now, Input::GuardRoll { generation, is_guarded }, &mut Vec::new());
+    }
+
+    /// Sends [`Input::EnterQueue`].
+    #[doc(hidden)]
+    pub fn enter_queue(&mut self, now: Time, generation: Gen, since: Time) {
+        self.step_to_effects(now, Input::EnterQueue { generation, since }, &mut Vec::new());
+    }
+
+    /// Sends [`Input::LeaveQueue`]. Returns whether a timer has changed.
+    #[doc(hidden)]
+    pub fn leave_queue(&mut self, now: Time, generation: Gen) -> bool {
+        let was_paused = self.is_paused(generation);
+        self.step_to_effects(now, Input::LeaveQueue(generation), &mut Vec::new());
+        was_paused
+    }
+
+    /// Sends [`Input::ExcuseQueue`].
+    #[doc(hidden)]
+    pub fn excuse_queue(&mut self, now: Time, time: Duration) {
+        self.step_to_effects(now, Input::ExcuseQueue(time), &mut Vec::new());
+    }
+
+    /// Sends [`Input::RefundLaunchTime`].
+    #[doc(hidden)]
+    pub fn refund_launch_time(&mut self, generation: Gen, waited: Duration) {
+        self.step_to_effects(self.now, Input::RefundLaunchTime { generation, waited }, &mut Vec::new());
+    }
+
+    /// Sends [`Input::MoveStopDeadline`].
+    #[doc(hidden)]
+    pub fn move_stop_deadline(&mut self, generation: Gen, to: Time, killed: bool) {
+        self.step_to_effects(self.now, Input::MoveStopDeadline { generation, to, killed }, &mut Vec::new());
+    }
+
+    /// Sends [`Input::ExpectTrials`].
+    #[doc(hidden)]
+    pub fn expect_trials(&mut self, trials: Vec<(String, Trial)>) {
+        self.step_to_effects(self.now, Input::ExpectTrials(trials), &mut Vec::new());
+    }
+
+    /// Sends [`Input::UseTrials`].
+    #[doc(hidden)]
+    pub fn use_trials(&mut self, tree: &str, enabled: bool) {
+        self.step_to_effects(self.now, Input::UseTrials { tree: tree.into(), enabled }, &mut Vec::new());
+    }
+
+    /// Sends [`Input::SetSavedStops`].
+    #[doc(hidden)]
+    pub fn set_saved_stops(&mut self, paths: BTreeSet<String>) {
+        self.step_to_effects(self.now, Input::SetSavedStops(paths), &mut Vec::new());
+    }
+}
