@@ -79,3 +79,33 @@ fn a_memory_mark_that_only_reports_works_beside_a_probe() {
     assert_eq!((bed.row("t/a")["condition"].as_str(), bed.pid("t/a")), (Some("healthy"), pid));
     bed.stop();
 }
+
+#[test]
+fn a_memory_mark_restarts_a_pool_one_instance_at_a_time() {
+    // Only the first process of each instance is above the mark.
+    let bed = Bed::up(
+        r#"id = "t"
+        order = "dependencies"
+        [[child]]
+        id = "w${n}"
+        each.n = 3
+        command = ["sh", "-c", """
+            mkdir ran${n} || exec sleep 1000
+            until [ -e leak ]; do sleep 0.1; done
+            exec python3 -c 'import time; held = b"x" * (40 << 20); time.sleep(1000)'"""]
+        ready.settle = "500ms"
+        health = { memory = "30M", every = "100ms", misses = 1 }"#,
+    );
+    let steps = |bed: &Bed| -> Vec<String> {
+        let events = bed.client_ok(&["events", "--json"]);
+        let events =
+            events.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).expect("JSON"));
+        let kinds = events.filter_map(|event| event["kind"].as_str().map(str::to_owned));
+        kinds.skip_while(|kind| kind != "asked").filter(|kind| kind == "asked" || kind == "ready").collect()
+    };
+
+    bed.write("leak", "");
+    bed.wait("three restarts", |bed| steps(bed).len() == 6);
+    assert_eq!(steps(&bed), ["asked", "ready"].repeat(3));
+    bed.stop();
+}

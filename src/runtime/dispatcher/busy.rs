@@ -27,6 +27,8 @@ use crate::util::input::hang::Task;
 
 /// How long a new daemon keeps the deadline of an operation that has not been announced again.
 const RESUME_WITHIN: Duration = Duration::from_secs(120);
+/// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.
+const POOL_RECHECK: Duration = Duration::from_secs(1);
 
 /// The services that have `busy`, and the operations that wait for them.
 #[derive(Default)]
@@ -215,6 +217,10 @@ impl Dispatcher {
         for mut waiting in take(&mut self.busy.waiting) {
             if let Some(why) = self.reason_to_cancel(&waiting) {
                 self.cancel_wait(&waiting, why);
+            } else if self.waits_for_pool(&waiting, now) {
+                let next = now + POOL_RECHECK;
+                self.busy.deadline = Some(self.busy.deadline.map_or(next, |deadline| deadline.min(next)));
+                self.busy.waiting.push(waiting);
             } else if self.step_wait(&mut waiting, now, &mut delays) {
                 self.busy.waiting.push(waiting);
             } else {
@@ -246,6 +252,10 @@ impl Dispatcher {
                 self.busy.add(Interruption { operation, path, who }, None, None);
             }
         }
+    }
+
+    fn waits_for_pool(&self, waiting: &Waiting, now: Time) -> bool {
+        matches!(waiting.interruption.operation, Operation::Recycle(generation) if self.engine.waits_for_pool(now, Gen(generation)))
     }
 
     fn state_of(&self, generation: Gen) -> Option<State> {
