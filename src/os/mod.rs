@@ -158,7 +158,25 @@ impl Os {
     /// Declares that an earlier daemon has sent the stop signal to this adopted generation. All processes that got the
     /// signal keep their stop timeout.
     pub(crate) fn resume_stop(&self, path: &str, generation: u64) {
-        self.client.resume_stop(path, generation);
+        self.client.resume_stop(path, generation, false);
+    }
+
+    /// Declares an orderly stop. The processes that the main process leaves then get `signal` and are awaited,
+    /// instead of being killed. `on_sent` is called if there were any.
+    pub(crate) fn stop_leftovers_with(
+        &self,
+        path: &str,
+        generation: u64,
+        signal: i32,
+        on_sent: impl FnOnce() + Send + 'static,
+    ) {
+        let stop = keeper::slots::LeftoverStop { signal, on_sent: Box::new(on_sent) };
+        self.client.stop_leftovers_with(path, generation, stop);
+    }
+
+    /// Declares that an earlier daemon has signalled the processes that this generation's main process left.
+    pub(crate) fn resume_stop_of_leftovers(&self, path: &str, generation: u64) {
+        self.client.resume_stop(path, generation, true);
     }
 
     /// Declares that a generation is finished and no more events are expected. During a shutdown, its cgroup

@@ -226,6 +226,16 @@ pub struct WorkerPlan {
 }
 
 impl WorkerPlan {
+    /// Returns whether an orderly stop also signals the processes that the main process leaves, such as the
+    /// application behind `npm start`. A container or a unit is stopped by its own manager.
+    /// The programs of a supervisord.conf keep the behaviour of supervisord.
+    pub(crate) fn signals_leftovers(&self) -> bool {
+        self.stop.kill == KillMode::Mixed
+            && self.container.is_none()
+            && self.unit.is_none()
+            && self.supervisord.is_none()
+    }
+
     /// Returns the keys that are typed to stop the service.
     pub(crate) fn stop_input(&self) -> Option<&str> {
         self.console.as_ref()?.stop_input.as_deref()

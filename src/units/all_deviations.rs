@@ -21,14 +21,21 @@ pub(crate) enum AnyDeviation {
     ManualStartCounts,
     /// systemd does not know when a service is busy.
     NoBusy,
+    /// With `KillMode=mixed`, systemd sends the stop signal to no process but the main one.
+    LeftoversKilled,
 }
 
-use AnyDeviation::{DependentsCount, ManualStartCounts, NoBusy, Rendered};
+use AnyDeviation::{DependentsCount, LeftoversKilled, ManualStartCounts, NoBusy, Rendered};
 
 impl AnyDeviation {
     /// Returns all deviations.
     pub(crate) fn all() -> impl Iterator<Item = AnyDeviation> {
-        Deviation::ALL.iter().copied().map(Rendered).chain([DependentsCount, ManualStartCounts, NoBusy])
+        Deviation::ALL.iter().copied().map(Rendered).chain([
+            DependentsCount,
+            ManualStartCounts,
+            NoBusy,
+            LeftoversKilled,
+        ])
     }
 
     /// Returns the name used on the command line and in reports.
@@ -38,6 +45,7 @@ impl AnyDeviation {
             DependentsCount => "dependents-count",
             ManualStartCounts => "manual-start-counts",
             NoBusy => "no-busy",
+            LeftoversKilled => "leftovers-killed",
         }
     }
 
@@ -51,6 +59,9 @@ impl AnyDeviation {
                 "a service that fails after systemctl start or restart is not parked, and its restarts count toward the restart limit"
             }
             NoBusy => "systemd stops and restarts a service without waiting while it is busy",
+            LeftoversKilled => {
+                "processes that a main process leaves during a stop are killed without the stop signal; behind a launcher such as npm, set `stop.kill = \"group\"`"
+            }
         }
     }
 
@@ -64,7 +75,7 @@ impl AnyDeviation {
         match self {
             Rendered(deviation) => deviation.is_heavy(),
             NoBusy => true,
-            DependentsCount | ManualStartCounts => false,
+            DependentsCount | ManualStartCounts | LeftoversKilled => false,
         }
     }
 }
@@ -94,6 +105,9 @@ pub(crate) fn find<'a>(
     find_uncontained(&plan.tree.root, &plan.tree.id, false, &mut planned);
     planned.extend(
         supervisors_of(plan, |worker| worker.busy.is_some()).map(|path| Occurrence::at(path, NoBusy)),
+    );
+    planned.extend(
+        supervisors_of(plan, WorkerPlan::signals_leftovers).map(|path| Occurrence::at(path, LeftoversKilled)),
     );
     planned.retain(|found| is_native(&found.path));
 

@@ -21,6 +21,7 @@ mod external;
 mod health;
 mod health_actions;
 mod incidents;
+mod launchers;
 mod linked_actors;
 mod long_running;
 mod many;

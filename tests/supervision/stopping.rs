@@ -126,7 +126,7 @@ fn a_stop_command_that_takes_too_long_is_killed() {
 
 #[test]
 fn the_configured_stop_signal_is_sent() {
-    let script = "trap 'echo int >> log; exit 0' INT; touch up; while :; do sleep 1000 & wait; done";
+    let script = "trap 'echo int >> log; exit 0' INT; touch up; while :; do sleep 0.1; done";
     let bed = Bed::up(&service(script, &format!("{LONG_SHUTDOWN}\nstop.signal = \"SIGINT\"")));
     bed.client_ok(&["stop", "t/s"]);
     assert_eq!(bed.read("log"), "int\n");
@@ -250,6 +250,6 @@ fn a_helper_that_an_ordinary_stop_leaves_behind_is_not_taken_for_daemonizing() {
     );
     bed.client_ok(&["restart", "a"]);
     let told = bed.client_ok(&["events"]) + &bed.client_ok(&["status", "a"]);
-    assert!(told.contains("killed its remaining processes") && !told.contains("background"), "{told}");
+    assert!(!told.contains("killed its") && !told.contains("background"), "{told}");
     bed.stop();
 }

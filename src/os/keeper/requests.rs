@@ -10,7 +10,9 @@ use woodward_keeper::image::Image;
 use woodward_keeper::wire::{self, Order, Targets};
 
 use super::client::{Client, LocalEvent, ProcessSet};
-use super::slots::{Definition, GenerationState, HELPER, SlotState, Staging, StopCommand, Table, TableGuard};
+use super::slots::{
+    Definition, GenerationState, HELPER, LeftoverStop, SlotState, Staging, StopCommand, Table, TableGuard,
+};
 use super::socket::{Descriptor, sealed_memfd, send};
 use crate::os::cgroups::cgroup::{Cgroups, Group};
 use crate::os::cgroups::limits;
@@ -435,9 +437,16 @@ impl Client {
     }
 
     /// See [`crate::os::Os::resume_stop`].
-    pub fn resume_stop(&self, path: &str, generation: u64) {
+    pub fn resume_stop(&self, path: &str, generation: u64, reached_leftovers: bool) {
         if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {
-            child.all_signalled = child.kill == KillMode::Group;
+            child.all_signalled |= reached_leftovers || child.kill == KillMode::Group;
+        }
+    }
+
+    /// See [`crate::os::Os::stop_leftovers_with`].
+    pub fn stop_leftovers_with(&self, path: &str, generation: u64, stop: LeftoverStop) {
+        if let Some(child) = self.lock().children.get_mut(path).filter(|c| c.generation == generation) {
+            child.leftover_stop = Some(Box::new(stop));
         }
     }
 
@@ -446,7 +455,8 @@ impl Client {
         let mut table = self.lock();
         self.cancel_waiting(&mut table, path, generation, None);
         self.track_found_generation(&mut table, path, generation);
-        let Some(child) = table.children.get(path).filter(|c| c.generation == generation) else { return };
+        let Some(child) = table.children.get_mut(path).filter(|c| c.generation == generation) else { return };
+        child.leftover_stop = None;
         let everything = child.kill != KillMode::Process;
         let group = child.group.clone().filter(|_| everything);
         if everything && group.is_none() {

@@ -178,6 +178,14 @@ pub(in crate::os) struct GenerationState {
     /// Whether all processes were sent a signal. They then get the full stop timeout, even if the main
     /// process exits first.
     pub all_signalled: bool,
+    /// During an orderly stop, how the processes that the main process leaves are stopped.
+    pub leftover_stop: Option<Box<LeftoverStop>>,
+}
+
+/// The arguments of [`crate::os::Os::stop_leftovers_with`].
+pub(in crate::os) struct LeftoverStop {
+    pub signal: i32,
+    pub on_sent: Box<dyn FnOnce() + Send>,
 }
 
 impl GenerationState {
@@ -195,6 +203,7 @@ impl GenerationState {
             empty: true,
             stop_command: StopCommand::NotRunning,
             all_signalled: false,
+            leftover_stop: None,
         }
     }
 }

@@ -249,6 +249,7 @@ impl Dispatcher {
         let saved_child = saved.and_then(|saved| saved.child.as_ref());
         let planned = saved_child.and_then(|child| child.key).or_else(|| self.table.find(&path));
         let plan = planned.and_then(|key| self.table.worker(key)).map(|entry| entry.plan.to_plan());
+        let notified = self.persistence.restored_notifications.get(&path);
         let mut adoption = Adoption {
             generation,
             main: (process.role == Role::Main).then(|| process.clone()),
@@ -256,6 +257,8 @@ impl Dispatcher {
             state: saved_child.map(|child| child.state),
             until: saved_child.and_then(|child| child.until),
             stop_sent: None,
+            leftovers_signalled: notified
+                .is_some_and(|it| it.generation == generation.0 && it.leftovers_signalled),
             is_first: saved.is_some_and(|saved| saved.restarts == 0 && saved.exit.is_none()),
         };
         // Older releases do not record the stop signal. They send it at once, unless something has to run before it.

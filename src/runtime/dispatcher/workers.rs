@@ -206,6 +206,10 @@ impl Dispatcher {
                 self.publisher.touch(self.engine.path_of(generation));
             }
             WorkerEvent::ProbeFailed => self.publisher.touch(self.engine.path_of(generation)),
+            WorkerEvent::LeftoversSignalled => {
+                live.details_mut().notified.leftovers_signalled = true;
+                self.notification_changed(generation);
+            }
             WorkerEvent::Leftovers(who) => live.details_mut().leftovers = Some(who),
             WorkerEvent::Watchdog(life) => self.handle_watchdog_message(generation, life),
             WorkerEvent::HealthCheckResult(n, answer) => self.handle_check_result(generation, n, answer),

@@ -148,6 +148,9 @@ pub(in crate::runtime) struct NotifiedState {
     /// The memory use that was reported as above the mark, until it is below again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) reported_memory: Option<String>,
+    /// Whether the processes that the main process left have been sent the stop signal.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(in crate::runtime) leftovers_signalled: bool,
 }
 
 /// One run of a service on another host. See [`crate::runtime::directory::Offer`].
@@ -180,6 +183,7 @@ impl NotifiedState {
     pub(in crate::runtime) fn has_content(&self) -> bool {
         let texts = [&self.status, &self.phase, &self.device, &self.reported_failure, &self.reported_memory];
         self.busy
+            || self.leftovers_signalled
             || texts.iter().any(|text| text.is_some())
             || self.watchdog.is_some()
             || self.provider.is_some()

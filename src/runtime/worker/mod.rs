@@ -90,6 +90,8 @@ pub(super) enum WorkerEvent {
     MainProcess(String),
     /// A description of the processes that remained after an unrequested exit. They are being killed.
     Leftovers(String),
+    /// The processes that the main process left in an orderly stop have been sent the stop signal.
+    LeftoversSignalled,
     /// The readiness probe failed for a different reason than before.
     ProbeFailed,
     /// The text of sd_notify's `STATUS=`. An empty text clears it.

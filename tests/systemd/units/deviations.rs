@@ -62,7 +62,7 @@ fn every_deviation_has_a_row_and_a_test() {
 }
 
 /// The deviations that only the command line reports, because `Deviation` cannot gain variants.
-const WITHOUT_VARIANT: [&str; 2] = ["dependents-count", "manual-start-counts"];
+const WITHOUT_VARIANT: [&str; 3] = ["dependents-count", "manual-start-counts", "leftovers-killed"];
 
 /// Returns a tree that tolerates no restart, in which `b` depends on `a` and fails to start if `/run/typo` exists.
 fn without_restarts() -> String {
@@ -91,10 +91,10 @@ fn deviations_without_a_variant_are_reported_but_do_not_fail_strict() {
             .map(|name| deviations.iter().any(|found| found["name"] == name && found["path"] == "t"))
     };
     let tree = without_restarts();
-    assert_eq!(reported(&tree, "native"), [true; 2]);
-    assert_eq!(reported(&tree, "auto"), [true; 2]);
-    assert_eq!(reported(&tree, "supervised"), [false; 2]);
-    assert_eq!(reported(&format!("semantics = \"otp\"\n{tree}"), "native"), [false; 2]);
+    assert_eq!(reported(&tree, "native"), [true; 3]);
+    assert_eq!(reported(&tree, "auto"), [true; 3]);
+    assert_eq!(reported(&tree, "supervised"), [false; 3]);
+    assert_eq!(reported(&format!("semantics = \"otp\"\n{tree}"), "native"), [false, false, true]);
     bed.client_ok(&["units", "generate", "t.toml", "--accept", &WITHOUT_VARIANT.join(",")]);
 }
 
@@ -112,6 +112,22 @@ fn deviation_manual_start_counts() {
     bed.wait("systemctl -q is-active t-b && systemctl -q is-active t-c");
     bed.sh("touch /run/typo; systemctl restart t-b 2>/dev/null; true");
     bed.wait("! systemctl -q is-active t-c");
+}
+
+#[test]
+fn deviation_leftovers_killed() {
+    let launched = |mode: &str| {
+        let script = format!(
+            "(trap 'touch /run/term-{mode}; exit' TERM; touch /run/up-{mode}; while :; do sleep 0.1; done) & wait"
+        );
+        format!("[[child]]\nid = {mode:?}\nstop.kill = {mode:?}\ncommand = [\"sh\", \"-c\", {script:?}]\n")
+    };
+    let tree = format!("id = \"t\"\n{}{}", launched("mixed"), launched("group"));
+    let mut bed = start_with_deviation(Deviation::StopDoesNotLast, "t", &tree);
+
+    bed.wait("test -e /run/up-mixed -a -e /run/up-group");
+    bed.sh("systemctl stop t-mixed t-group");
+    bed.wait("test -e /run/term-group -a ! -e /run/term-mixed");
 }
 
 const STOPPED: &str = "! systemctl -q is-active t-a";

@@ -269,8 +269,18 @@ impl Client {
             self.call_sink(slot, generation, ProcessEvent::Emptied);
             return;
         };
+
+        let stop = child.leftover_stop.take().filter(|_| !child.all_signalled);
+        child.all_signalled |= stop.is_some();
         let kill = !child.all_signalled;
         drop(table);
+
+        if let Some(stop) = stop {
+            left.signal(stop.signal);
+            // A paused process handles the stop signal only when it continues.
+            left.signal(libc::SIGCONT);
+            (stop.on_sent)();
+        }
         if let Some(description) = left.describe().filter(|_| kill) {
             let callback = self.leftovers.locked().clone();
             callback.inspect(|callback| callback(generation, description));

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! slot:        idle ─launch─► requested ─Running─► running ─Ended─► idle        requested ─Failed─► idle
-//! generation:  main process exits ─► processes left? ─yes─► kill until empty ─► Emptied
+//! generation:  main process exits ─► processes left? ─yes─► kill, or signal in an orderly stop ─► Emptied
 //! ```
 
 mod connect;
@@ -116,6 +116,18 @@ impl ProcessSet {
             ProcessSet::Group(group) => group.all_processes(),
             ProcessSet::ProcessTree(process_tree) => process_tree.members(),
         })
+    }
+
+    /// Sends a signal to each process once.
+    fn signal(&self, signal: i32) {
+        match self {
+            ProcessSet::Group(group) => group.signal(signal),
+            ProcessSet::ProcessTree(process_tree) => {
+                for pid in process_tree.members() {
+                    woodward_keeper::kill(pid, signal, false);
+                }
+            }
+        }
     }
 
     /// Waits until no process is left. With `kill`, it keeps killing them meanwhile.

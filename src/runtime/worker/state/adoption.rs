@@ -28,6 +28,8 @@ pub(in crate::runtime) struct Adoption {
     pub until: Option<Time>,
     /// What the service has been sent to make it stop.
     pub stop_sent: Option<StopSent>,
+    /// Whether the processes that the main process left have been sent the stop signal.
+    pub leftovers_signalled: bool,
     /// Whether this is the first start of the service.
     pub is_first: bool,
 }
@@ -107,6 +109,11 @@ impl WorkerState {
         worker.record_hooks(if let Step::AfterStopHook(n) = step { n } else { 0 });
         if let Some(main) = &adoption.main {
             worker.adopt_main(main, step);
+        }
+        if adoption.leftovers_signalled {
+            os.resume_stop_of_leftovers(path, generation.0);
+        } else if adoption.is_stopping() {
+            worker.include_leftovers_in_stop();
         }
         match (step, adoption.stop_sent) {
             (Step::AfterStopHook(_), _) => {

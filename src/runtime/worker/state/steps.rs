@@ -13,6 +13,7 @@ use crate::plan::{KillMode, Probe};
 use crate::record::format;
 use crate::runtime::command;
 use crate::runtime::groups::pending_hooks::PendingHooks;
+use crate::runtime::inbox::Input;
 use crate::runtime::worker::{StartError, WorkerEvent, commands, probing};
 
 impl WorkerState {
@@ -200,6 +201,10 @@ impl WorkerState {
     fn begin_stop(self: &Arc<WorkerState>) -> Step {
         self.cancel_readiness_probe();
         let aim = self.lock().goal;
+        if aim == Goal::Stop {
+            self.include_leftovers_in_stop();
+        }
+
         if aim == Goal::Stop && (self.type_stop_input() || self.drain_listener()) {
             return Step::Signalled;
         }
@@ -211,6 +216,20 @@ impl WorkerState {
         self.context.os.signal(&self.child.path, self.generation.0, Role::Main, libc::SIGCONT, Scope::Main);
         self.context.os.command(&self.child.path, self.generation.0);
         Step::StopCommand
+    }
+
+    /// Makes sure that the stop reaches an application whose launcher exits without passing the signal on.
+    pub(super) fn include_leftovers_in_stop(&self) {
+        let plan = self.plan();
+        if !plan.signals_leftovers() {
+            return;
+        }
+
+        let inbox = self.context.inbox.clone();
+        let generation = self.generation;
+        let on_sent =
+            move || inbox.post(Input::WorkerEvent { generation, event: WorkerEvent::LeftoversSignalled });
+        self.context.os.stop_leftovers_with(&self.child.path, generation.0, plan.stop.signal, on_sent);
     }
 
     /// Sends the stop signal, or kills the generation if that is the goal.
