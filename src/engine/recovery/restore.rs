@@ -63,7 +63,13 @@ impl Engine {
         {
             tree.end = Some(end);
         }
+        let stops = child.is_some_and(|child| child.stops);
+
         self.restore_child(root, memory, &mut Vec::new());
+        // Without its mark, the forest would never finish the stop of the root.
+        if stops && self.child[root].state.is_live() {
+            self.mark_to_stop(root);
+        }
         self.wake(FOREST_NODE);
     }
 
@@ -362,6 +368,7 @@ impl Engine {
             self.restore_child(child_index, memory, &mut ends);
         }
         if by_dependencies {
+            marks.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
             marks.into_iter().for_each(|child_index| self.mark_to_stop(child_index));
             self.nodes[node_index].changed.extend(&children);
         } else {

@@ -40,7 +40,8 @@ fn check(name: &str, mix: WorldOptions) {
         let lived = catch_unwind(AssertUnwindSafe(|| world.run(steps)));
         if lived.is_err() {
             let file = std::env::temp_dir().join(format!("woodward-{name}-{seed}.replay"));
-            let written = std::fs::write(&file, world.replay.to_string());
+            let earlier = world.before_adoption.replace('\n', "\n# ");
+            let written = std::fs::write(&file, format!("# {earlier}\n{}", world.replay));
             panic!("world {seed} of {name} broke; woodward replay {} ({written:?})", file.display());
         }
     }

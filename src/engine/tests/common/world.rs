@@ -69,6 +69,8 @@ pub struct World {
     engine: Engine,
     now: Time,
     pub replay: Trace,
+    /// The traces of the engines that have been replaced.
+    pub before_adoption: String,
     tree: Tree,
     processes: BTreeMap<Gen, Process>,
     /// Live generation by path.
@@ -118,6 +120,7 @@ impl World {
             engine: Engine::new(),
             now: Time(1000),
             replay: Trace::default(),
+            before_adoption: String::new(),
             tree,
             processes: BTreeMap::new(),
             live: HashMap::new(),
@@ -454,7 +457,7 @@ impl World {
         let saved = if remembers { whole } else { Saved::default() };
         self.engine = Engine::new();
         self.engine.reserve_generations(Gen(self.last_gen));
-        self.replay = Trace::default();
+        self.before_adoption += &format!("{}the daemon dies\n", std::mem::take(&mut self.replay));
         self.unanswered.clear();
         self.suspended.clear();
         self.guarded.clear();

@@ -2,7 +2,7 @@
 
 use woodward_engine::view::State;
 
-use crate::play::{check, check_apply};
+use crate::play::{ScriptRunner, check, check_apply};
 
 /// Plays a script and returns the rows below the root as `name state`, followed by `manual` where that is set.
 #[track_caller]
@@ -142,4 +142,21 @@ fn an_unhealthy_job_fails_its_run_and_restarts_nothing() {
          job exit 0 => reply StartFailed
          job due => start job",
     );
+}
+
+#[test]
+fn the_stop_or_restart_of_a_whole_tree_survives_the_daemon() {
+    let tree = "supervisor t\nworker t/a";
+    for (command, expected) in
+        [("t: stop", "close t, ended Stopped"), ("t: restart", "close t, open t, start a, ready t")]
+    {
+        let mut stage = ScriptRunner::new(tree);
+        stage.input("boot");
+        stage.input(command);
+
+        let mut stage = stage.succeed(tree);
+        stage.take_output();
+        stage.input("a exit 0");
+        assert_eq!(stage.take_output(), expected);
+    }
 }
