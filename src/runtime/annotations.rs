@@ -69,8 +69,6 @@ pub(super) struct Circumstances<'a> {
     /// The explanation of a failure or of an apply.
     pub(super) detail: Option<&'a str>,
     pub(super) is_out_of_memory: bool,
-    /// The dependency to which the fact charges a failure.
-    pub(super) blamed: Option<woodward_engine::PathId>,
     /// The user who made the request.
     pub(super) operator: Option<&'a Who>,
 }
@@ -134,15 +132,22 @@ impl Annotations {
         self.set_cause(path, Some(cause));
     }
 
+    /// Makes a dependency the cause of the child's failure, so that the child has no outage of its own.
+    pub(super) fn blame(&mut self, path: &str, incident: Incident, dependency: String) {
+        let annotation = self.get_or_insert(path);
+        annotation.inheritance = Some((incident, Inheritance::Same));
+        if annotation.outage.take().is_some() {
+            self.changed.push(path.into());
+        }
+
+        self.set_cause(path, Some(Cause::DependencyDown { path: dependency }));
+    }
+
     /// Returns the cause that a fact gives its child. A start or a requested exit has none of its own.
     fn own_cause(&self, path: &str, fact: &Fact, known: &Circumstances<'_>) -> Option<Cause> {
         let detail = || known.detail.map(str::to_owned);
         let detail_or = |default: &str| known.detail.unwrap_or(default).to_owned();
         let operator = || known.operator.cloned();
-
-        if let Some(dependency) = known.blamed {
-            return Some(Cause::DependencyDown { path: known.engine.path(dependency) });
-        }
 
         Some(match fact.what {
             // The cause says more than the exit reason of a supervisor, which is always `shutdown`.
@@ -192,7 +197,6 @@ impl Annotations {
         let of = |path: &str| self.by_path.get(path)?.outage.as_deref().copied();
 
         let outage = match fact.what {
-            _ if known.blamed.is_some() => None,
             What::Ended { reason: Reason::NotReady, .. }
             | What::StartFailed { why: FailedStart::TooLate } => {
                 // Only a longer timeout than the default says that a slow start is expected.

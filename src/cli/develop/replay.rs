@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use serde_json::json;
-use woodward_engine::trace::{self, Replay};
+use woodward_engine::trace::{self, Trace};
 use woodward_engine::view::State;
-use woodward_engine::{Effect, Engine, Event, Gen, PathId, Time};
+use woodward_engine::{Effect, Engine, Event, Gen, Input, Output, PathId, Time};
 
 use crate::os::clock;
 use crate::record::fact::{Extras, FactContext, FactLine};
@@ -70,9 +70,9 @@ fn replay(args: &Args) -> Result<Code, Failure> {
     }
     let replay = read_trace(&args.file)?;
     let mut debugger = Debugger::default();
-    let all = replay.events.len();
-    for (at, event) in replay.events {
-        let (text, json) = debugger.step(at, event, all);
+    let all = replay.inputs.len();
+    for (at, input) in replay.inputs {
+        let (text, json) = debugger.step(at, input, all);
         report::print(&if args.json { format!("{json}\n") } else { style.for_locale(&text) });
         if args.step && !wait_for_enter() {
             break;
@@ -89,7 +89,7 @@ fn wait_for_enter() -> bool {
     std::io::stdin().lock().read_line(&mut String::new()).is_ok_and(|read| read > 0)
 }
 
-fn read_trace(file: &Path) -> Result<Replay, Failure> {
+fn read_trace(file: &Path) -> Result<Trace, Failure> {
     let cannot = |why: String| Failure::new(Code::Config, format!("cannot replay {}: {why}", file.display()));
     let text = crate::util::input::read_recording(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
@@ -112,18 +112,18 @@ struct Debugger {
 
 impl Debugger {
     /// Processes one input event. Returns the event, its effects and the state changes, as text and as JSON.
-    fn step(&mut self, at: Time, event: Event, all: usize) -> (String, serde_json::Value) {
+    fn step(&mut self, at: Time, input: Input, all: usize) -> (String, serde_json::Value) {
         self.steps += 1;
-        let subject = generation(&event).map(|generation| match self.engine.path_of(generation) {
+        let subject = generation(&input).map(|generation| match self.engine.path_of(generation) {
             Some(path) => format!("  ({})", self.engine.path(path)),
             None => "  (not current: dropped)".to_owned(),
         });
-        let description = trace::line_of(&event);
+        let description = input.to_string();
         let mut effects = Vec::new();
-        self.engine.handle(at, event, &mut effects);
+        self.engine.step(at, input, &mut effects);
         let mut text =
             format!("{}/{all}  at {} ms  {description}{}\n", self.steps, at.0, subject.unwrap_or_default());
-        let effects: Vec<String> = effects.iter().map(|effect| self.describe_effect(at, effect)).collect();
+        let effects: Vec<String> = effects.iter().map(|output| self.describe_output(at, output)).collect();
         for effect in &effects {
             let _ = writeln!(text, "    {effect}");
         }
@@ -159,6 +159,19 @@ impl Debugger {
     fn current_states(&self) -> BTreeMap<String, (State, Gen)> {
         let row = |row: woodward_engine::view::Row| (self.engine.path(row.path), (row.state, row.generation));
         self.engine.rows().into_iter().map(row).collect()
+    }
+
+    fn describe_output(&self, at: Time, output: &Output) -> String {
+        match output {
+            Output::Effect(effect) => self.describe_effect(at, effect),
+            Output::Blame(blame) => {
+                let path = self.engine.path(blame.path);
+                let line =
+                    FactLine::of_blame(at.0, blame.incident, &path, &self.engine.path(blame.dependency));
+                format!("event {path}: {}", line.text)
+            }
+            other => format!("{other:?}"),
+        }
     }
 
     fn describe_effect(&self, at: Time, effect: &Effect) -> String {
@@ -198,7 +211,8 @@ fn describe_state(found: Option<&(State, Gen)>) -> String {
 }
 
 /// Returns the generation that an input event refers to.
-fn generation(event: &Event) -> Option<Gen> {
+fn generation(input: &Input) -> Option<Gen> {
+    let Input::Event(event) = input else { return None };
     match event {
         Event::Started { generation }
         | Event::Ready { generation }

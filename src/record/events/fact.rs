@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::spec::{Exhausted, Strategy};
-use woodward_engine::{ByApply, Exit, Fact, FailedStart, PathId, Reason, Time, What};
+use woodward_engine::{ByApply, Exit, Fact, FailedStart, Incident, PathId, Reason, Time, What};
 
 use super::kinds::{EventKind, FactKind};
 use crate::plan::{Probe, WorkerPlan, container};
@@ -88,6 +88,11 @@ impl FactLine {
     /// Converts an engine event into its recorded form. `seq` is assigned when it is recorded.
     pub fn of(fact: &Fact, scene: &FactContext<'_>, extras: &Extras<'_>) -> FactLine {
         let path = (scene.path)(fact.path);
+        // The released `Engine::handle` reports blame as a fact.
+        if let Some(dependency) = fact.blamed_dependency() {
+            return FactLine::of_blame(scene.at, fact.incident, &path, &(scene.path)(dependency));
+        }
+
         let mut writer = FactWriter { fact, scene, extras, path: &path, fields: Map::new() };
         let (kind, text) = writer.describe();
         let fields = writer.fields;
@@ -102,6 +107,14 @@ impl FactLine {
             text,
             fields,
         }
+    }
+
+    /// Creates the event that charges the failure of `path` to a dependency. It belongs to the dependency's
+    /// incident, and can stand for the failures of several generations.
+    pub(crate) fn of_blame(at: u64, incident: Incident, path: &str, dependency: &str) -> FactLine {
+        let text = format!("its dependency {} went down, so the failure is not counted", leaf(dependency));
+        FactLine::note(at, incident.0, path, 0, EventKind::DependencyDown.name(), text)
+            .with("dependency", dependency)
     }
 
     /// Creates an event that does not come from the engine, such as a failed hook, killed leftover processes
@@ -346,13 +359,6 @@ impl FactWriter<'_> {
             What::Ended { exit, reason, asked } => (EventKind::Ended, self.ended(exit, reason, asked)),
             What::Sick => (EventKind::Sick, self.sick()),
             What::Restart { .. } => (EventKind::Restart, self.restart()),
-            What::DraggedAlong { with } if self.fact.blamed_dependency().is_some() => {
-                let dependency = (self.scene.path)(with);
-                let text =
-                    format!("its dependency {} went down, so the failure is not counted", leaf(&dependency));
-                self.put("dependency", dependency);
-                (EventKind::DependencyDown, text)
-            }
             What::DraggedAlong { with } => {
                 let with = (self.scene.path)(with);
                 let text = format!("restarts together with {}", leaf(&with));
@@ -618,7 +624,7 @@ impl FactWriter<'_> {
 mod tests {
     use super::*;
     use crate::plan::Output;
-    use woodward_engine::{Gen, Incident};
+    use woodward_engine::Gen;
 
     const PATHS: [&str; 4] = ["acs", "acs/logging", "acs/logging/channel", "acs/logging/logger"];
 

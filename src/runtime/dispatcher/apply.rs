@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use tokio::sync::oneshot;
+use woodward_engine::Input as EngineInput;
 use woodward_engine::trial::Trial;
 use woodward_engine::view::State;
 use woodward_engine::{Apply, Event, Gen, Key, Outlook, PathId, Prospect, Reply, Verb, spec};
@@ -129,10 +130,10 @@ impl Dispatcher {
             .map(|worker| (worker.path.clone(), Trial::Next));
         let not_run = not_run.into_iter().map(|path| (path, Trial::Next));
         let already_run = already_run.into_iter().map(|path| (path, Trial::AlreadyRun));
-        self.engine.use_trials(&id, !skips_trials);
-        self.engine.expect_trials(started.chain(not_run).chain(already_run).collect());
+        self.step_engine(EngineInput::UseTrials { tree: (*id).into(), enabled: !skips_trials });
+        self.step_engine(EngineInput::ExpectTrials(started.chain(not_run).chain(already_run).collect()));
         let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
-        self.engine.expect_trials(Vec::new());
+        self.step_engine(EngineInput::ExpectTrials(Vec::new()));
         Ok((forecast, Some(done)))
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::trial::Trial;
 use woodward_engine::{Exit, Gen, Incident};
@@ -142,10 +143,11 @@ impl Dispatcher {
     /// Forgets a removed tree. Returns `false` if it has not stopped.
     fn forget_tree(&mut self, id: &str) -> bool {
         let root = self.engine.find(id);
-        if !self.engine.forget_tree(clock::now(), id, &mut self.queues.new_effects) {
+        self.feed_engine(EngineInput::ForgetTree(id.into()));
+        if self.engine.has_tree(id) {
             return false;
         }
-        self.collect_effects();
+
         self.table.remove(id);
         let plans = self.configuration.plans.load_full();
         self.configuration

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::spawn;
+use woodward_engine::Input as EngineInput;
 use woodward_engine::view::State;
 use woodward_engine::{Gen, Time, Verb};
 
@@ -142,13 +143,12 @@ fn supersedes(later: &Interruption, earlier: &Interruption) -> bool {
 impl Dispatcher {
     /// Starts, changes or ends the probing of a generation, as its current plan specifies.
     pub(super) fn watch_busy(&mut self, generation: Gen) {
-        let Some(worker) = self.live.get(&generation).map(|live| &live.worker) else { return };
+        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else { return };
         let plan = worker.plan();
-        let before = self.busy.services.get(&generation);
-        if plan.busy.is_some() || before.is_some() {
-            self.engine.guard_roll(generation, plan.busy.is_some());
+        if plan.busy.is_some() || self.busy.services.contains_key(&generation) {
+            self.step_engine(EngineInput::GuardRoll { generation, is_guarded: plan.busy.is_some() });
         }
-        if plan.busy.as_deref() == before.map(|watched| &watched.busy) {
+        if plan.busy.as_deref() == self.busy.services.get(&generation).map(|watched| &watched.busy) {
             return;
         }
         self.publisher.touch(self.engine.path_of(generation));
@@ -246,7 +246,7 @@ impl Dispatcher {
             if !matches!(self.state_of(generation), Some(State::Starting | State::Up)) {
                 self.publisher.touch(self.engine.find(&watched.path));
                 self.busy.services.remove(&generation);
-                self.engine.guard_roll(generation, false);
+                self.step_engine(EngineInput::GuardRoll { generation, is_guarded: false });
             } else if self.engine.is_roll_waiting(generation) && !self.busy.is_waiting(&operation) {
                 let (path, who) = (watched.path.to_string(), Who::default());
                 self.busy.add(Interruption { operation, path, who }, None, None);
@@ -288,8 +288,7 @@ impl Dispatcher {
         let Interruption { operation, path, who } = waiting.interruption;
         match operation {
             Operation::Roll(generation) => {
-                self.engine.continue_roll(clock::now(), Gen(generation), &mut self.queues.new_effects);
-                self.collect_effects();
+                self.feed_engine(EngineInput::ContinueRoll(Gen(generation)));
                 // The engine may already be waiting for the next instance.
                 self.busy.deadline = Some(clock::now());
             }

@@ -1,27 +1,37 @@
 //! Feeds the engine and carries out its effects.
 
+use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
-use woodward_engine::{Effect, Event};
+use woodward_engine::{Effect, Event, Output};
 
 use super::evidence::Ending;
 use super::{Dispatcher, ReplyChannel, ShutdownState};
 use crate::os::clock;
 
 impl Dispatcher {
-    /// Hands an input event to the engine and queues the resulting effects.
-    pub(super) fn feed_engine(&mut self, event: Event) {
-        self.engine.handle(clock::now(), event, &mut self.queues.new_effects);
+    /// Hands an input to the engine and queues the resulting effects.
+    pub(super) fn feed_engine(&mut self, input: impl Into<EngineInput>) {
+        self.step_engine(input.into());
         self.collect_effects();
+    }
+
+    /// Hands an input to the engine, and leaves the results to the next [`Dispatcher::collect_effects`].
+    pub(super) fn step_engine(&mut self, input: EngineInput) {
+        self.engine.step(clock::now(), input, &mut self.queues.new_effects);
     }
 
     /// Carries out queued effects until none is left or the budget `left` is used up.
     pub(super) fn run_effects(&mut self, left: &mut usize) {
         while *left > 0
-            && let Some(effect) = self.queues.effects.pop_front()
+            && let Some(output) = self.queues.effects.pop_front()
         {
             *left -= 1;
-            self.run_effect(effect);
+            match output {
+                Output::Effect(effect) => self.run_effect(effect),
+                Output::Blame(blame) => self.record_blame(&blame),
+                other => unreachable!("the dispatcher does not handle {other:?}"),
+            }
         }
         self.record_pending_facts();
         if *left > 0 {

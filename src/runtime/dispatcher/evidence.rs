@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use tokio::task::spawn;
+use woodward_engine::Input as EngineInput;
 use woodward_engine::{Fact, Gen, Incident, What};
 
 use super::Dispatcher;
@@ -97,11 +98,9 @@ impl Dispatcher {
             Ending::Stop(Some(within)) => within,
             Ending::Kill => KILL_TIME,
         };
-        self.engine.move_stop_deadline(
-            generation,
-            clock::now() + delay + time,
-            matches!(ending, Ending::Kill),
-        );
+        let to = clock::now() + delay + time;
+        let killed = matches!(ending, Ending::Kill);
+        self.step_engine(EngineInput::MoveStopDeadline { generation, to, killed });
     }
 
     /// Notes the incident of a stop, and searches for the core dump of a crash in the background.

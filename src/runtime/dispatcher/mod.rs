@@ -51,7 +51,7 @@ use arc_swap::ArcSwap;
 use ractor::{Actor, ActorProcessingErr, ActorRef, SupervisionEvent};
 use sd_notify::NotifyState;
 use tokio::sync::oneshot;
-use woodward_engine::{Effect, Engine, Event, Gen, Incident, PathId, Time};
+use woodward_engine::{Engine, Event, Gen, Incident, Output, PathId, Time};
 
 use super::annotations::Annotations;
 use super::applied::Applied;
@@ -217,9 +217,9 @@ struct Dispatcher {
 struct TurnQueues {
     inputs: VecDeque<Input>,
     /// The effects that wait to be carried out.
-    effects: VecDeque<Effect>,
+    effects: VecDeque<Output>,
     /// The buffer into which the engine writes the effects of one input event.
-    new_effects: Vec<Effect>,
+    new_effects: Vec<Output>,
     /// A reusable buffer for the paths that the engine has just changed.
     changed: Vec<PathId>,
     /// Facts that have not been recorded yet. Formatting them is deferred so that a start behind them is sent

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::task::spawn;
-use woodward_engine::{Effect, Gen, PathId};
+use woodward_engine::{Effect, Gen, Output, PathId};
 
 use super::{Dispatcher, LiveGeneration};
 use crate::os::clock;
@@ -117,7 +117,11 @@ impl Dispatcher {
     /// Queues the engine's new effects and stages the paths that it has changed. If the effects include a
     /// start, it writes the state log at once.
     pub(super) fn collect_effects(&mut self) {
-        let starts = self.queues.new_effects.iter().any(|effect| matches!(effect, Effect::Start { .. }));
+        let starts = self
+            .queues
+            .new_effects
+            .iter()
+            .any(|output| matches!(output, Output::Effect(Effect::Start { .. })));
         self.queues.effects.extend(self.queues.new_effects.drain(..));
         let mut changed = std::mem::take(&mut self.queues.changed);
         self.engine.take_changed(&mut changed);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use woodward_engine::{Exit, Fact, FailedStart, Reason, Time, What};
+use woodward_engine::{Blame, Exit, Fact, FailedStart, Reason, Time, What};
 
 use super::super::annotations::Circumstances;
 use super::super::rows::RuntimeDetails;
@@ -87,6 +87,16 @@ impl Dispatcher {
         let mut untold = std::mem::take(&mut self.queues.pending_facts);
         untold.drain(..).for_each(|untold| self.record_fact(&untold));
         self.queues.pending_facts = untold;
+    }
+
+    /// Records that a failure is charged to a dependency.
+    pub(super) fn record_blame(&mut self, blame: &Blame) {
+        self.record_pending_facts();
+
+        let path = self.engine.path(blame.path);
+        let dependency = self.engine.path(blame.dependency);
+        self.record.fact(FactLine::of_blame(clock::wall(), blame.incident, &path, &dependency));
+        self.annotations.blame(&path, blame.incident, dependency);
     }
 
     /// Records a fact as an event, with the details that only the dispatcher knows.
@@ -182,7 +192,6 @@ impl Dispatcher {
             within: extras.within,
             detail: short,
             is_out_of_memory,
-            blamed: fact.blamed_dependency(),
             operator: self.requests.requester.as_ref(),
         };
         self.annotations.update(&line.path, fact, &circumstances);

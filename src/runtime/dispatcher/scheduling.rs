@@ -1,5 +1,6 @@
 //! Runs the scheduled jobs that are due. See [`crate::runtime::jobs`].
 
+use woodward_engine::Input as EngineInput;
 use woodward_engine::Time;
 
 use super::Dispatcher;
@@ -22,10 +23,8 @@ impl Dispatcher {
         };
         for (id, action) in self.jobs.poll(clock::wall(), &context) {
             match action {
-                JobAction::Run => self.engine.run_job(clock::now(), id, &mut self.queues.new_effects),
-                JobAction::Cancel => {
-                    self.engine.cancel_job_run(clock::now(), id, &mut self.queues.new_effects)
-                }
+                JobAction::Run => self.step_engine(EngineInput::RunJob(self.engine.path(id).into())),
+                JobAction::Cancel => self.step_engine(EngineInput::CancelJobRun(self.engine.path(id).into())),
                 JobAction::Show => self.publisher.touch(Some(id)),
             }
             self.collect_effects();

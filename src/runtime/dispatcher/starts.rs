@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use woodward_engine::Input as EngineInput;
 use woodward_engine::{Gen, Time};
 
 use super::{Dispatcher, RETAINED_CAPACITY};
@@ -72,8 +73,7 @@ impl Dispatcher {
             self.starts.last_poll = clock::now();
         }
         if !self.stop_means_kill(generation) {
-            self.engine.enter_queue(clock::now(), generation, since);
-            self.collect_effects();
+            self.feed_engine(EngineInput::EnterQueue { generation, since });
         }
     }
 
@@ -82,15 +82,14 @@ impl Dispatcher {
         if self.starts.is_backed_up {
             let now = clock::now();
             let gap = now.since(std::mem::replace(&mut self.starts.last_poll, now));
-            self.engine.excuse_queue(now, gap.saturating_sub(LATE_POLL));
+            self.step_engine(EngineInput::ExcuseQueue(gap.saturating_sub(LATE_POLL)));
         }
     }
 
     /// Lets the timeouts of all queued generations run, so that a forced shutdown does not wait for the queue.
     pub(super) fn end_all_pauses(&mut self) {
-        let now = clock::now();
-        for &generation in &self.starts.waiting {
-            self.engine.leave_queue(now, generation);
+        for generation in self.starts.waiting.clone() {
+            self.step_engine(EngineInput::LeaveQueue(generation));
         }
         self.collect_effects();
     }
@@ -106,9 +105,7 @@ impl Dispatcher {
             if self.starts.is_backed_up {
                 let now = clock::now();
                 self.context.queue_moved.store(now.0, Ordering::Relaxed);
-                if self.engine.leave_queue(now, generation) {
-                    self.collect_effects();
-                }
+                self.feed_engine(EngineInput::LeaveQueue(generation));
             }
             self.resume_worker(generation);
             let worker = self.live.get(&generation).map(|live| &live.worker);

@@ -16,6 +16,7 @@ use std::time::Duration;
 use ractor::ActorProcessingErr;
 use tokio::sync::oneshot;
 use tokio::task::spawn;
+use woodward_engine::Input as EngineInput;
 use woodward_engine::adopt::{self, Fate, SavedState};
 use woodward_engine::trial::Trial;
 use woodward_engine::{Engine, Gen, Incident, Key, Time, Verb, spec};
@@ -91,7 +92,7 @@ impl Dispatcher {
             }
             saved.paths.push(restored);
         }
-        self.engine.expect_trials(trials);
+        self.step_engine(EngineInput::ExpectTrials(trials));
         saved
     }
 
@@ -110,7 +111,7 @@ impl Dispatcher {
     /// Hands all trees except inactive groups to the engine, and stops the found processes that belong to
     /// none of them.
     fn add_all_trees(&mut self, saved: &adopt::Saved, mut found: Vec<adopt::Found>) {
-        self.engine.set_saved_stops(self.saved.stops());
+        self.step_engine(EngineInput::SetSavedStops(self.saved.stops()));
         for tree in self.table.trees() {
             if self.is_inactive_group(&tree.id) {
                 continue;
@@ -119,7 +120,7 @@ impl Dispatcher {
             found = rest;
             self.add_or_adopt_tree(tree, saved, of_it);
         }
-        self.engine.expect_trials(Vec::new());
+        self.step_engine(EngineInput::ExpectTrials(Vec::new()));
         // The previous daemon may have died between saving a stop and carrying it out.
         for path in self.engine.unenforced_saved_stops() {
             self.request(&path, Verb::Stop { with_dependents: false });
@@ -134,7 +135,7 @@ impl Dispatcher {
         if found.is_empty() && !saved.paths.iter().any(|path| *path.path == *tree.id) {
             return self.request(&tree.id.clone(), Verb::AddTree(Box::new(tree)));
         }
-        let left = self.engine.adopt(clock::now(), tree, saved, found, &mut self.queues.new_effects);
+        let left = self.engine.adopt_tree(clock::now(), tree, saved, found, &mut self.queues.new_effects);
         self.collect_effects();
         for found in left.into_iter().flatten() {
             self.live.remove(&found.generation);
@@ -149,7 +150,9 @@ impl Dispatcher {
                 && let Some(live) = self.live.get(&path.generation)
                 && let (Fate::Ready, Some(time)) = (live.worker.fate(), live.worker.child.shutdown)
             {
-                self.engine.move_stop_deadline(path.generation, clock::now() + time, false);
+                let generation = path.generation;
+                let to = clock::now() + time;
+                self.step_engine(EngineInput::MoveStopDeadline { generation, to, killed: false });
             }
         }
     }
@@ -376,7 +379,9 @@ impl Dispatcher {
         self.save_committed();
         let remembered = self.persistence.state_log.read_back();
         self.engine = Engine::new();
-        self.busy.generations().for_each(|generation| self.engine.guard_roll(generation, true));
+        for generation in self.busy.generations().collect::<Vec<_>>() {
+            self.step_engine(EngineInput::GuardRoll { generation, is_guarded: true });
+        }
         self.queues.effects.clear();
         self.queues.new_effects.clear();
         self.queues.changed.clear();

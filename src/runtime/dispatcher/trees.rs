@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use tokio::sync::oneshot;
+use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::{Exit, PathId, Reason, Verb};
 
@@ -46,8 +47,7 @@ impl Dispatcher {
 
     /// Passes the saved stops to the engine, and shows the saved variables in the rows of the roots.
     pub(super) fn saved_changed(&mut self) {
-        self.engine.set_saved_stops(self.saved.stops());
-        self.collect_effects();
+        self.feed_engine(EngineInput::SetSavedStops(self.saved.stops()));
         for &tree in &self.trees.running {
             self.publisher.touch(Some(tree));
         }

@@ -4,6 +4,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use woodward_engine::Input as EngineInput;
 use woodward_engine::{Event, Exit, FailedStart, Gen, Incident, Key, PathId, Time};
 
 use super::{Dispatcher, ShutdownState};
@@ -187,8 +188,7 @@ impl Dispatcher {
             WorkerEvent::Crashed { pid, signal } => live.details_mut().evidence.crash = Some((pid, signal)),
             WorkerEvent::KeeperBusy(since) => self.queue_helper(generation, since),
             WorkerEvent::LaunchedLate(waited) => {
-                self.engine.refund_launch_time(generation, waited);
-                self.collect_effects();
+                self.feed_engine(EngineInput::RefundLaunchTime { generation, waited });
             }
             WorkerEvent::ExitCause(text) => live.details_mut().error = Some(text.into()),
             WorkerEvent::OutOfMemory(text) => {
