@@ -102,6 +102,11 @@ impl Engine {
                 && matches!(self.child[child_index].state, ChildStatus::Starting | ChildStatus::Up { .. })
         };
         let Some(child_index) = self.paths[id].child.filter(runs) else { return };
+        if self.node_of(child_index).is_ending() {
+            // The supervisor stops the run in its turn.
+            return;
+        }
+
         self.current_incident = self.child[child_index].incident;
         self.request_stop_because(child_index, Stop::Declined);
     }
