@@ -175,3 +175,61 @@ fn plan_and_simulate_show_that_dependents_are_not_counted() {
     assert!(text.contains("its dependency queue went down") && text.ends_with("8 of 8 up\n"), "{text}");
     assert!(simulate("otp.toml").contains("the tree gave up"));
 }
+
+#[test]
+fn workers_behind_a_migration_wait_for_their_stopped_queue() {
+    let migration = "[[child]]\nid = 'migrate'\nkind = 'oneshot'\nafter = ['queue']\ncommand = 'true'\n";
+    let bed = Bed::up(&(STACK.replace("[\"queue\"]", "['migrate']") + migration));
+
+    bed.client_ok(&["stop", "queue"]);
+    wait_for_workers(&bed, "waiting");
+    kill_the_daemon(&bed);
+    wait_for_workers(&bed, "waiting");
+    assert_eq!(bed.row("t/worker1")["root_cause"]["path"], "t/queue");
+
+    bed.client_ok(&["start", "queue"]);
+    wait_for_workers(&bed, "up");
+    assert_eq!(bed.row("t")["limit"]["used"], 0);
+    bed.stop();
+}
+
+#[test]
+fn an_outage_and_a_hanging_stop_do_not_hold_up_other_services() {
+    let bed = Bed::up(
+        r#"id = "t"
+        vars.release = "1"
+        [[child]]
+        id = "deaf"
+        command = ["sh", "-c", "trap '' TERM; echo up; exec sleep 1000"]
+        ready.log = "up"
+        shutdown = "10m"
+        [[child]]
+        id = "pay"
+        strategy = "rest_for_one"
+        [[child.child]]
+        id = "gateway"
+        kind = "external"
+        ready.exec = "test ! -e ${dir}/outage"
+        health = { every = "200ms", timeout = "1m", misses = 1 }
+        [[child.child]]
+        id = "checkout"
+        command = "sleep 1000"
+        [[child]]
+        id = "mailer"
+        command = "sleep 100${release}""#,
+    );
+    let deaf = bed.pid("t/deaf");
+    bed.write("outage", "");
+    bed.client_ok(&["stop", "deaf", "--no-wait"]);
+    bed.wait("the outage", |bed| bed.state("t/pay/checkout") == "waiting");
+
+    for command in [&["apply", "--var", "release=2", "--rollback"][..], &["restart", "mailer"]] {
+        let before = bed.pid("t/mailer");
+        bed.client_ok(command);
+        assert_ne!(bed.pid("t/mailer"), before);
+    }
+
+    assert_eq!(bed.state("t/deaf"), "stopping");
+    kill(deaf, libc::SIGKILL);
+    bed.stop();
+}
