@@ -7,9 +7,9 @@ use tokio::task::spawn;
 use tokio::time::sleep;
 
 use super::machine::{Cause, Event, Fault, Ledger, Machine, Revision, Stage};
-use crate::record::format::is_within;
+use crate::record::state::Moment;
 use crate::runtime::Handle;
-use crate::runtime::view::{Kind, State};
+use crate::runtime::verdict::{Proof, is_up};
 
 /// How long the services of a failed revision must keep running before it counts as having served.
 const RECOVERY_TIME: Duration = Duration::from_secs(5);
@@ -59,29 +59,33 @@ impl Handle {
             let serving = self.serving_processes(&tree, &revision).await;
             sleep(RECOVERY_TIME).await;
 
-            if serving.is_some() && serving == self.serving_processes(&tree, &revision).await {
+            let still_serving = self.serving_processes(&tree, &revision).await;
+            if still_serving.is_none() {
+                self.wait_for_new_view(version).await;
+            } else if still_serving == serving {
                 return self.feed(Event::Recovered { tree, number }).await;
             }
-            self.wait_for_new_view(version).await;
         }
     }
 
     /// Returns the generations of the services that have kept a revision from going live, if they all run now.
     async fn serving_processes(&self, tree: &str, revision: &Revision) -> Option<Vec<u64>> {
-        self.unfinished_paths(tree).await.filter(Vec::is_empty)?;
-        let scope = match &revision.fault {
-            Some(Fault::NotUp { path, .. }) => path,
-            _ => tree,
-        };
+        let mut scopes = self.unfinished_paths(tree).await?;
+        scopes.push(match &revision.fault {
+            Some(Fault::NotUp { path, .. }) => path.clone(),
+            _ => tree.to_owned(),
+        });
 
-        let view = self.view.load();
+        let view = self.view.load_full();
+        let uptimes = self.uptimes(Proof::Uptime, tree);
+        let now = Moment::now();
+
         let mut generations = Vec::new();
-        for row in view.rows().filter(|row| is_within(&row.path, scope) && row.schedule().is_none()) {
-            match row.state {
-                State::Up | State::Done if row.kind != Kind::Supervisor => generations.push(row.generation),
-                _ if row.is_as_planned() => {}
-                _ => return None,
+        for child in scopes.iter().flat_map(|top| view.within(top)).filter(|child| child.job.is_none()) {
+            if !is_up(&child, &uptimes, now) {
+                return None;
             }
+            generations.push(child.generation);
         }
         Some(generations).filter(|generations| !generations.is_empty())
     }
