@@ -146,7 +146,9 @@ pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> 
     match event {
         Fact::TermOver { term, groups, why } => {
             let killed = format!("killed on this node because the lease ended (term {}): {why}", term.0);
-            let groups = groups.iter().map(|group| line(group, &killed).with("term", term.0));
+            let groups = groups
+                .iter()
+                .map(|group| line(group, &killed).with("term", term.0).with("why", why.as_str()));
             std::iter::once(line("", &text).with("term", term.0)).chain(groups).collect()
         }
         Fact::Joined { term } => vec![line("", &text).with("term", term.0)],

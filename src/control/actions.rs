@@ -15,7 +15,8 @@ use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one_or_all};
 use crate::record::format::{is_within, parent};
-use crate::runtime::view::{Kind, Row, State};
+use crate::record::state::{ChildState, Wanted};
+use crate::runtime::view::{Kind, State};
 
 /// The commands that apply to one child.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -51,8 +52,8 @@ pub(super) async fn list<H: DaemonApi>(
         let own = Planned { can_reload: worker.reload.is_some(), is_job: worker.schedule.is_some() };
         planned.insert(worker.path.as_str(), own);
     }
-    let view = server.daemon.view();
-    let rows: Vec<&Row> = view.rows().collect();
+    let children = server.daemon.states_around("");
+    let rows: Vec<&ChildState> = children.iter().collect();
     Ok(json(StatusCode::OK, &offers(&rows, &planned, &top)))
 }
 
@@ -66,8 +67,9 @@ pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Off
     let query = if top.is_empty() { String::new() } else { format!("?path={}", encode(top)) };
     match ask(http::Method::GET, socket, &format!("/v1/actions{query}")).await {
         Err(problem) if [MISSING, Code::Failed.number()].contains(&problem.code) => {
-            let rows: Vec<Row> = ask(http::Method::GET, socket, "/v1/status").await?;
-            let found = offers(&rows.iter().collect::<Vec<_>>(), &HashMap::new(), top);
+            let report: crate::record::condition::Report =
+                ask(http::Method::GET, socket, "/v1/status").await?;
+            let found = offers(&report.rows.iter().collect::<Vec<_>>(), &HashMap::new(), top);
             if found.is_empty() && !top.is_empty() { Err(problem) } else { Ok(found) }
         }
         answer => answer,
@@ -78,34 +80,34 @@ fn ancestors(path: &str) -> impl Iterator<Item = &str> + Clone {
     successors(parent(path), |path| parent(path))
 }
 
-fn is_running(row: &Row) -> bool {
+fn is_running(row: &ChildState) -> bool {
     matches!(row.state, State::Up | State::Starting)
 }
 
 /// Returns the offers at and below `top`. `rows` must have whole trees.
-fn offers(rows: &[&Row], planned: &HashMap<&str, Planned>, top: &str) -> Vec<Offer> {
-    let by_path: HashMap<&str, &Row> = rows.iter().map(|row| (row.path.as_str(), *row)).collect();
-    let plan_of = |row: &Row| {
+fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> Vec<Offer> {
+    let by_path: HashMap<&str, &ChildState> = rows.iter().map(|row| (row.path.as_str(), *row)).collect();
+    let plan_of = |row: &ChildState| {
         // An instance has the plan of its template.
         let known = row.path.split('#').next().and_then(|path| planned.get(path));
         let assumed = Planned { can_reload: row.pid.is_some(), is_job: row.schedule().is_some() };
         known.copied().unwrap_or(assumed)
     };
     let can_reload =
-        |row: &Row| row.kind != Kind::Supervisor && row.state == State::Up && plan_of(row).can_reload;
-    let has_dependencies = |row: &Row| {
+        |row: &ChildState| row.kind != Kind::Supervisor && row.state == State::Up && plan_of(row).can_reload;
+    let has_dependencies = |row: &ChildState| {
         let sibling = |id: &String| by_path.get(format!("{}/{id}", parent(&row.path)?).as_str());
         row.after.iter().filter_map(sibling).all(|needed| needed.is_as_planned() && !needed.manual)
     };
     // A start would run a job or a one-shot again, and a stopped instance is removed from its pool.
-    let comes_back = |row: &Row| {
+    let comes_back = |row: &ChildState| {
         row.state == State::Up
             && row.kind != Kind::Oneshot
             && !plan_of(row).is_job
             && !row.path.contains('#')
             && has_dependencies(row)
     };
-    let above = |is_wanted: &dyn Fn(&Row) -> bool| -> HashSet<String> {
+    let above = |is_wanted: &dyn Fn(&ChildState) -> bool| -> HashSet<String> {
         let wanted = rows.iter().filter(|row| is_wanted(row));
         wanted
             .flat_map(|row| ancestors(&row.path))
@@ -121,7 +123,7 @@ fn offers(rows: &[&Row], planned: &HashMap<&str, Planned>, top: &str) -> Vec<Off
         row.held.is_some() || !(is_unaffected || comes_back(row))
     });
 
-    let offer = |row: &Row| {
+    let offer = |row: &ChildState| {
         let (path, is_job, is_supervisor) = (&row.path, plan_of(row).is_job, row.kind == Kind::Supervisor);
         let mut supervisors = ancestors(path).filter_map(|path| by_path.get(path));
         let is_supervised = supervisors.clone().all(|above| is_running(above));
@@ -131,10 +133,15 @@ fn offers(rows: &[&Row], planned: &HashMap<&str, Planned>, top: &str) -> Vec<Off
         let is_idle_job = is_job && row.state == State::Done;
         let is_down = matches!(row.state, State::Stopped | State::Parked | State::Done);
         let can_restart = row.state != State::Stopped && !is_idle_job && !(is_frozen && is_running(row));
+        // A stop tells woodward that a service which has failed is no longer wanted.
+        let is_left_down =
+            row.state == State::Stopped && row.wanted != Wanted::Down && !row.has_exited_normally();
+        let has_failed =
+            row.state == State::Parked || is_supervised && is_left_down && parent(path).is_some();
         let rules = [
             ("start", is_supervised && (!is_running(row) || above_down.contains(path))),
             ("restart", is_supervised && can_restart),
-            ("stop", !is_down || is_idle_job || row.next.is_some()),
+            ("stop", !is_down || is_idle_job || has_failed || row.next.is_some()),
             ("reload", can_reload(row) || above_reloadable.contains(path)),
             ("signal", !is_supervisor && row.pid.is_some()),
             ("hold", row.held.is_none()),

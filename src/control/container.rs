@@ -28,6 +28,16 @@ pub(super) fn is_foreign_run_state(run: &Path) -> bool {
     !lock_holders(&locks, meta.ino()).any(is_in_this_container)
 }
 
+/// Returns whether the keeper of this run state is known to be alive. Testing the lock itself could make a
+/// keeper that is just starting take it for another keeper's.
+pub(super) fn has_keeper(run: &Path) -> bool {
+    let file = run.join("keeper.pid");
+    let (Ok(pid), Ok(meta)) = (fs::read_to_string(&file), file.metadata()) else { return false };
+
+    let locks = fs::read_to_string("/proc/locks").unwrap_or_default();
+    lock_holders(&locks, meta.ino()).any(|holder| holder.to_string() == pid.trim())
+}
+
 /// Returns the user that PID 1 runs as, unless that is root. It is another user only in a container.
 pub(super) fn init_user() -> Option<u32> {
     let status = fs::read("/proc/1/status").ok()?;

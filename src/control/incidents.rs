@@ -33,6 +33,8 @@ pub(super) async fn list<H: DaemonApi>(
     let query = Query { paths, since, until, count: count.unwrap_or(DEFAULT_COUNT) };
     let cannot = |why: String| Problem::with_code(Code::Failed, format!("cannot list incidents: {why}"));
     let runtime = server.daemon.handle()?;
-    let found = incidents::of_daemon(runtime.record(), server.daemon.view(), query).await;
+    let problems = super::problems::open(&server).await;
+    let present = incidents::Present { children: server.daemon.states_around(""), problems };
+    let found = incidents::of_daemon(runtime.record(), present, query).await;
     Ok(json(StatusCode::OK, &found.map_err(|error| cannot(format!("cannot read the history: {error}")))?))
 }

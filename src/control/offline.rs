@@ -35,6 +35,8 @@ pub struct LastKnown {
     pub rows: Vec<ChildState>,
     /// The time of the daemon's last event, in milliseconds since the Unix epoch.
     pub last_seen: u64,
+    /// Whether its keeper is alive, so that its daemon is being replaced, hangs, or has another socket.
+    has_keeper: bool,
 }
 
 /// Builds a status row by replaying events.
@@ -172,11 +174,10 @@ fn read_not_running(
     one_per_tree(trees)
 }
 
-/// Returns the rows of those trees that gave up.
+/// Returns the rows of those trees that gave up, or whose woodward has died.
 pub fn failed<'a>(trees: impl IntoIterator<Item = &'a LastKnown>) -> Report {
     let mut failed = Report::default();
-    let reports = trees.into_iter().map(LastKnown::report);
-    reports.filter(|report| report.condition() == Condition::Failed).for_each(|report| failed.extend(report));
+    trees.into_iter().filter(|tree| tree.is_lost()).for_each(|tree| failed.extend(tree.report()));
     failed
 }
 
@@ -305,6 +306,7 @@ impl LastKnown {
             all_events,
             last_run_start,
             last_seen,
+            has_keeper: run.is_some_and(super::container::has_keeper),
         };
         last.reconcile_with_processes(&run.map(woodward_keeper::noted).unwrap_or_default());
         // The process of an `apply_first` one-shot has a path of its own, which is not a service of the tree.
@@ -341,10 +343,27 @@ impl LastKnown {
         }))
     }
 
+    /// Returns whether the tree should be running: it gave up, or its woodward has died.
+    pub(crate) fn is_lost(&self) -> bool {
+        match self.end_event() {
+            Some(_) => self.report().condition() == Condition::Failed,
+            // A failover group has events on a node that has never run it.
+            None => !self.has_keeper && self.last_run_events().iter().any(|fact| fact.generation != 0),
+        }
+    }
+
     /// Returns the rows with their conditions. These are unknown if the daemon disappeared while the tree ran.
     pub fn report(&self) -> Report {
-        let report = Report::of(self.rows.clone(), self.last_seen);
-        if self.end_event().is_some() { report } else { report.into_unknown() }
+        let mut report = Report::of(self.rows.clone(), self.last_seen);
+        if self.end_event().is_some() {
+            return report;
+        }
+
+        // The tree has been unsupervised since some time after its last event.
+        if let Some(root) = report.rows.first_mut() {
+            root.since = format::rfc3339(self.last_seen);
+        }
+        report.into_unknown()
     }
 
     /// Corrects the rows for the absence of a daemon: a service with a live process is up, and nothing is

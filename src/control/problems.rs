@@ -13,7 +13,7 @@ use super::server::{Peer, ServerState, json, resolve_one};
 use crate::alert::monitor::Monitor;
 use crate::record::Who;
 use crate::record::format::is_within;
-use crate::record::problems::{ProblemList, Silence};
+use crate::record::problems::{OpenProblem, ProblemList, Silence};
 use crate::util::report::Code;
 use crate::util::values::quantities::duration;
 
@@ -110,6 +110,11 @@ async fn change<H>(
         let error = format!("cannot store the silences: {why}; the change is in effect only until a reboot");
         Problem::with_code(Code::Failed, error).hint("fix the disk, and repeat the command")
     })
+}
+
+/// Returns the open problems, for a report that is still useful without them.
+pub(super) async fn open<H>(server: &ServerState<H>) -> Vec<OpenProblem> {
+    current(server).await.unwrap_or_default().problems
 }
 
 async fn current<H>(server: &ServerState<H>) -> Result<ProblemList, Problem> {

@@ -31,7 +31,7 @@ pub(crate) use analysis::problems;
 pub use analysis::tally;
 pub use analysis::{availability, why};
 pub use destinations::console;
-pub(crate) use events::{external, history_tail, other_histories};
+pub(crate) use events::{external, history_tail, meaning, other_histories};
 pub use events::{fact, history, kinds, recent, steady};
 pub(crate) use files::spans;
 /// The name of the `format` module in version 0.1.
@@ -375,6 +375,12 @@ impl Record {
     /// Answers `woodward why PATH` from the events, the view and the last output. `zone` is the UTC offset in
     /// seconds.
     pub fn why(&self, path: &str, view: &View, zone: i32) -> Why {
+        let children: Vec<_> = view.rows().cloned().map(state::older::read).collect();
+        self.explain(path, &children, zone)
+    }
+
+    /// Like [`Record::why`], with typed records.
+    pub(crate) fn explain(&self, path: &str, children: &[state::ChildState], zone: i32) -> Why {
         let facts = {
             let ledger = self.0.store.locked();
             let mut incidents: Vec<u64> = ledger.within(path).iter().map(|fact| fact.incident).collect();
@@ -382,9 +388,9 @@ impl Record {
             incidents.push(0);
             steady::steady(ledger.in_incidents_around(path, &incidents))
         };
-        let rows: Vec<_> = view.rows().collect();
-        let known = Known { path, facts: &facts, rows: &rows, lines: &[], now: clock::wall(), zone };
-        why::explain_with(&known, |ended| self.lines(&[ended.to_owned()], usize::MAX))
+
+        let known = Known { path, facts: &facts, rows: &[], lines: &[], now: clock::wall(), zone };
+        why::explain_with(&known, children, |ended| self.lines(&[ended.to_owned()], usize::MAX))
     }
 
     /// Returns the output stream of a child. It is created at the first start and shared by all generations.

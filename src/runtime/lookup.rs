@@ -88,7 +88,7 @@ impl Handle {
         positions.extend(supervisor.and_then(parent).map(|above| view.children(above)).unwrap_or_default());
         positions.sort_unstable();
         positions.dedup();
-        self.record.why(path, &self.corrected(view.select(positions).view()), zone)
+        self.record.explain(path, &self.corrected_states(&view.select(positions)), zone)
     }
 
     /// Returns the rows at and below `top` with their conditions, as a JSON array.

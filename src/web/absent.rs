@@ -1,5 +1,5 @@
-//! Tracks the trees that no daemon answers for. A tree that gave up must stay visible after its daemon has
-//! exited.
+//! Tracks the trees that no daemon answers for. A tree that gave up, or whose woodward has died, must stay
+//! visible.
 //!
 //! The history is the first source, because it survives a restart of the console and `woodward forget` clears
 //! it. Where it cannot be found, as with `--socket` but no `--state`, the console relies on the events that
@@ -36,7 +36,21 @@ pub(super) struct AbsentTrees {
 struct Memory {
     trees: BTreeMap<String, Tree>,
     /// When the history was read, which trees were running then, and the result.
-    cached_history: Option<(Instant, Vec<String>, Vec<Report>)>,
+    cached_history: Option<(Instant, Vec<String>, Vec<Recorded>)>,
+}
+
+/// The last run of a tree, according to its history.
+#[derive(Clone)]
+pub(super) struct Recorded {
+    pub report: Report,
+    /// Whether the tree gave up, or its woodward has died.
+    pub is_lost: bool,
+}
+
+impl Recorded {
+    fn of(last: &LastKnown) -> Recorded {
+        Recorded { report: last.report(), is_lost: last.is_lost() }
+    }
 }
 
 #[derive(Default)]
@@ -93,8 +107,8 @@ impl AbsentTrees {
         }
     }
 
-    /// Returns the trees that are not `running` and have failed. If `is_in_doubt` because a daemon is silent or none
-    /// answers, it also returns the other trees that the console has seen.
+    /// Returns the trees that are not `running` and should be. If `is_in_doubt` because a daemon is silent or
+    /// none answers, it also returns the other trees that the console has seen.
     pub(super) async fn report(&self, running: &[String], is_in_doubt: bool) -> Report {
         let recorded = self.read_history(running).await;
         let id = |report: &Report| report.rows.first().map(|root| root.path.clone()).unwrap_or_default();
@@ -107,20 +121,28 @@ impl AbsentTrees {
                 trees.insert(id.clone(), report);
             }
         }
-        for report in recorded {
-            let has_ended = report.condition() != Condition::Unknown;
-            if report.condition() == Condition::Failed || has_ended && trees.contains_key(&id(&report)) {
+        trees.retain(|_, tree| is_in_doubt || tree.condition() == Condition::Failed);
+
+        for Recorded { report, is_lost } in recorded {
+            // The rows that the console has seen are more complete than those that events leave behind.
+            let is_seen = trees.get(&id(&report)).map(|seen| seen.rows.len() > 1);
+            let is_wanted = match report.condition() {
+                Condition::Failed => true,
+                Condition::Unknown => is_seen.map_or(is_lost, |has_rows| !has_rows),
+                _ => is_seen.is_some(),
+            };
+            if is_wanted {
                 trees.insert(id(&report), report);
             }
         }
+
         let mut all = Report::default();
-        let shown = trees.into_values().filter(|tree| is_in_doubt || tree.condition() == Condition::Failed);
-        shown.for_each(|tree| all.extend(tree));
+        trees.into_values().for_each(|tree| all.extend(tree));
         all
     }
 
     /// Returns the last run of each tree that is not `running` and has a recent history.
-    pub(super) async fn read_history(&self, running: &[String]) -> Vec<Report> {
+    pub(super) async fn read_history(&self, running: &[String]) -> Vec<Recorded> {
         let Some(history) = self.history.clone() else { return Vec::new() };
         if let Some((at, before, reports)) = &self.memory().cached_history
             && at.elapsed() < HISTORY_LIFETIME
@@ -129,7 +151,7 @@ impl AbsentTrees {
             return reports.clone();
         }
         let ids = running.to_vec();
-        let read = move || history.last_runs(&ids).iter().map(LastKnown::report).collect::<Vec<_>>();
+        let read = move || history.last_runs(&ids).iter().map(Recorded::of).collect::<Vec<_>>();
         let reports = spawn_blocking(read).await.unwrap_or_default();
         self.memory().cached_history = Some((Instant::now(), running.to_vec(), reports.clone()));
         reports

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! One task queries the daemons for all pages, and only while a page is open. A page gets the full status
-//! when it opens (`state`), and then only changes. It also gets the daemons' `warnings`, such as a failing alert
-//! channel.
+//! when it opens (`state`), and then only changes. It also gets the open `problems`, and the daemons'
+//! `warnings`, such as a failing alert channel.
 
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
@@ -33,12 +33,14 @@ use super::absent::AbsentTrees;
 use super::history::{Histories, Stored};
 use super::is_unsupported;
 use super::past::{self, Sample, UsageHistory};
+use super::problems::AllProblems;
 use crate::control::client::{self, Answers, Endpoint, encode};
 use crate::control::message::{Dropped, Problem};
 use crate::control::places::Host;
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
 use crate::record::condition::{Condition, Report, Status};
+use crate::record::problems::ProblemList;
 use crate::record::view::{Health, Row};
 use crate::util::report::Code;
 use crate::util::sync::Locked;
@@ -108,13 +110,12 @@ impl Live {
         };
         let mut reports = self.absent.read_history(&running).await;
         // A tree without a recorded end may belong to a daemon that hangs.
-        reports.retain(|report| !may_be_running || report.condition() != Condition::Unknown);
+        reports.retain(|tree| !may_be_running || tree.report.condition() != Condition::Unknown);
         let chosen: Vec<String> = if paths.is_empty() {
-            let shown =
-                reports.iter().filter(|report| running.is_empty() || report.condition() == Condition::Failed);
-            shown.filter_map(|report| report.rows.first()).map(|root| root.path.clone()).collect()
+            let shown = reports.iter().filter(|tree| running.is_empty() || tree.is_lost);
+            shown.filter_map(|tree| tree.report.rows.first()).map(|root| root.path.clone()).collect()
         } else {
-            let known = reports.iter().flat_map(|report| &report.rows).map(|row| &row.path);
+            let known = reports.iter().flat_map(|tree| &tree.report.rows).map(|row| &row.path);
             known.filter(|path| paths.contains(&path.as_str())).cloned().collect()
         };
         (!chosen.is_empty()).then_some(Stored { histories, running, paths: chosen })
@@ -123,7 +124,9 @@ impl Live {
     /// Returns the event which tells a page that no daemon answers.
     async fn away_frame(&self, problem: &Problem) -> Bytes {
         let mut event = json!(problem);
-        event["rows"] = json!(self.absent_trees(&[], true).await);
+        let absent = self.absent_trees(&[], true).await;
+        event["open"] = json!(AllProblems::of_status(&absent));
+        event["rows"] = json!(absent);
         sse_frame("away", &event.to_string())
     }
 
@@ -219,12 +222,13 @@ impl Live {
             });
         }
         let mut known: Option<Report> = None;
+        let mut open = AllProblems::default();
         let mut warned: Option<Instant> = None;
         loop {
             if self.frames.receiver_count() == 0 {
                 known = None;
             } else {
-                let responses = client::ask_all::<Report>(endpoints, "/v1/status").await;
+                let responses = ask_status_and_problems(endpoints).await;
                 if responses.iter().any(Result::is_err) {
                     // The events of an exiting daemon say why it exits, and may not have been read yet.
                     while let Ok(Some(Ok(fact))) = tokio::time::timeout(EVENT_BATCH_TIME, facts.recv()).await
@@ -236,12 +240,15 @@ impl Live {
                     }
                     return answers.without_silent(responses).map(Some);
                 }
-                let mut rows = Report::default();
-                responses.into_iter().flatten().for_each(|report| rows.extend(report));
-                self.absent.note_rows(&rows);
-                rows.extend(self.absent_trees(endpoints, silent.is_some()).await);
+
+                let (rows, problems) = self.combine(answers, responses.into_iter().flatten().collect()).await;
+                if problems != open {
+                    open = problems;
+                    self.broadcast_json("problems", &open);
+                }
+
                 let is_due = known.is_none() || warned.is_none_or(|at| at.elapsed() >= REFRESH_INTERVAL);
-                known = Some(self.broadcast_status(endpoints, silent.as_ref(), known.take(), rows));
+                known = Some(self.broadcast_status(endpoints, silent.as_ref(), known.take(), rows, &open));
                 if is_due {
                     self.broadcast_json("warnings", &warnings(endpoints).await);
                     warned = Some(Instant::now());
@@ -271,6 +278,26 @@ impl Live {
                 () = sleep(REFRESH_INTERVAL) => {}
             }
         }
+    }
+
+    /// Joins the responses of the daemons in `answers` with what is known about the trees without a daemon.
+    async fn combine(
+        &self,
+        answers: &Answers,
+        responses: Vec<(Report, AllProblems)>,
+    ) -> (Report, AllProblems) {
+        let mut rows = Report::default();
+        let mut lists = Vec::new();
+        for (report, problems) in responses {
+            rows.extend(report);
+            lists.push(problems);
+        }
+        self.absent.note_rows(&rows);
+
+        let absent = self.absent_trees(&answers.endpoints, answers.silent.is_some()).await;
+        lists.push(AllProblems::of_status(&absent));
+        rows.extend(absent);
+        (rows, lists.into_iter().collect())
     }
 
     /// Resolves when the running daemons differ from `answers`.
@@ -314,6 +341,7 @@ impl Live {
         silent: Option<&Problem>,
         known: Option<Report>,
         rows: Report,
+        open: &AllProblems,
     ) -> Report {
         let same = |known: &Report| {
             known.externals == rows.externals
@@ -336,7 +364,7 @@ impl Live {
                 let at = clock::wall();
                 self.broadcast_json(
                     "state",
-                    &json!({ "daemons": daemons, "rows": rows, "silent": silent, "at": at }),
+                    &json!({ "daemons": daemons, "rows": rows, "open": open, "silent": silent, "at": at }),
                 );
             }
         }
@@ -421,6 +449,21 @@ impl Live {
 
 fn tree_ids(endpoints: &[Endpoint]) -> Vec<String> {
     endpoints.iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect()
+}
+
+/// Asks each daemon for its status and its list of problems.
+async fn ask_status_and_problems(endpoints: &[Endpoint]) -> Vec<Result<(Report, AllProblems), Problem>> {
+    let (reports, lists) = tokio::join!(
+        client::ask_all::<Report>(endpoints, "/v1/status"),
+        client::ask_all::<ProblemList>(endpoints, "/v1/problems"),
+    );
+
+    let responses = endpoints.iter().zip(reports).zip(lists).map(|((endpoint, report), list)| {
+        let report = report?;
+        let problems = AllProblems::of_daemon(endpoint, list, &report)?;
+        Ok((report, problems))
+    });
+    responses.collect()
 }
 
 /// Returns the warnings that `woodward status` prints, each with the trees of its daemon.

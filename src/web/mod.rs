@@ -36,6 +36,7 @@ pub mod metrics;
 mod page;
 #[cfg(feature = "web")]
 mod past;
+mod problems;
 #[cfg(feature = "web")]
 mod relay;
 #[cfg(feature = "web")]

@@ -33,6 +33,7 @@ const ASSETS: &[(&str, &str)] = assets![
     "main.js",
     "overview-row.js",
     "overview.js",
+    "problems.js",
     "service.js",
     "status.js",
     "stream.js",

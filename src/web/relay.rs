@@ -77,6 +77,7 @@ const ROUTES: &[Route] = &[
     get("stretches", &["path", "since"]),
     get("strips", &["path", "since"]),
     get("incidents", &["path", "since", "until", "n"]),
+    get("problems", &[]),
     get("actions", &["path"]),
     get("impact", &["path"]),
     get("usage", &["path"]),
@@ -89,6 +90,8 @@ const ROUTES: &[Route] = &[
     post("release", &["path", "text", "no_wait"], Role::Operator),
     post("reload", &["path", "text", "no_wait"], Role::Operator),
     post("signal", &["path", "text", "signal", "no_wait"], Role::Operator),
+    post("silence", &["path", "all", "for", "text"], Role::Operator),
+    post("unsilence", &["path", "all", "text"], Role::Operator),
     post("set", SET_PARAMS, Role::Operator),
     post("cluster/move", &["group", "node", "text"], Role::Operator),
     post("cluster/drain", &["node", "text"], Role::Operator),
@@ -98,6 +101,7 @@ const ROUTES: &[Route] = &[
     post("cluster/maintenance", &["on", "text"], Role::Admin),
     // `file` is not allowed, so only the files that the daemon was started with can be applied.
     post("apply", &["text", "undo", "dry_run", "expect"], Role::Admin),
+    post("rollback", &["text", "to", "environment", "dry_run", "expect"], Role::Admin),
 ];
 
 /// The endpoints that merge the responses of all daemons if no path or tree is given.
@@ -130,12 +134,13 @@ pub async fn relay(
     let below = route.address.ends_with('/').then(|| &address[route.address.len()..]);
     let path = params.iter().find(|(name, _)| name == "path").map(|(_, path)| path.as_str());
     let about = below.or(path).or(tree.first().map(|(_, tree)| tree.as_str())).map(str::to_owned);
-    if address == "apply" && tree.is_empty() && endpoints.len() > 1 {
+    let needs_tree = matches!(address, "apply" | "rollback" | "silence" | "unsilence");
+    if needs_tree && about.is_none() && endpoints.len() > 1 {
         let trees: Vec<&str> =
             endpoints.iter().flat_map(|one| &one.daemon.trees).map(String::as_str).collect();
         let error = format!("cannot tell which tree is meant: {}", trees.join(", "));
         return Err(Problem::with_code(Code::Usage, error)
-            .hint(format!("name the tree, as in apply?tree={}", trees.first().unwrap_or(&""))));
+            .hint(format!("name the tree, as in {address}?tree={}", trees.first().unwrap_or(&""))));
     }
     if below.or(path).is_none()
         && let Some((_, tree)) = tree.first()
@@ -147,6 +152,10 @@ pub async fn relay(
         return Err(silent
             .clone()
             .unwrap_or_else(|| unknown().hint("run `woodward status` to list the running trees")));
+    }
+    if address == "rollback" {
+        // A daemon can run several trees, and rolls back only one.
+        params.extend(tree);
     }
     if route.method == Method::POST {
         params.push(("by".to_owned(), visitor.to_owned()));

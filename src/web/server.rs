@@ -33,6 +33,7 @@ use super::streams::{self, POLL_HEADER, PolledStreams};
 use super::{history, metrics, page, relay};
 use crate::control::client::{Answers, MISSING};
 use crate::control::message::Problem;
+use crate::record::condition::Report;
 use crate::util::report::Code;
 
 /// The content security policy: nothing from other hosts, no inline scripts or styles, and no framing.
@@ -254,17 +255,22 @@ async fn logs(
     Ok(Json(found.map_err(relay::error_response)?).into_response())
 }
 
+/// Queries all daemons, and also returns the trees that none of them answers for.
+async fn read_daemons(live: &Live) -> (metrics::Told, Report) {
+    let answers = live.answers().await.unwrap_or_default();
+    let mut answering = answers.endpoints.clone();
+    let readings = metrics::read_all(answers).await;
+
+    answering.retain(|endpoint| readings.has_answer_from(endpoint));
+    let absent = live.absent_trees(&answering, readings.all.is_empty() || readings.silent.is_some()).await;
+    (readings, absent)
+}
+
 /// Serves the metrics. Without a daemon, the response still succeeds and has `woodward_up 0`.
 async fn serve_metrics(State(console): State<Console>, headers: HeaderMap) -> HandlerResult {
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let format = metrics::Format::accepted_by(accept.unwrap_or_default());
-    let answers = console.live.answers().await.unwrap_or_default();
-    let endpoints = answers.endpoints.clone();
-    let readings = metrics::read_all(answers).await;
-    let answering: Vec<_> =
-        endpoints.into_iter().filter(|endpoint| readings.has_answer_from(endpoint)).collect();
-    let absent =
-        console.live.absent_trees(&answering, readings.all.is_empty() || readings.silent.is_some()).await;
+    let (readings, absent) = read_daemons(&console.live).await;
     Ok((
         [(header::CONTENT_TYPE, format.content_type())],
         metrics::text_with_absent(&readings, &absent, format),
@@ -300,6 +306,14 @@ async fn forward_to_daemon(
     };
     console.access.may(&visitor, route.role, method != Method::GET, &headers)?;
     route.check(&query).map_err(relay::error_response)?;
+
+    if address == "problems" && query.is_empty() {
+        let (readings, absent) = read_daemons(&console.live).await;
+        let mut list = json!(metrics::problems(&readings.all, &absent));
+        list["silent"] = json!(readings.silent);
+        return Ok(Json(list).into_response());
+    }
+
     let answers = console.live.answers().await;
     let recorded =
         ask_history(&console.live, &answers, &address, &query).await.map_err(relay::error_response)?;

@@ -133,8 +133,11 @@ fn the_impact_of_a_restart_is_what_the_restart_does() {
     bed.client_ok(&["restart", "first"]);
     assert_ne!(bed.pid(pair[1]), second);
     assert_eq!(impact("pair")["stop"]["stops"], json!(pair[..2]));
-    // The temporary sibling is parked, which keeps the incident open as it keeps the tree degraded.
-    bed.wait("the restart to be over", |bed| incidents(bed, &[])[0]["down"] == json!([pair[2]]));
+    // The temporary sibling is parked, which keeps an incident open as it keeps the tree degraded.
+    bed.wait("the restart to be over", |bed| {
+        let open = incidents(bed, &[]).into_iter().filter(|one| one["outcome"] == "open");
+        open.map(|one| one["down"].clone()).eq([json!([pair[2]])])
+    });
 
     bed.client_ok(&["hold", "second"]);
     assert_eq!(impact("first")["restart"]["restarts"], json!([pair[0]]));

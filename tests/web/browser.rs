@@ -84,6 +84,11 @@ fn the_overview_filters_and_controls_several_services_without_moving_rows() {
 }
 
 #[test]
+fn a_problem_is_silenced_and_its_failed_service_is_stopped() {
+    run_on_tree("silence", NESTED);
+}
+
+#[test]
 fn an_incident_leads_to_its_logs_and_axe_finds_nothing_on_the_way() {
     run_on_tree("incidents", NESTED);
 }
@@ -237,7 +242,7 @@ fn a_repeated_line_is_shown_after_line_numbers_restart() {
 }
 
 #[test]
-fn an_apply_is_refused_unless_it_matches_its_preview_and_can_be_undone() {
+fn an_apply_is_refused_unless_it_matches_its_preview_and_can_be_rolled_back() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &[]);
     let file = bed.write(

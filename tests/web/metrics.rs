@@ -174,7 +174,9 @@ fn prometheus_counts_restarts_and_alerts_on_a_parked_service() {
     {
         bed.wait("the count", |_| restarts(path, reason) == Some(1.0));
     }
-    let alarm = format!("ALERTS{{alertname=\"WoodwardParked\",alertstate=\"firing\",path=\"{parked}\"}}");
+    let alarm = format!(
+        "ALERTS{{alertname=\"WoodwardProblem\",kind=\"parked\",alertstate=\"firing\",path=\"{parked}\"}}"
+    );
     bed.wait("the alarm", |_| prometheus.value(&alarm) == Some(1.0));
     bed.wait("all other services to be up", |_| up() == Some(13.0));
     // Check that Prometheus accepts every query in the dashboard.
@@ -277,5 +279,35 @@ fn a_memory_limit_that_is_set_at_run_time_does_not_reset_the_memory_metric() {
     let line = metrics.lines().find(|line| line.starts_with("woodward_child_memory_bytes{"));
     let bytes = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
     assert!(bytes.is_some_and(|bytes| bytes > 50e6), "{line:?}");
+    bed.stop();
+}
+
+#[test]
+fn a_tree_whose_woodward_has_died_is_a_problem_beside_a_healthy_one() {
+    let healthy = Bed::up(&TREE.replace("\"t\"", "\"other\""));
+    let mut bed = Bed::up(TREE);
+    let state = bed.path().join("state").display().to_string();
+    let problem =
+        r#"woodward_problem{tree="t",path="t",kind="unsupervised",severity="critical",silenced="false"}"#;
+    let printed = || value(&healthy.client_ok(&["metrics", "--state", &state]), problem);
+    assert_eq!(printed(), None, "its woodward only has another socket");
+
+    let console = Console::start(&healthy, &["--state", &state]);
+    let get = |request| console.request(request, &[&console.auth_header()], "");
+    bed.kill_keeper();
+    healthy.wait("the problem", |_| value(&get("GET /metrics").body, problem) == Some(1.0));
+    assert_eq!(printed(), Some(1.0));
+    assert_eq!(get("GET /v1/problems").json()["problems"][0]["root"], "t");
+}
+
+#[test]
+fn the_last_success_of_a_job_is_reported() {
+    let bed = Bed::up(super::actions::MIXED);
+    let sample = r#"woodward_job_last_success_time_seconds{tree="t",path="t/job"}"#;
+    let last_success = |bed: &Bed| value(&bed.client_ok(&["metrics"]), sample);
+    assert_eq!(last_success(&bed), Some(0.0));
+
+    bed.client_ok(&["start", "t/job"]);
+    bed.wait("the time of the run", |bed| last_success(bed) > Some(1e9));
     bed.stop();
 }

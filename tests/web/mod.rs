@@ -1,6 +1,7 @@
 //! Tests the web console: authentication and roles over HTTP, and the page in a browser.
 
 mod actions;
+mod agreement;
 mod browser;
 mod conventions;
 mod history;

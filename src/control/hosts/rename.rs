@@ -5,7 +5,8 @@
 use serde_json::Value;
 
 /// The JSON fields that hold a full path or a list of full paths.
-const PATH_FIELDS: [&str; 16] = [
+const PATH_FIELDS: [&str; 17] = [
+    "root",
     "path",
     "paths",
     "tree",
@@ -34,7 +35,7 @@ pub(super) fn request(uri: &str, prefix: &str) -> String {
         .unwrap_or_else(|| route.to_owned());
     let parameter = |pair: &str| match pair.strip_prefix("path=") {
         Some(paths) => format!("path={}", paths.split(',').map(without).collect::<Vec<_>>().join(",")),
-        None => pair.to_owned(),
+        None => pair.strip_prefix("tree=").map_or(pair.to_owned(), |tree| format!("tree={}", without(tree))),
     };
     format!("{route}?{}", query.split('&').map(parameter).collect::<Vec<_>>().join("&"))
 }

@@ -155,5 +155,8 @@ pub(in crate::control) async fn why<H: DaemonApi>(
         server.daemon.read_out(&exited).await;
         why = explain();
     }
+
+    #[cfg(feature = "full")]
+    why.mention_problems(&crate::control::problems::open(&server).await);
     Ok(json(StatusCode::OK, &why))
 }

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
-use woodward_engine::Time;
+use woodward_engine::{ByApply, Time};
 
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::meaning::{Command, Failure, Meaning};
 
 /// The reason why a child was restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -78,54 +78,36 @@ struct ChildTally {
 impl Tally {
     /// Updates the counters for an event that happens at `now`.
     pub(in crate::record) fn count(&mut self, fact: &FactLine, now: Time) {
-        let kind = fact.kind();
-        if !matches!(
-            kind,
-            FactKind::Starting
-                | FactKind::Ready
-                | FactKind::Ended
-                | FactKind::Sick
-                | FactKind::StartFailed
-                | FactKind::Restart
-                | FactKind::DraggedAlong
-                | FactKind::RestartedByApply
-        ) && !fact.blames_dependency()
-        {
-            return;
+        match fact.meaning() {
+            Meaning::Starting => self.child(fact).started = Some((fact.generation, now)),
+            Meaning::Ready => {
+                let child = self.child(fact);
+                let start = child.started.filter(|(generation, _)| *generation == fact.generation);
+                child.counts.ready_ms = start.map(|(_, at)| now.since(at).as_millis() as u64);
+            }
+            Meaning::Failure(failure) => self.child(fact).note_exit(fact, restart_reason(failure)),
+            Meaning::ChildNotStarted => self.child(fact).note_exit(fact, Restarted::StartFailed),
+            Meaning::NormalExit | Meaning::Stopped => self.child(fact).note_exit(fact, Restarted::Exit),
+            Meaning::Restart => {
+                let child = self.child(fact);
+                child.count_restart(fact, child.last_exit.unwrap_or(Restarted::Exit));
+            }
+            Meaning::Blame { .. } => {
+                // The child may have been restarted before its dependency turned out to be the cause.
+                let child = self.child(fact);
+                if child.restarted != child.exited {
+                    child.count_restart(fact, Restarted::Sibling);
+                }
+            }
+            Meaning::WithSibling => self.child(fact).count_restart(fact, Restarted::Sibling),
+            Meaning::Changed(ByApply::Restarted) => self.child(fact).count_restart(fact, Restarted::Apply),
+            Meaning::Command(Command::Restart) => self.child(fact).count_restart(fact, Restarted::Manual),
+            _ => {}
         }
-        let entry = match self.0.get_mut(fact.path.as_str()) {
-            Some(entry) => entry,
-            None => self.0.entry(fact.path.as_str().into()).or_default(),
-        };
-        let why = match kind {
-            FactKind::Starting => {
-                entry.started = Some((fact.generation, now));
-                return;
-            }
-            FactKind::Ready => {
-                let start = entry.started.filter(|(generation, _)| *generation == fact.generation);
-                entry.counts.ready_ms = start.map(|(_, at)| now.since(at).as_millis() as u64);
-                return;
-            }
-            FactKind::Ended | FactKind::StartFailed => {
-                (entry.last_exit, entry.exited) = (Some(restart_reason(fact)), fact.generation);
-                return;
-            }
-            // The restart is decided before the process has exited.
-            FactKind::Sick => {
-                (entry.last_exit, entry.exited) = (Some(Restarted::Unhealthy), fact.generation);
-                return;
-            }
-            FactKind::DraggedAlong => Restarted::Sibling,
-            FactKind::RestartedByApply => Restarted::Apply,
-            // The child may have been restarted before its dependency turned out to be the cause.
-            _ if fact.blames_dependency() && entry.restarted == entry.exited => return,
-            _ if fact.blames_dependency() => Restarted::Sibling,
-            _ if fact.number("count") == Some(0) && fact.number("period") != Some(0) => Restarted::Manual,
-            _ => entry.last_exit.unwrap_or(Restarted::Exit),
-        };
-        entry.restarted = fact.generation.max(entry.exited);
-        *entry.counts.restarts.entry(why).or_default() += 1;
+    }
+
+    fn child(&mut self, fact: &FactLine) -> &mut ChildTally {
+        self.0.entry(fact.path.as_str().into()).or_default()
     }
 
     /// Returns the counters of `path`.
@@ -139,15 +121,25 @@ impl Tally {
     }
 }
 
-fn restart_reason(fact: &FactLine) -> Restarted {
-    let out_of_memory = fact.word("error").is_some_and(|error| error.contains("out of memory"));
-    match fact.word("reason") {
-        _ if out_of_memory => Restarted::OutOfMemory,
-        _ if fact.is(FactKind::StartFailed) => Restarted::StartFailed,
-        Some("sick") => Restarted::Unhealthy,
-        Some("not_ready") => Restarted::StartFailed,
-        _ if fact.number("exit_signal").is_some() => Restarted::Signal,
-        _ => Restarted::Exit,
+impl ChildTally {
+    fn note_exit(&mut self, fact: &FactLine, why: Restarted) {
+        self.last_exit = Some(why);
+        self.exited = fact.generation;
+    }
+
+    fn count_restart(&mut self, fact: &FactLine, why: Restarted) {
+        self.restarted = fact.generation.max(self.exited);
+        *self.counts.restarts.entry(why).or_default() += 1;
+    }
+}
+
+fn restart_reason(failure: Failure) -> Restarted {
+    match failure {
+        Failure::Exit | Failure::Unobserved => Restarted::Exit,
+        Failure::Signal { .. } => Restarted::Signal,
+        Failure::OutOfMemory => Restarted::OutOfMemory,
+        Failure::Unhealthy => Restarted::Unhealthy,
+        Failure::TimedOut | Failure::Start => Restarted::StartFailed,
     }
 }
 

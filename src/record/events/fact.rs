@@ -322,7 +322,8 @@ impl FactWriter<'_> {
         match exit {
             Exit::Code(code) => self.put("exit_code", code),
             Exit::Signal(number) => self.put("exit_signal", number),
-            Exit::Reason(_) | Exit::Unknown => {}
+            Exit::Unknown => self.put("unobserved", true),
+            Exit::Reason(_) => {}
         }
         text
     }
@@ -501,6 +502,7 @@ impl FactWriter<'_> {
             (Exit::Unknown, _) => "exited unobserved: status unknown".to_owned(),
             _ if asked => format!("{ENDED}{how}; no processes left"),
             (Exit::Signal(number), _) if self.extras.by_hand == Some(number) => {
+                self.put("by_operator", true);
                 format!("{ENDED}{how}, sent by an operator")
             }
             (Exit::Signal(_), _) => format!("{ENDED}{how}, not sent by woodward"),

@@ -6,6 +6,8 @@ pub mod fact;
 pub mod history;
 pub(crate) mod history_tail;
 pub mod kinds;
+pub(crate) mod meaning;
+mod older;
 pub(crate) mod other_histories;
 pub(super) mod packed;
 pub mod recent;

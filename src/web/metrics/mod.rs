@@ -18,6 +18,7 @@ use tokio::task::spawn;
 use tokio::time::timeout;
 
 use super::is_unsupported;
+use super::problems::{AllProblems, InTree};
 use crate::alert::ChannelStatus;
 use crate::control::client::{self, Answers, Endpoint};
 use crate::control::cluster::condition::ClusterReport;
@@ -26,6 +27,7 @@ use crate::control::message::{Daemon, Problem};
 use crate::control::usage::ChildUsage;
 use crate::record::condition::{Report, Status};
 use crate::record::format::from_rfc3339;
+use crate::record::problems::OpenProblem;
 use crate::record::tally::Restarted;
 use crate::record::view::{Health, Kind, Row, State};
 use crate::runtime::changes::Listed;
@@ -60,6 +62,7 @@ impl Told {
 pub struct DaemonAnswer {
     daemon: Daemon,
     report: Report,
+    problems: AllProblems,
     usage: Vec<ChildUsage>,
     cluster: Option<ClusterReport>,
     revisions: Vec<Listed>,
@@ -68,9 +71,12 @@ pub struct DaemonAnswer {
 
 /// Queries one daemon for all data that the metrics need.
 pub async fn read(endpoint: &Endpoint) -> Result<DaemonAnswer, Problem> {
+    let report = client::ask(Method::GET, &endpoint.socket, "/v1/status").await?;
+    let problems = client::ask(Method::GET, &endpoint.socket, "/v1/problems").await;
     Ok(DaemonAnswer {
         daemon: endpoint.daemon.clone(),
-        report: client::ask(Method::GET, &endpoint.socket, "/v1/status").await?,
+        problems: AllProblems::of_daemon(endpoint, problems, &report)?,
+        report,
         usage: query_optional(endpoint, "/v1/usage").await?.unwrap_or_default(),
         cluster: query_optional(endpoint, "/v1/cluster").await?,
         revisions: query_optional(endpoint, "/v1/revisions").await?.unwrap_or_default(),
@@ -150,6 +156,9 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
             page.sample("_total", &[("tree", tree)], reading.daemon.dropped as f64);
         }
     }
+
+    write_problems(&mut page, &problems(all, absent));
+    write_jobs(&mut page, all);
     write_alert_channels(&mut page, all);
     write_revisions(&mut page, all);
     write_conditions(&mut page, all, absent);
@@ -163,6 +172,69 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
 fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
     let tree = path.split('/').next().unwrap_or(path);
     [("tree", tree), ("path", path)].into_iter().chain(more.iter().copied()).collect()
+}
+
+/// Returns the problems of the daemons that have answered, and of the `absent` trees.
+pub(super) fn problems(all: &[DaemonAnswer], absent: &Report) -> AllProblems {
+    all.iter().map(|answer| answer.problems.clone()).chain([AllProblems::of_status(absent)]).collect()
+}
+
+/// Returns the labels that identify a problem, followed by `more`.
+fn problem_labels<'a>(
+    problem: &'a InTree<OpenProblem>,
+    more: &[(&'a str, &'a str)],
+) -> Vec<(&'a str, &'a str)> {
+    let InTree { tree, entry } = problem;
+    [&[("tree", tree.as_str()), ("path", entry.path.as_str()), ("kind", entry.kind.as_str())], more].concat()
+}
+
+/// Texts can change while a problem lasts, so they are kept out of the series that alerts are based on.
+fn write_problems(page: &mut MetricsWriter, AllProblems { problems, silences }: &AllProblems) {
+    page.family("woodward_problem", MetricType::Gauge, "1 for each open problem.");
+    for problem in problems {
+        let silenced = if problem.entry.silence.is_some() { "true" } else { "false" };
+        let more = [("severity", problem.entry.severity.name()), ("silenced", silenced)];
+        page.sample("", &problem_labels(problem, &more), 1.0);
+    }
+
+    page.family(
+        "woodward_problem_details",
+        MetricType::Gauge,
+        "1, with the root cause and next step of a problem.",
+    );
+    for problem in problems {
+        let OpenProblem { root, summary, next_step, .. } = &problem.entry;
+        let more =
+            [("root", root.as_str()), ("summary", summary.as_str()), ("next_step", next_step.as_str())];
+        page.sample("", &problem_labels(problem, &more), 1.0);
+    }
+
+    page.family("woodward_problem_start_time_seconds", MetricType::Gauge, "When an open problem began.");
+    for problem in problems {
+        page.sample("", &problem_labels(problem, &[]), problem.entry.since as f64 / 1000.0);
+    }
+
+    page.family(
+        "woodward_silence_end_time_seconds",
+        MetricType::Gauge,
+        "When the silence of a path expires.",
+    );
+    for InTree { tree, entry } in silences {
+        page.sample("", &[("tree", tree), ("path", &entry.path)], entry.until as f64 / 1000.0);
+    }
+}
+
+fn write_jobs(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
+    page.family(
+        "woodward_job_last_success_time_seconds",
+        MetricType::Gauge,
+        "When a run of a scheduled job last succeeded on this host, or 0 if none is known.",
+    );
+    for row in all.iter().flat_map(|reading| &reading.report.rows) {
+        let Some(job) = &row.job else { continue };
+        let at = job.last_success.as_deref().and_then(from_rfc3339).unwrap_or(0);
+        page.sample("", &labels(&row.path, &[]), at as f64 / 1000.0);
+    }
 }
 
 fn write_alert_channels(page: &mut MetricsWriter, all: &[DaemonAnswer]) {

@@ -23,6 +23,7 @@ fn responses(path: &str) -> Told {
         daemon: serde_json::from_value(daemon).unwrap(),
         report: serde_json::from_value(serde_json::json!([row])).unwrap(),
         usage: serde_json::from_value(usage).unwrap(),
+        problems: AllProblems::default(),
         cluster: None,
         revisions: Vec::new(),
         channels: Vec::new(),

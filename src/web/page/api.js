@@ -12,13 +12,18 @@ import { readLines, SilenceError } from "./stream.js";
  *   next: string | null, exit: string | null, strategy: string | null, order?: string, limit: Budget | null,
  *   waits_for: string | null, dropped_lines: number, status_text: string | null, manual?: boolean,
  *   condition: Condition, condition_reason: string, services?: { up: number, total: number },
- *   health: Health | null, runbook?: string }} Row
+ *   health: Health | null, runbook?: string, job?: object }} Row
  * @typedef {{ seq: number, at: number, incident: number, path: string, generation: number, kind: string,
  *   text: string, fields?: Record<string, unknown> }} TreeEvent
  * @typedef {{ seq: number, at: number, path: string, generation: number, text: string,
  *   stream: string | null }} Line
  * @typedef {{ woodward: string, pid: number, host: string, started: string, trees: string[] }} Daemon
  * @typedef {{ error: string, hint?: string | null, code?: number }} Problem
+ * @typedef {{ path: string, tree: string, by: string, text: string | null, since: number, until: number }} Silence
+ * @typedef {{ path: string, tree: string, kind: string, severity: "warning" | "critical", summary: string, root: string,
+ *   cause: string, affected: string[], since: number, failures: number, next_step: string, runbook: string | null,
+ *   recovering: boolean, silence: Omit<Silence, "tree"> | null }} OpenProblem
+ * @typedef {{ problems: OpenProblem[], silences: Silence[] }} ProblemList
  * @typedef {{ name: string, role: "viewer" | "operator" | "admin", token: string, accounts: boolean,
  *   remote: boolean, woodward: string }} Session
  * @typedef {{ cpu_us: number, io_us: number, memory_us: number }} Pressure
@@ -178,8 +183,8 @@ export async function command(name, query, onStep = () => {}) {
   };
   /** @type {Problem | null} */
   let problem = null;
-  // Cluster commands and previews need not end with an outcome.
-  let isComplete = name.startsWith("cluster/") || Boolean(query.dry_run);
+  // Cluster commands, silences and previews need not end with an outcome.
+  let isComplete = name.startsWith("cluster/") || ["silence", "unsilence"].includes(name) || Boolean(query.dry_run);
   try {
     await readLines(open, poll, (line) => {
       const step = /** @type {Step | null} */ (JSON.parse(line.trim() || "null"));

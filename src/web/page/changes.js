@@ -1,4 +1,4 @@
-// The view that previews changes to the tree files, applies them, undoes the last apply and lists the revisions.
+// The view that previews changes to the tree files, applies them, lists the revisions and rolls back.
 //
 // An apply is sent with the digest of the preview in its dialog. The daemon refuses it if anything has changed
 // since, and the dialog then shows the new preview.
@@ -6,7 +6,7 @@
 import { command, get, hasRole, toProblem } from "./api.js";
 import { confirm, inform, toast } from "./dialog.js";
 import { el, put, redraw } from "./dom.js";
-import { dateTime, plural } from "./format.js";
+import { dateTime, localTimes, plural } from "./format.js";
 import { isDown, status } from "./status.js";
 import { button, problemText } from "./widgets.js";
 
@@ -17,11 +17,10 @@ import { button, problemText } from "./widgets.js";
  *   values?: ValueChange[] }} PathChange */
 /** @typedef {{ tree: string, paths: PathChange[], digest?: string }} Forecast */
 /** @typedef {{ tree: string, number: number, at: string, by: string, state: string, error: string | null, change: string,
- *   message: string | null, notices: string[] }} Revision */
+ *   message: string | null, notices: string[], rollback_target?: boolean }} Revision */
 /** @typedef {{ trees: string[], forecasts: Forecast[], problem: Problem | null, revisions?: Revision[] }} Preview */
 
 const EFFECTS = { now: "changes immediately", next_start: "changes at its next start", restart: "differs" };
-const OUT_OF_DATE = "cannot apply: the preview is out of date";
 
 /** Returns the paths that an apply would affect. @param {Forecast[]} forecasts */
 export function affectedPaths(forecasts) {
@@ -85,46 +84,62 @@ function renderRevisions(revisions) {
 }
 
 /**
- * Asks the daemon what an apply or an undo would do.
+ * Asks the daemon what an apply or a rollback would do.
  *
+ * @param {"apply" | "rollback"} name
  * @param {import("./api.js").Query} query
  */
-async function dryRun(query) {
-  /** @type {Forecast[]} */
-  const forecasts = [];
-  const problem = await command("apply", { ...query, dry_run: true }, (step) => step.what === "forecast" && forecasts.push(step));
-  return { forecasts, problem };
+async function dryRun(name, query) {
+  /** @type {import("./api.js").Step[]} */
+  const steps = [];
+  const problem = await command(name, { ...query, dry_run: true }, (step) => steps.push(step));
+  const notices = steps.filter((step) => step.what === "fact").filter((event) => event.fields?.notice);
+  return { forecasts: steps.filter((step) => step.what === "forecast"), notices, problem };
 }
 
 /**
- * Opens the dialog for an apply or an undo, with a fresh preview.
+ * Opens the dialog for an apply or a rollback, with a fresh preview.
  *
+ * @param {"apply" | "rollback"} name
  * @param {string} title
- * @param {{ tree: string, undo?: true }} query
+ * @param {{ tree: string, to?: number }} target
  * @param {() => unknown} onDone
  */
-async function confirmApply(title, query, onDone) {
-  let shown = await dryRun(query);
+async function confirmChange(name, title, target, onDone) {
+  const keep = el("input", { type: "checkbox", onchange: refresh });
+  const query = () => ({ ...target, environment: keep.checked ? "current" : undefined });
+  let shown = await dryRun(name, query());
   if (shown.problem) return inform(title, problemText(shown.problem));
-  const preview = el("div", {}, renderForecasts(shown.forecasts));
+
+  const render = () => (shown.problem ? [problemText(shown.problem)]
+    : [...shown.notices.map(({ text }) => el("p", { class: "muted" }, localTimes(text))), ...renderForecasts(shown.forecasts)]);
+  const preview = el("div", {}, render());
+  const older = shown.notices.map((notice) => notice.fields?.older_variables).find(Boolean);
+
+  /** Shows the current preview, and returns whether it differs from the last one. */
+  async function refresh() {
+    const before = JSON.stringify(shown.forecasts);
+    shown = await dryRun(name, query());
+    put(preview, render());
+    return JSON.stringify(shown.forecasts) !== before;
+  }
 
   /** @type {import("./dialog.js").Confirmation["run"]} */
   async function run(values, onStep) {
     const expect = shown.forecasts[0]?.digest;
+    const hint = "Review the new preview above before you confirm again.";
     // A daemon of an earlier release has no digests, so the previews are compared here.
-    const isStale = !expect && JSON.stringify(await dryRun(query)) !== JSON.stringify(shown);
-    const problem = isStale ? { error: OUT_OF_DATE } : await command("apply", { ...query, ...values, expect }, onStep);
+    if (!expect && (await refresh())) return { error: "cannot apply: the preview is out of date", hint };
+
+    const problem = await command(name, { ...query(), ...values, expect }, onStep);
     onDone();
-    if (!problem) toast(query.undo ? "Undid the last apply." : "Applied the changes.");
-    if (!problem?.error.startsWith(OUT_OF_DATE)) return problem;
-    const current = await dryRun(query);
-    if (current.problem) return current.problem;
-    shown = current;
-    put(preview, renderForecasts(shown.forecasts));
-    return { error: OUT_OF_DATE, hint: "Nothing was changed. Review the new preview above, and confirm again." };
+    if (!problem) toast(name === "apply" ? "Applied the changes." : `Rolled back ${target.tree} to revision ${target.to}.`);
+    else if (await refresh()) return { ...problem, hint: [problem.hint, hint].filter(Boolean).join("\n") };
+    return problem;
   }
 
-  confirm({ title, button: query.undo ? "Undo" : "Apply", details: [preview], run });
+  const option = typeof older === "string" && el("label", { class: "inline" }, keep, `Keep the current values of ${older}`);
+  confirm({ title, button: name === "apply" ? "Apply" : "Roll back", details: [preview, option], run });
 }
 
 /**
@@ -135,6 +150,12 @@ async function confirmApply(title, query, onDone) {
 export function changesView(signal, onLoad) {
   const body = el("div", {}, el("p", {}, "Reading the tree files …"));
 
+  /** The request names the revision, so that it cannot go to another one than the button did. @param {Revision} revision */
+  function rollbackButton({ tree, number }) {
+    const title = `Roll back ${tree} to revision ${number}`;
+    return button(`${title} …`, () => confirmChange("rollback", title, { tree, to: number }, load));
+  }
+
   /** Renders the changes for the trees of one daemon. @param {Preview} preview */
   function renderDaemon({ trees, forecasts, problem, revisions = [] }) {
     const [name, tree] = [trees.join(", "), trees[0]];
@@ -143,8 +164,8 @@ export function changesView(signal, onLoad) {
       : hasChanges ? renderForecasts(forecasts) : [el("p", {}, "The running tree matches its file.")];
     const buttons = !hasRole("admin") ? hasChanges && el("p", { class: "muted" }, "Applying changes requires the admin role.")
       : tree && el("div", { class: "actions" },
-        hasChanges && button("Apply …", () => confirmApply(`Apply ${name}`, { tree }, load), { class: "primary" }),
-        button("Undo the last apply …", () => confirmApply(`Undo the last apply of ${name}`, { tree, undo: true }, load)));
+        hasChanges && button("Apply …", () => confirmChange("apply", `Apply ${name}`, { tree }, load), { class: "primary" }),
+        revisions.filter((revision) => revision.rollback_target).map(rollbackButton));
     return el("section", { class: "card padded" }, el("h2", {}, name || "Other trees"), content, buttons, renderRevisions(revisions));
   }
 

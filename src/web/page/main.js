@@ -8,12 +8,12 @@ import { affectedPaths, changesView } from "./changes.js";
 import { clusterView } from "./cluster.js";
 import { inform, isDialogOpen } from "./dialog.js";
 import { byId, el, poll, put, setText } from "./dom.js";
-import { dateTime, MINUTE, zoneName } from "./format.js";
+import { dateTime, MINUTE, plural, zoneName } from "./format.js";
 import { incidentsView } from "./incidents.js";
 import { logsView } from "./logs.js";
 import { overviewView } from "./overview.js";
 import { serviceView } from "./service.js";
-import { countedRows, follow, isStale, on, PROBLEMS, status } from "./status.js";
+import { follow, isStale, on, status } from "./status.js";
 import { usageView } from "./usage.js";
 import { problemText } from "./widgets.js";
 
@@ -106,13 +106,15 @@ function renderFrame() {
   setText(byId("host"), host ?? "woodward");
   byId("host").title = `woodward ${daemons[0]?.woodward ?? ""}`;
 
-  const services = countedRows();
-  const counts = PROBLEMS.map((condition) => ({ condition, count: services.filter((row) => row.condition === condition).length }))
-    .filter(({ count }) => count > 0);
-  const problems = isStale() ? ["no answer"]
-    : [...counts.map(({ condition, count }) => `${count} ${condition}`), outage && "not running", silent && "incomplete",
-      status.warnings.length > 0 && "warning"].filter(Boolean);
-  const icon = isStale() || counts[0]?.condition === "failed" ? "icon-failed" : problems.length > 0 ? "icon-degraded" : "icon";
+  // A silence acknowledges a problem, so it no longer colours the icon.
+  const count = (/** @type {string} */ severity) => status.problems.filter((problem) => problem.severity === severity && !problem.silence).length;
+  const critical = count("critical");
+  const warningCount = count("warning") + status.warnings.length;
+  const silenced = status.problems.filter((problem) => problem.silence).length;
+  const urgent = isStale() ? ["no answer"]
+    : [critical && `${critical} critical`, warningCount && plural(warningCount, "warning"), outage && "not running", silent && "incomplete"].filter(Boolean);
+  const problems = silenced > 0 && !isStale() ? [...urgent, `${silenced} silenced`] : urgent;
+  const icon = isStale() || critical > 0 ? "icon-failed" : urgent.length > 0 ? "icon-degraded" : "icon";
   const prefix = problems.length > 0 ? `(${problems.join(", ")}) ` : "";
   showInTab(prefix + [view.title, host, "woodward"].filter(Boolean).join(" · "), icon);
 

@@ -1,6 +1,7 @@
 // The overview: totals that act as filters, and a table of all hosts, supervisors and services.
 //
-// A change of condition never moves a row. Which rows are visible is decided when the view opens or the filter
+// A change of condition never moves a row that the user is pointing at.
+// Which rows are visible is decided when the view opens or the filter
 // changes. Under a filter, rows that stop matching stay, and new matches are added at the end.
 
 import { handleActionKey, impactOf, trackActions } from "./actions.js";
@@ -9,6 +10,7 @@ import { el, poll, put, reconcile, redraw, setText, styled, throttled } from "./
 import { isWithin, MINUTE, plural, viewLink } from "./format.js";
 import { recentIncidents } from "./incidents.js";
 import { COLUMNS, createRow } from "./overview-row.js";
+import { problemList } from "./problems.js";
 import { countedRows, isStale, isSupervisor, on, PROBLEMS, status } from "./status.js";
 import { watchUsage } from "./usage.js";
 import { treesThatGaveUp } from "./why.js";
@@ -27,6 +29,26 @@ const PAGE_SIZE = 100;
 const CONDITIONS = [...PROBLEMS, "starting", "healthy", "stopped"];
 /** The order of the states in a strip, from best to worst. */
 const SLOT_ORDER = "-up?d";
+
+/** How long after the last movement of the mouse the user is taken to be pointing at a row, in ms. */
+const POINTING_TIME = 30_000;
+
+/**
+ * Keeps the height of `above` while the user points at `table`, so that a click cannot land on another row.
+ *
+ * @param {HTMLElement} above
+ * @param {HTMLElement} table
+ */
+function holdStillWhilePointing(above, table) {
+  let timer = 0;
+  const release = () => above.style.removeProperty("height");
+  table.addEventListener("pointerleave", release);
+  table.addEventListener("pointermove", () => {
+    above.style.height ||= `${above.getBoundingClientRect().height}px`;
+    window.clearTimeout(timer);
+    timer = window.setTimeout(release, POINTING_TIME);
+  });
+}
 
 /** The supervisors that the user has expanded or collapsed, which outlives the view. @type {Map<string, boolean>} */
 const expandedByUser = new Map();
@@ -79,14 +101,22 @@ function mergeStrips(a, b) {
   return { path: "", slots: [...a.slots].map(worse).join(""), ratio, interruptions: a.interruptions + b.interruptions };
 }
 
-/** Summarizes the services in one sentence. @param {Row[]} services */
-function headline(services) {
+/**
+ * Summarizes the problems, or else the services, in one sentence.
+ *
+ * @param {Row[]} services
+ * @param {import("./api.js").OpenProblem[]} problems
+ */
+function headline(services, problems) {
   if (!status.isLoaded) return "Loading …";
   if (isStale()) return "The current condition is unknown";
+
+  const unattended = problems.filter((problem) => !problem.silence && !problem.recovering).length;
+  if (unattended > 0) return `${plural(unattended, "problem")} ${unattended === 1 ? "needs" : "need"} attention`;
+  if (problems.length > 0) return `${plural(problems.length, "problem")} ${problems.length === 1 ? "is" : "are"} still open`;
+
   if (status.rows.size === 0) return "No tree is running";
-  const problems = services.filter((row) => PROBLEMS.includes(row.condition)).length;
   const healthy = services.filter((row) => row.condition === "healthy").length;
-  if (problems > 0) return `${plural(problems, "service")} ${problems === 1 ? "needs" : "need"} attention`;
   if (healthy === 0) return services.some((row) => row.condition === "starting") ? "Services are starting" : "No service is running";
   if (healthy < services.length) return `${healthy} of ${services.length} services are healthy`;
   const qualifier = status.silent ? " that respond" : "";
@@ -120,6 +150,8 @@ export function overviewView(signal, parameters) {
   let loads = new Map();
   /** @type {Map<string, Strip>} */
   let strips = new Map();
+  /** The paths that the open problems name. @type {Set<string>} */
+  let troubled = new Set();
   let pointedAt = "";
   const actions = trackActions(() => withoutHosts(selection), renderToolbar, signal, clearSelection);
 
@@ -138,11 +170,14 @@ export function overviewView(signal, parameters) {
   const toolbar = el("div", { class: "selection", role: "toolbar", "aria-label": "Selected services", hidden: true });
   const legend = [["up", "up"], ["down", "down"], ["planned", "stopped on purpose"], ["absent", "no data"]]
     .map(([colour, text]) => el("span", {}, styled(el("i"), { background: `var(--${colour})` }), text));
+  const isOfHost = (/** @type {{ tree: string }} */ { tree }) => !host || hostOf(tree) === host;
+  const aboveTable = el("div", { class: "above-table" }, problemList(signal, isOfHost));
+  holdStillWhilePointing(aboveTable, body);
   const element = el("div", { class: "overview" },
     host && el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/" }, "All hosts"), " / ", host),
     el("div", { class: "heading" }, title, search),
     el("div", { class: "totals", role: "group", "aria-label": "Filter by condition" }, totals.map((total) => total.element)),
-    treesThatGaveUp(signal, (row) => !host || hostOf(row.path) === host),
+    aboveTable, treesThatGaveUp(signal, (row) => !host || hostOf(row.path) === host),
     el("div", { class: "card" },
       el("table", { class: "services", role: "treegrid", "aria-label": "Services", "aria-multiselectable": true },
         el("thead", {}, el("tr", {}, el("td", { class: "select" }, selectAll), COLUMNS.map(([name, text]) => el("th", { scope: "col", class: name }, text)))),
@@ -153,7 +188,7 @@ export function overviewView(signal, parameters) {
 
   const isFiltered = () => filter !== "" || search.value.trim() !== "";
   const hasCondition = (/** @type {Row} */ row, /** @type {string} */ name) =>
-    name === "" || name === row.condition || (name === "problems" && PROBLEMS.includes(row.condition));
+    name === "" || name === row.condition || (name === "problems" && troubled.has(row.path));
   const isInScope = (/** @type {Row} */ row) => !host || hostOf(row.path) === host;
 
   /** @param {string} name */
@@ -218,21 +253,23 @@ export function overviewView(signal, parameters) {
   function render() {
     const all = [...status.rows.values()].filter(isInScope);
     const services = countedRows().filter(isInScope);
+    const problems = status.problems.filter(isOfHost);
+    troubled = new Set(problems.flatMap(({ path, root, affected }) => [path, root, ...affected]));
     nodes = buildForest(all);
     for (const row of all) if (!hadProblem.has(row.path)) hadProblem.set(row.path, PROBLEMS.includes(row.condition));
     for (const known of [rows, selection, matches, hadProblem]) {
       for (const path of known.keys()) if (!nodes.has(path)) known.delete(path);
     }
-    setText(title, headline(services));
+    setText(title, headline(services, problems));
     for (const { name, count, label, element: total } of totals) {
-      const number = services.filter((row) => hasCondition(row, name)).length;
+      const number = name === "problems" ? problems.length : services.filter((row) => hasCondition(row, name)).length;
       setText(count, String(number));
       setText(label, (name || "services").replace(/s$/, number === 1 ? "" : "s"));
       total.classList.toggle("zero", number === 0);
       total.setAttribute("aria-pressed", String(filter === name));
     }
     const text = search.value.trim().toLowerCase();
-    for (const row of !isFiltered() ? [] : filter ? services : all) {
+    for (const row of !isFiltered() ? [] : filter && filter !== "problems" ? services : all) {
       if (hasCondition(row, filter) && row.path.toLowerCase().includes(text)) matches.add(row.path);
     }
     const top = isFiltered() ? [...matches].flatMap((path) => nodes.get(path) ?? []) : [...nodes.values()].filter((node) => !node.parent);

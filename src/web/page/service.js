@@ -7,6 +7,7 @@ import { confirm } from "./dialog.js";
 import { el, put, redraw, throttled } from "./dom.js";
 import { availability, basename, dateTime, DAY, duration, HOUR, isWithin, localTimes, plural, shellQuote, time, viewLink } from "./format.js";
 import { logPanel } from "./log-panel.js";
+import { problemList, silenceButton } from "./problems.js";
 import { describe, now, on, status } from "./status.js";
 import { askWhy, howToStart } from "./why.js";
 import { budgetGauge, button, conditionPill, healthLabel, outputLines, problemText, runbookLink, segmented, serviceLink } from "./widgets.js";
@@ -68,7 +69,7 @@ export function serviceView(signal, path) {
   });
   const element = el("article", { class: "service", "aria-label": path },
     el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/" }, "Overview"), crumbs),
-    el("div", { class: "heading" }, el("h1", {}, basename(path)), state, buttons), description,
+    el("div", { class: "heading" }, el("h1", {}, basename(path)), state, buttons), description, problemList(signal, concernsPath),
     el("div", { class: "columns" },
       el("div", {},
         el("section", { class: "card padded why" },
@@ -78,6 +79,12 @@ export function serviceView(signal, path) {
         el("section", { class: "card padded", "aria-label": "Status" }, facts),
         el("section", { class: "card padded" }, el("div", { class: "card-title" }, el("h2", {}, "Availability"), periods), uptime),
         charts.element, configuration)));
+
+  /** @param {import("./api.js").OpenProblem | import("./api.js").Silence} entry */
+  function concernsPath(entry) {
+    const paths = "root" in entry ? [entry.path, entry.root, ...entry.affected] : [entry.path || entry.tree];
+    return paths.some((other) => other !== "" && (isWithin(other, path) || isWithin(path, other)));
+  }
 
   function editLimits() {
     const settings = new Map(details?.settings);
@@ -94,7 +101,7 @@ export function serviceView(signal, path) {
 
   function renderStatus() {
     const row = status.rows.get(path);
-    redraw(buttons, () => put(buttons, actions.buttons()));
+    redraw(buttons, () => put(buttons, actions.buttons(), row && silenceButton({ path, tree: path })));
     element.dataset.condition = row?.condition;
     if (!row) return put(state, status.isLoaded && "This path is not running. Its daemon has exited, or it was removed from the tree file.");
     redraw(state, () => put(state, conditionPill(row.condition), " ", describe(row), " ", runbookLink(row.runbook)));

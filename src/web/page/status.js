@@ -7,11 +7,12 @@ import { duration, isWithin, localTimes } from "./format.js";
 /** @typedef {import("./api.js").Row} Row */
 /** @typedef {import("./api.js").Problem} Problem */
 /** @typedef {import("./api.js").Daemon} Daemon */
-/** @typedef {{ daemons: Daemon[], rows: Row[], silent: Problem | null, at: number }} Snapshot */
+/** @typedef {import("./api.js").ProblemList} ProblemList */
+/** @typedef {{ daemons: Daemon[], rows: Row[], silent: Problem | null, at: number, open: ProblemList }} Snapshot */
 /** @typedef {{ change: void, resync: void, refused: void, event: import("./api.js").TreeEvent,
  *   samples: import("./api.js").Samples }} Notifications */
 
-/** The conditions that need an operator, most urgent first. @type {import("./api.js").Condition[]} */
+/** The bad conditions, most urgent first. @type {import("./api.js").Condition[]} */
 export const PROBLEMS = ["failed", "unknown", "degraded"];
 /** A daemon that is only being replaced is back within this many ms, so its absence is not reported earlier. */
 const OUTAGE_DELAY = 700;
@@ -25,6 +26,10 @@ export const status = {
   daemons: [],
   /** The rows by path, in start order, with supervisors before their children. @type {Map<string, Row>} */
   rows: new Map(),
+  /** The open problems, worst first. @type {ProblemList["problems"]} */
+  problems: [],
+  /** @type {ProblemList["silences"]} */
+  silences: [],
   /** Why the trees of some daemons are missing. @type {Problem | null} */
   silent: null,
   /**
@@ -95,7 +100,7 @@ function connect() {
       window.clearTimeout(outageTimer);
       outageTimer = 0;
       clockOffset = snapshot.at - Date.now();
-      Object.assign(status, { isLoaded: true, daemons: snapshot.daemons, silent: snapshot.silent, outage: null });
+      Object.assign(status, { isLoaded: true, daemons: snapshot.daemons, silent: snapshot.silent, outage: null }, snapshot.open);
       status.rows = byPath(snapshot.rows);
       notify("change");
       notify("resync");
@@ -107,13 +112,17 @@ function connect() {
       for (const row of rows) status.rows.set(row.path, { runbook: status.rows.get(row.path)?.runbook, ...row });
       notifyChange();
     },
+    problems(/** @type {ProblemList} */ open) {
+      Object.assign(status, open);
+      notifyChange();
+    },
     warnings(warnings) {
       status.warnings = warnings;
       notifyChange();
     },
     fact: (event) => notify("event", event),
     samples: (samples) => notify("samples", samples),
-    away: (problem) => reportOutage(problem, Date.now(), problem.rows),
+    away: (problem) => reportOutage(problem, Date.now(), problem.rows, problem.open),
   }, (isRefused, lastHeard) => {
     reportOutage(null, lastHeard);
     if (isRefused) notify("refused");
@@ -127,15 +136,16 @@ const byPath = (rows) => new Map(rows.map((row) => [row.path, row]));
  * @param {Problem | null} problem
  * @param {number} since
  * @param {Row[]} [rows] what the console knows about the trees without their daemon
+ * @param {ProblemList} [open] the problems of those trees
  */
-function reportOutage(problem, since, rows = []) {
+function reportOutage(problem, since, rows = [], open) {
   if (document.hidden) unsubscribe();
   const report = () => {
     const roots = rows.filter((row) => !row.path.includes("/"));
     const haveEnded = roots.length > 0 && roots.every((root) => root.condition !== "unknown");
     const isNews = problem !== null && (!status.outage?.problem || status.outage.haveEnded !== haveEnded);
     status.outage = { since: status.outage && !status.outage.haveEnded ? status.outage.since : since, problem, haveEnded };
-    if (problem) Object.assign(status, { warnings: [], daemons: status.daemons.map((daemon) => ({ ...daemon, trees: [] })) });
+    if (problem) Object.assign(status, { warnings: [], daemons: status.daemons.map((daemon) => ({ ...daemon, trees: [] })) }, open);
     status.isLoaded = true;
     if (rows.length > 0) status.rows = byPath(rows);
     notifyChange();
@@ -186,7 +196,7 @@ export function describe(row) {
   // Durations stand still while the rows are old.
   const at = status.outage && isStale() ? status.outage.since + clockOffset : now();
   const remaining = row.next ? duration(Date.parse(row.next) - at) : "";
-  const isJob = Boolean(row.waits_for?.startsWith("schedule: "));
+  const isJob = Boolean(row.job) && ["up", "done"].includes(row.state);
   const parts = [];
   if (row.held) parts.push(`held by ${row.held.by}${row.held.text ? `: ${row.held.text}` : ""}`);
   if (row.services && row.state === "up" && row.condition !== "unknown") parts.push(`${row.services.up} of ${row.services.total} up`);

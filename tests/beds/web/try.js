@@ -114,8 +114,9 @@ const scenarios = {
     const before = await positions();
     woodward("signal", "t/fragile", "KILL");
     await row(page, "t/fragile", "failed").waitFor();
+    await page.getByRole("heading", { name: "1 problem needs attention" }).waitFor();
     assert.deepEqual(await positions(), before, "rows have moved");
-    assert.match(await page.title(), /^\(1 failed\)/);
+    assert.match(await page.title(), /^\(1 critical\)/);
     assert.match(await page.locator("link[rel=icon]").getAttribute("href"), /icon-failed/);
     const reasonWidth = await row(page, "t/fragile").locator(".summary").evaluate((reason) => reason.getBoundingClientRect().width);
     assert.ok(reasonWidth > 120, `the reason for a failure has only ${reasonWidth} pixels`);
@@ -159,6 +160,35 @@ const scenarios = {
       await confirmDialog(page);
     }
     assert.match(woodward("events", "--json", "t/chain/a"), /"reloaded"[^]*"signalled"/);
+  },
+
+  /** Acknowledges a problem with a silence, ends the silence, and stops the failed service. The tree is `NESTED`. */
+  async silence(page) {
+    await row(page, "t/fragile").waitFor();
+    woodward("signal", "t/fragile", "KILL");
+    const problem = page.locator("[data-problem='t/fragile']");
+    await button(problem, "Silence …").click();
+    await dialog(page).getByLabel("Reason").fill("mirror <b>cleaning</b>");
+    await confirmDialog(page);
+    await problem.getByText("“mirror <b>cleaning</b>”").waitFor();
+    assert.match(await page.title(), /^\(1 silenced\)/);
+    assert.match(woodward("events", "t/fragile"), /mirror <b>cleaning/);
+
+    await problem.getByRole("link").first().click();
+    await button(page.getByRole("article"), "End silence").click();
+    await button(dialog(page), "End silence").click();
+    await button(problem, "Silence …").waitFor();
+    await button(page, "Stop").click();
+    await confirmDialog(page);
+    await problem.waitFor({ state: "hidden" });
+  },
+
+  /** Waits until the overview lists exactly the problems with these root causes. */
+  async problems(page, ...roots) {
+    await button(page, /^Show all/).click();
+    const isListed = (expected) => [...document.querySelectorAll("[data-root]")].map((one) => one.dataset.root).sort().join() === expected;
+    await page.waitForFunction(isListed, roots.sort().join());
+    await button(page, `${roots.length} problems`).waitFor();
   },
 
   /** Follows an incident to its logs, and runs axe-core on every view. The tree is `NESTED` in browser.rs. */
@@ -291,7 +321,7 @@ const scenarios = {
     await lines.nth(1).waitFor();
   },
 
-  /** Applies a tree file that is edited again while its dialog is open, and then undoes the apply. */
+  /** Applies a tree file that is edited again while its dialog is open, and then rolls it back. */
   async apply(page, file) {
     await page.getByRole("link", { name: /Changes/ }).click();
     await page.locator(".forecast del").first().waitFor();
@@ -305,7 +335,7 @@ const scenarios = {
     assert.deepEqual(["t/a", "t/b"].map((path) => statusOf(path).restarts), [0, 0]);
     await confirmDialog(page);
     await page.getByText("The running tree matches its file.").waitFor();
-    await button(page, /Undo the last apply/).click();
+    await button(page, "Roll back t to revision 1 …").click();
     await dialog(page).locator("del", { hasText: "1002" }).waitFor();
     await confirmDialog(page);
     await page.locator("main ins", { hasText: "1002" }).waitFor();

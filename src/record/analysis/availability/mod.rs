@@ -15,7 +15,8 @@
 //!
 //! A supervisor, and thus a tree, is up while all its current children are up. Otherwise it has the state of
 //! its worst child, in the order down, unknown, planned. An interruption is one continuous period of being
-//! down, and is attributed to the cause that began it.
+//! down, and is attributed to the cause that began it. Scheduled jobs have figures of their own, but do not
+//! count toward their supervisors, because no service is missing between two runs.
 
 #[cfg(feature = "full")]
 pub(crate) mod cache;
@@ -188,7 +189,8 @@ fn timeline_for<'l>(lines: &'l Timelines, path: &str) -> Cow<'l, [Span]> {
     match lines.spans.get(path) {
         Some(spans) => Cow::Borrowed(spans),
         None => {
-            let below = lines.spans.iter().filter(|(key, _)| is_within(key, path));
+            let below =
+                lines.spans.iter().filter(|(key, _)| is_within(key, path) && !lines.jobs.contains(*key));
             Cow::Owned(figures::merge_timelines(below.map(|(_, spans)| spans.as_slice())))
         }
     }

@@ -534,3 +534,47 @@ fn only_the_requested_period_is_counted() {
     let later = availability(&Asked { since: Some(40_000), ..asked });
     check(&later, "t/a", [85, 0, 0, 0], 0);
 }
+
+#[test]
+fn a_dependent_shares_the_root_cause_of_its_dependency() {
+    let rows = two_services(&[
+        (20, 2, "t/a", "stopped_by_hand", ANA),
+        (20, 2, "t/a", "ended", ASKED),
+        (30, 2, "t/b", "ended", CRASH),
+        (30, 2, "t/b", "dependency_down", &[("dependency", "t/a")]),
+        (50, 3, "t/a", "started_by_hand", ANA),
+        (50, 3, "t/a", "starting", NONE),
+        (50, 3, "t/a", "ended", CRASH),
+        (70, 4, "t/a", "stopped_by_hand", ANA),
+    ]);
+    check(&figures(&rows, 40, true), "t/b", [20, 0, 10, 0], 0);
+
+    let all = figures(&rows, 100, true);
+    check(&all, "t/b", [20, 20, 50, 0], 1);
+    assert_eq!(causes(&all, "t/b"), ["1 t/a killed by SIGKILL"]);
+}
+
+#[test]
+fn a_failed_job_does_not_lower_the_availability_of_its_tree() {
+    let rows = two_services(&[
+        (20, 2, "t/job", "starting", NONE),
+        (30, 2, "t/job", "ended", CRASH),
+        (30, 2, "t/job", "job_failed", NONE),
+    ]);
+    let all = figures(&rows, 100, true);
+    check(&all, "t/job", [0, 70, 10, 0], 1);
+    check(&all, "t", [90, 0, 10, 0], 0);
+}
+
+#[test]
+fn a_start_that_becomes_a_problem_is_an_outage_of_everything_that_waits_for_it() {
+    let mut facts = facts(&[(0, 1, "t", "starting", NONE), (0, 1, "t/a", "starting", NONE)]);
+    let opened = FactLine::note(60_000, 0, "t/a", 0, "problem_opened", "It hangs.".to_owned());
+    facts.push(opened.with("problem", "down").with("since", 0).with("affected", vec!["t/b"]));
+
+    let all = availability(&Asked { facts: &facts, path: "", since: None, now: 100_000, live: true });
+    for path in ["t", "t/a", "t/b"] {
+        check(&all, path, [0, 100, 0, 0], 1);
+        assert_eq!(causes(&all, path), ["1 t/a It hangs"]);
+    }
+}

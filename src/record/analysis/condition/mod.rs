@@ -25,6 +25,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 use crate::record::fact::FactLine;
+use crate::record::meaning::Meaning;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
 use crate::record::view::{Kind, Row, State};
 pub(crate) use fault::{CRASH_LOOP, DOWN, Fault, PROBLEM_AFTER};
@@ -209,10 +210,8 @@ impl Conditions {
 
 /// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped or finished its work.
 pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
-    let is_orderly = matches!(end.word("how"), Some("stopped" | "shutdown"))
-        || end.number("exit_code") == Some(0)
-        || end.word("exit") == Some("normal");
-    end.word("cause").or_else(|| (!is_orderly).then(|| end.outcome()))
+    let has_failed = end.meaning() == Meaning::TreeEnd { is_failure: true };
+    has_failed.then(|| end.word("cause").unwrap_or_else(|| end.outcome()))
 }
 
 /// Like [`tree_failure_cause`], with a typed cause.

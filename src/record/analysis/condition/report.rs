@@ -10,6 +10,7 @@ use super::flat_row::FlatRow;
 use super::{Condition, Conditions, Fault, Verdict, plain_verdict};
 use crate::os::clock;
 use crate::record::format::is_within;
+use crate::record::problems::OpenProblem;
 use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted, older};
 use crate::record::view::Row;
 
@@ -226,6 +227,17 @@ impl Report {
         faults.extend(self.roots().filter(is_unknown).map(|root| Fault::unsupervised(&root.row.path)));
 
         faults
+    }
+
+    /// Returns the problems of trees for which no daemon keeps a list.
+    pub(crate) fn problems(&self, now: u64) -> Vec<OpenProblem> {
+        let since: HashMap<&str, &str> = self.rows.iter().map(|row| (&*row.path, &*row.since)).collect();
+        let problem = |fault: &Fault| {
+            let began = since.get(&*fault.path).and_then(|since| crate::record::format::from_rfc3339(since));
+            OpenProblem::of(fault, began.unwrap_or(now))
+        };
+
+        self.faults(now).iter().map(problem).collect()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Status<'_>> {

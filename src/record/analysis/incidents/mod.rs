@@ -10,15 +10,16 @@ mod window;
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use crate::os::clock;
 use crate::record::fact::FactLine;
+use crate::record::problems::OpenProblem;
+use crate::record::state::ChildState;
 use crate::record::steady::steady;
-use crate::record::view::{Row, State, View};
+use crate::record::view::State;
 use crate::record::{Line, Record, TIMEOUT, other_histories};
 use crate::util::sync::Locked;
 use builder::Builder;
@@ -42,6 +43,12 @@ pub(crate) struct Query {
     pub count: usize,
 }
 
+/// What a running daemon knows beyond its events.
+pub(crate) struct Present {
+    pub children: Vec<ChildState>,
+    pub problems: Vec<OpenProblem>,
+}
+
 /// The incidents of a time range.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Incidents {
@@ -59,6 +66,9 @@ pub(crate) struct Incident {
     /// The time and the sequence number of the first event.
     pub id: String,
     pub kind: Kind,
+    /// Whether an operator's decision is why the services are down: a command, or a hold during a failure.
+    #[serde(default)]
+    pub planned: bool,
     /// The child at which the incident began. It is empty if the incident concerns the whole host.
     pub path: String,
     /// The cause in one clause, such as `exit 3` or `stopped by ana`.
@@ -99,7 +109,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Outcome {
-    /// Something is still down.
+    /// Something is still down, or is on the list of problems.
     Open,
     /// Everything is up again.
     Recovered,
@@ -166,7 +176,7 @@ pub(crate) fn of_history(history: Option<&Path>, run: Option<&Path>, query: &Que
 }
 
 /// Lists the incidents of a running daemon, including those of earlier daemons.
-pub(crate) async fn of_daemon(record: &Record, view: Arc<View>, query: Query) -> io::Result<Incidents> {
+pub(crate) async fn of_daemon(record: &Record, present: Present, query: Query) -> io::Result<Incidents> {
     record.keep();
     let _ = tokio::time::timeout(TIMEOUT, record.0.sinks.flushed()).await;
     let record = record.clone();
@@ -175,10 +185,14 @@ pub(crate) async fn of_daemon(record: &Record, view: Arc<View>, query: Query) ->
         let window = Window::read(places.history.as_deref(), Some(&places.run), query.since)?;
         let mut events = window.events().peekable();
         let start = events.peek().map_or(u64::MAX, |first| first.at);
-        let earlier = events_of_failed(&record, &view).into_iter().filter(|fact| fact.at < start);
-        let own = condense(earlier.chain(events), Some(&view), &query, clock::wall());
-        let trees: Vec<String> =
-            view.rows().filter(|row| !row.path.contains('/')).map(|row| row.path.clone()).collect();
+        let earlier = events_of_failed(&record, &present.children).into_iter().filter(|fact| fact.at < start);
+        let own = condense(earlier.chain(events), Some(&present), &query, clock::wall());
+        let trees: Vec<String> = present
+            .children
+            .iter()
+            .filter(|row| !row.path.contains('/'))
+            .map(|row| row.path.clone())
+            .collect();
         let others = places.history.iter().flat_map(|own| other_histories::events(own, &trees, query.since));
         Ok(others
             .map(|events| of_other_history(events, &trees, &query))
@@ -201,15 +215,15 @@ fn of_other_history(events: Vec<FactLine>, trees: &[String], query: &Query) -> I
 }
 
 /// Returns whether a child is down because of a failure.
-fn has_failed(row: &Row) -> bool {
+fn has_failed(row: &ChildState) -> bool {
     matches!(row.state, State::Parked | State::Backoff) || row.job_failure().is_some()
 }
 
 /// Returns the events in memory that concern the children that are down now. They explain an open incident that began before
 /// the time range, without reading the history before the range.
-fn events_of_failed(record: &Record, view: &View) -> Vec<FactLine> {
+fn events_of_failed(record: &Record, children: &[ChildState]) -> Vec<FactLine> {
     let mut numbers = Vec::new();
-    for row in view.rows().filter(|row| has_failed(row)) {
+    for row in children.iter().filter(|row| has_failed(row)) {
         let own = record.0.store.locked().within(&row.path);
         numbers.extend(own.iter().map(|fact| fact.incident).filter(|number| *number != 0));
     }
@@ -221,10 +235,10 @@ fn events_of_failed(record: &Record, view: &View) -> Vec<FactLine> {
     steady(facts).into_iter().filter(|fact| !fact.path.is_empty()).collect()
 }
 
-/// Builds the incidents from events, oldest first. `view` is the present state, if a daemon is running.
+/// Builds the incidents from events, oldest first. `present` is set if a daemon is running.
 fn condense(
     events: impl Iterator<Item = FactLine>,
-    view: Option<&View>,
+    present: Option<&Present>,
     query: &Query,
     now: u64,
 ) -> Incidents {
@@ -236,8 +250,9 @@ fn condense(
         }
         builder.add(fact);
     }
-    if let Some(view) = view {
-        builder.compare_with(view, now);
+    if let Some(present) = present {
+        builder.compare_with(&present.children, now);
+        builder.compare_with_problems(&present.problems, now);
     }
     let (since, until) = (query.since, query.until.unwrap_or(now));
     Incidents { since, until, left_out: 0, incidents: builder.finish(query, now) }.limited(query.count)

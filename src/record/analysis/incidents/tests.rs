@@ -146,3 +146,31 @@ fn the_window_corrects_times_for_a_clock_that_was_set() {
     let window = Window::read(Some(dir.path()), None, 1040).expect("readable");
     assert_eq!(window.events().map(|fact| fact.at).collect::<Vec<_>>(), [1002, 1050, 1060, 1070]);
 }
+
+#[test]
+fn a_crash_loop_stays_open_while_it_is_a_problem() {
+    let opened = event(2000, 0, "t/a", 0, "problem_opened").with("problem", "restart").with("since", 1000);
+    let mut events: Vec<FactLine> = crash(1000, "t/a").into();
+    events.push(opened);
+    events.extend(crash(3 * MINUTE, "t/a"));
+    let summary =
+        |events| all(events).iter().map(|it| (it.failures, it.outcome, it.ended)).collect::<Vec<_>>();
+    assert_eq!(summary(events.clone()), [(2, Outcome::Open, None)]);
+
+    events.push(event(13 * MINUTE, 0, "t/a", 0, "problem_closed"));
+    assert_eq!(summary(events), [(2, Outcome::Recovered, Some(3 * MINUTE + 100))]);
+}
+
+#[test]
+fn trouble_without_an_exit_is_an_incident() {
+    for (begin, end) in
+        [("health_failing", "health_restored"), ("job_skipped", "done"), ("problem_opened", "problem_closed")]
+    {
+        let events = [event(1000, 0, "t/a", 0, begin), event(2000, 0, "t/a", 0, begin)];
+        assert_eq!(all(events.clone())[0].outcome, Outcome::Open, "{begin}");
+
+        let found = all(events.into_iter().chain([event(5000, 0, "t/a", 0, end)]));
+        let [one] = found.as_slice() else { panic!("{found:?}") };
+        assert_eq!((one.kind, one.outcome, one.duration_ms), (Kind::Failure, Outcome::Recovered, 4000));
+    }
+}

@@ -1,94 +1,137 @@
 //! Composes the one-sentence answer of `woodward why`.
 
-use super::{Chain, Known, list_names};
-use crate::record::condition::SAVED;
+use std::borrow::Cow;
+
+use super::{Chain, Present, list_names, was_killed};
+use crate::record::condition::Conditions;
 use crate::record::fact::FactLine;
 use crate::record::format::{clock, from_rfc3339, is_within, parent};
 use crate::record::kinds::FactKind;
-use crate::record::view::{Held, Row, State};
+use crate::record::meaning::{Command, Failure, Meaning};
+use crate::record::state::{Cause, ChildState, Moment};
+use crate::record::view::{Held, State};
 
 /// Returns what happened to the path and why, with full paths.
-pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
+pub(super) fn answer(known: &Present<'_>, chain: &Chain<'_>) -> String {
     let path = known.path;
-    let end =
-        chain.own_events().rfind(|fact| matches!(fact.kind(), FactKind::TreeEnded | FactKind::Starting));
+    let end = chain
+        .own_events()
+        .rfind(|fact| matches!(fact.meaning(), Meaning::TreeEnd { .. } | Meaning::Starting));
     if let Some(cause) = end.and_then(|end| end.word("cause")) {
         return format!("{path} gave up because of {cause}");
     }
-    let command_below = describe_command_below(chain);
-    if let Some(row) = known.row(path) {
-        if let Some(delay) = row.delay() {
-            return format!("{path} is {delay}");
+
+    let row = known.row(path);
+    let text = match (row.and_then(|row| describe_state(known, row)), describe_command_below(chain)) {
+        (Some(state), _) => format!("{path} {state}"),
+        (None, Some(command)) => format!("{path} itself did not change; {command}"),
+        (None, None) => {
+            row.and_then(|row| describe_calm(row, chain)).unwrap_or_else(|| describe_incident(known, chain))
         }
-        if let Some(miss) = row.job_miss() {
-            return format!("{path} is a scheduled job, and it missed {miss}");
-        }
-        if let Some(skip) = row.job_skip() {
-            return format!("{path} is a scheduled job, and it skipped {skip}");
-        }
-        if row.schedule().is_some() {
-            return match (
-                row.state,
-                row.reason.as_deref().and_then(|result| result.strip_prefix("last run ")),
-            ) {
-                (State::Up, _) => format!("{path} is a scheduled job and is running"),
-                (_, Some(result)) => format!("{path} is a scheduled job, and its last run {result}"),
-                (_, None) => format!("{path} is a scheduled job that has not run yet"),
-            };
-        }
-        if let Some(not) = describe_blocker(known, row) {
-            return format!("{path} {not}");
-        }
-        if let Some(health) = row.health.as_ref().filter(|_| row.state == State::Up) {
-            if let Some(reading) = health.above_memory_mark() {
-                return format!("{path} is running, but its {reading}");
-            }
-            if health.failing() > 0 && row.restarts == 0 {
-                return format!("{path} is running, but fails its health check: {}", health.why());
-            }
-        }
-        let calm = row.state == State::Up && row.restarts == 0;
-        if calm
-            && command_below.is_none()
-            && chain.own_events().all(|fact| !fact.is(FactKind::Ended))
-            && chain.restarted_children().is_empty()
-        {
-            if chain.own_events().any(|fact| fact.is(FactKind::Adopted)) {
-                return format!(
-                    "{path} was already running when this daemon started and has not been restarted since"
-                );
-            }
-            let root = parent(path).map(|_| path.split('/').next().unwrap_or(path));
-            let is_start = |fact: &FactLine| {
-                matches!(fact.kind(), FactKind::Starting | FactKind::Started | FactKind::Ready)
-            };
-            let with = match chain.cause().filter(|cause| cause.is(FactKind::StartedByHand)) {
-                _ if chain.own_events().any(|fact| fact.is(FactKind::StartedByApply)) => {
-                    " by an apply".to_owned()
-                }
-                // The incident is a later one, such as a hold, and does not show how the path was started.
-                _ if !chain.own_events().any(is_start) => String::new(),
-                Some(start) => format!(" {}", start.by_whom()),
-                None => root.map(|root| format!(" with {root}")).unwrap_or_default(),
-            };
-            return format!("{path} was started{with} and has not been restarted since");
-        }
+    };
+    text + &row.and_then(|row| describe_root(known, row, chain)).unwrap_or_default()
+}
+
+/// Describes a state that explains more than the last incident does.
+fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
+    if let Some(delay) = row.delay() {
+        return Some(format!("is {delay}"));
     }
-    if let Some(command) = command_below {
-        return format!("{path} itself did not change; {command}");
+
+    if let Some(job) = &row.job {
+        let news = match (row.job_miss(), row.job_skip(), &job.last_run) {
+            (Some(miss), ..) => format!(", and it missed {miss}"),
+            (_, Some(skip), _) => format!(", and it skipped {skip}"),
+            _ if row.state == State::Up => " and is running".to_owned(),
+            (.., Some(run)) => format!(", and its {run}"),
+            (.., None) => " that has not run yet".to_owned(),
+        };
+        return Some(format!("is a scheduled job{news}"));
     }
+
+    let Some(health) = row.health.as_ref().filter(|_| row.state == State::Up) else {
+        return describe_blocker(known, row);
+    };
+    if let Some(reading) = health.above_memory_mark() {
+        return Some(format!("is running, but its {reading}"));
+    }
+    (health.failing() > 0).then(|| format!("is running, but fails its health check: {}", health.why()))
+}
+
+/// Names the root cause that `status` shows, if it is another child and the rest of the answer lacks it.
+fn describe_root(known: &Present<'_>, row: &ChildState, chain: &Chain<'_>) -> Option<String> {
+    let now = Moment { wall: known.now, ..Moment::now() };
+    let conditions = Conditions::compute(known.rows.iter().map(Cow::Borrowed), now);
+    let root = conditions.at(&row.path)?.root.as_deref().filter(|root| root.path != row.path)?;
+
+    let is_told = match row.state {
+        State::Waiting => {
+            root.cause.is_none() && row.waits_for.as_ref().is_none_or(|other| *other == root.path)
+        }
+        State::Up if root.planned => true,
+        _ => chain.cause().is_some_and(|cause| cause.path == root.path) || root.cause.is_none(),
+    };
+    let cause = match &root.cause {
+        Some(cause) => format!(": {cause}"),
+        None => format!(", which is {}", state_name(known.row(&root.path)?.state)),
+    };
+    (!is_told).then(|| format!("; the root cause is {}{cause}", root.path))
+}
+
+/// Describes a child that has been up since its first start.
+fn describe_calm(row: &ChildState, chain: &Chain<'_>) -> Option<String> {
+    let path = &row.path;
+    let has = |kind: FactKind| chain.own_events().any(|fact| fact.kind() == kind);
+    if row.state != State::Up
+        || row.restarts > 0
+        || has(FactKind::Ended)
+        || !chain.restarted_children().is_empty()
+    {
+        return None;
+    }
+    if has(FactKind::Adopted) {
+        return Some(format!(
+            "{path} was already running when this daemon started and has not been restarted since"
+        ));
+    }
+
+    let with = match chain.cause().filter(|cause| cause.meaning() == Meaning::Command(Command::Start)) {
+        _ if has(FactKind::StartedByApply) => " by an apply".to_owned(),
+        // The incident is a later one, such as a hold, and does not show how the path was started.
+        _ if ![FactKind::Starting, FactKind::Started, FactKind::Ready].into_iter().any(has) => String::new(),
+        Some(start) => format!(" {}", start.by_whom()),
+        None => path.split_once('/').map(|(tree, _)| format!(" with {tree}")).unwrap_or_default(),
+    };
+    Some(format!("{path} was started{with} and has not been restarted since"))
+}
+
+/// Describes the outcome and the cause of the last incident.
+fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
+    let path = known.path;
     let Some(cause) = chain.cause() else {
         return match known.row(path) {
             Some(row) => format!("{path} is {}; nothing is recorded about it", state_name(row.state)),
             None => format!("nothing is recorded about {path}"),
         };
     };
-    let happened = describe_outcome(chain);
-    let because = describe_cause(chain, cause).map(|because| format!(" {because}")).unwrap_or_default();
-    let background = match chain.own_events().any(|fact| fact.is(FactKind::BackgroundKilled)) {
-        true => "; its background processes were killed",
-        false => "",
+
+    let happened = match known.row(path).filter(|row| row.state == State::Starting) {
+        Some(row) if matches!(row.cause(), Some(Cause::ExternalDown | Cause::DeviceMissing { .. })) => {
+            if !matches!(cause.meaning(), Meaning::Failure(_) | Meaning::NormalExit) {
+                return format!(
+                    "{path} is waiting for {}",
+                    row.waits_for.as_deref().unwrap_or("an external service")
+                );
+            }
+            "is down".to_owned()
+        }
+        Some(_) => "is being started".to_owned(),
+        None => describe_outcome(chain),
     };
+    let because = describe_cause(chain, cause).map(|because| format!(" {because}")).unwrap_or_default();
+
+    let has_daemonized = chain.own_events().any(|fact| fact.is(FactKind::BackgroundKilled));
+    let background = if has_daemonized { "; its background processes were killed" } else { "" };
     let core = chain.events.iter().rfind(|fact| fact.is(FactKind::CoreDump) && fact.path == cause.path);
     let core = core.and_then(|fact| fact.word("file")).map(|file| format!("; core dumped to {file}"));
     format!("{path} {happened}{because}{background}{}", core.unwrap_or_default())
@@ -97,23 +140,19 @@ pub(super) fn answer(known: &Known<'_>, chain: &Chain<'_>) -> String {
 /// Describes an operator's command to a child below the path, if the path itself had no part in the incident.
 fn describe_command_below(chain: &Chain<'_>) -> Option<String> {
     let cause = chain.cause().filter(|cause| is_within(&cause.path, chain.path))?;
-    let done = match cause.kind() {
-        FactKind::StartedByHand => "started",
-        FactKind::StoppedByHand => "stopped",
-        FactKind::Held => "held",
-        FactKind::Released => "released",
-        _ => return None,
-    };
+    let Meaning::Command(command) = cause.meaning() else { return None };
+    let done = command.participle().filter(|_| command != Command::Restart)?;
+
     let had_no_part = chain.own_events().next().is_none() && chain.restarted_children().is_empty();
     had_no_part.then(|| format!("{} was {done} {}", cause.path, cause.by_whom()))
 }
 
 /// Returns what keeps the child from starting or restarting, if anything does.
-fn describe_blocker(known: &Known<'_>, row: &Row) -> Option<String> {
+fn describe_blocker(known: &Present<'_>, row: &ChildState) -> Option<String> {
     let state = |path: &str| known.row(path).map_or("not up", |other| state_name(other.state));
     match row.state {
-        State::Stopped if row.reason.as_ref().is_some_and(|reason| reason.ends_with(SAVED)) => {
-            Some(format!("was {} and stays stopped until it is started", row.reason.as_ref()?))
+        State::Stopped if matches!(row.cause(), Some(Cause::Stopped { saved: true, .. })) => {
+            Some(format!("was {} and stays stopped until it is started", row.cause()?))
         }
         State::Waiting => {
             if let Some(other) = &row.waits_for {
@@ -146,7 +185,7 @@ fn describe_blocker(known: &Known<'_>, row: &Row) -> Option<String> {
 }
 
 /// Returns the nearest hold at or above a path, with the path that it was set on.
-pub(super) fn nearest_hold<'a>(known: &Known<'a>, path: &str) -> Option<(&'a str, &'a Held)> {
+pub(super) fn nearest_hold<'a>(known: &Present<'a>, path: &str) -> Option<(&'a str, &'a Held)> {
     let above = known.rows.iter().filter(|row| is_within(path, &row.path));
     above.filter_map(|row| Some((row.path.as_str(), row.held.as_ref()?))).next_back()
 }
@@ -209,59 +248,77 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
         return Some(format!("because {elsewhere}"));
     }
     if let Some(lease) = chain.lease {
-        let why = lease.text.split_once(": ").map(|(_, why)| format!(": {why}")).unwrap_or_default();
+        let why = lease.end_of_lease().map(|why| format!(": {why}")).unwrap_or_default();
         return Some(format!("because this node lost its lease{why}"));
     }
+
     let itself = cause.path == chain.path;
-    let subject = if itself { "it" } else { cause.path.as_str() };
-    let by = || cause.by_whom();
-    if let Some(failed) =
-        chain.unresolved_start_failure().filter(|failed| failed.path == chain.path && itself)
-        && matches!(cause.kind(), FactKind::StartedByHand | FactKind::Restart)
-    {
-        return Some(format!(
-            "after a manual start failed ({}); it was requested {}",
-            failed.outcome(),
-            by()
-        ));
-    }
-    let fate = match cause.kind() {
-        FactKind::Ended if chain.chaos.is_some() => "was killed by chaos".to_owned(),
-        FactKind::Ended => describe_exit(cause),
-        FactKind::Sick => "failed its health check".to_owned(),
-        FactKind::StartFailed => format!("could not be started: {}", cause.outcome()),
-        FactKind::StoppedByHand | FactKind::Held | FactKind::Released | FactKind::StartedByHand => {
-            let did = cause.kind.strip_suffix("_by_hand").unwrap_or(&cause.kind);
-            return Some(if itself { by() } else { format!("because {subject} was {did} {}", by()) });
+    let subject = |fact: &FactLine| if fact.path == chain.path { "it".to_owned() } else { fact.path.clone() };
+    let is_over_limit = chain.own_events().any(|fact| fact.is(FactKind::LimitExceeded));
+    let limit = if is_over_limit { ", which exceeded its restart limit" } else { "" };
+    let unresolved = chain.unresolved_start_failure();
+
+    let fate = match cause.meaning() {
+        Meaning::Command(command) => {
+            let by = cause.by_whom();
+            let is_start = itself && matches!(command, Command::Start | Command::Restart);
+            let done = command.participle()?;
+            return Some(match unresolved.filter(|failed| is_start && failed.path == chain.path) {
+                Some(failed) => {
+                    format!("after a manual start failed ({}); it was requested {by}", failed.outcome())
+                }
+                None if itself => by,
+                None => format!("because {} was {done} {by}", cause.path),
+            });
         }
-        FactKind::Restart => {
-            return Some(if itself { by() } else { format!("because {subject} was restarted {}", by()) });
-        }
-        FactKind::Starting | FactKind::Started if !itself => return Some(format!("with {subject}")),
-        FactKind::Stopping => "was stopped".to_owned(),
-        _ => return None,
+        _ if chain.chaos.is_some() => Some("was killed by chaos".to_owned()),
+        _ => describe_fate(cause),
     };
-    let limit = chain.own_events().any(|fact| fact.is(FactKind::LimitExceeded));
-    let limit = if limit { ", which exceeded its restart limit" } else { "" };
-    Some(format!("because {subject} {fate}{limit}"))
+
+    // What keeps the child down now matters more than what took it down first.
+    let is_same = |failed: &FactLine| {
+        failed.path == cause.path
+            && (failed.generation == cause.generation
+                || failed.word("exit").is_some_and(|exit| cause.word("exit") == Some(exit)))
+    };
+    if let Some(failed) = unresolved.filter(|failed| fate.is_none() || !is_same(failed)) {
+        let first = fate.map(|fate| format!("; before that, {} {fate}", subject(cause)));
+        let last = describe_fate(failed)?;
+        return Some(format!("because {} {last}{limit}{}", subject(failed), first.unwrap_or_default()));
+    }
+
+    match fate {
+        Some(fate) => Some(format!("because {} {fate}{limit}", subject(cause))),
+        None if !itself && matches!(cause.kind(), FactKind::Starting | FactKind::Started) => {
+            Some(format!("with {}", cause.path))
+        }
+        None => None,
+    }
 }
 
-/// Describes an exit, such as `was killed` or `exited with code 1`.
-fn describe_exit(ended: &FactLine) -> String {
-    let exit = ended.word("exit").unwrap_or("not known");
-    if let Some(cause) = ended.word("error").filter(|_| ended.is(FactKind::Ended)) {
-        return format!("exited ({cause})");
-    }
-    match (exit, ended.flag("asked")) {
-        (_, true) => "was stopped".to_owned(),
-        ("SIGKILL", _) => "was killed".to_owned(),
-        ("not known", _) => "exited unobserved: status unknown".to_owned(),
-        (signal, _) if ended.number("exit_signal").is_some() => format!("was killed by {signal}"),
-        (exit, _) => match exit.strip_prefix("exit ") {
+/// Describes a failure or an exit, such as `was killed` or `exited with code 1`.
+fn describe_fate(event: &FactLine) -> Option<String> {
+    let exit = event.word("exit").unwrap_or("not known");
+
+    Some(match (event.meaning(), event.word("error")) {
+        _ if event.is(FactKind::StartFailed) => format!("could not be started: {}", event.outcome()),
+        (Meaning::Failure(Failure::Unhealthy), _) => "failed its health check".to_owned(),
+        (Meaning::Failure(Failure::TimedOut), _) => "was not ready in time".to_owned(),
+        (Meaning::Failure(_) | Meaning::NormalExit | Meaning::Stopped, Some(error)) => {
+            format!("exited ({error})")
+        }
+        (Meaning::Failure(Failure::Unobserved), _) => "exited unobserved: status unknown".to_owned(),
+        (Meaning::Failure(_) | Meaning::NormalExit, _) => match event.number("exit_code") {
             Some(code) => format!("exited with code {code}"),
+            None if was_killed(event) => "was killed".to_owned(),
+            None if event.number("exit_signal").is_some() => format!("was killed by {exit}"),
             None => format!("ended with {exit}"),
         },
-    }
+        (meaning, _) if meaning == Meaning::Stopped || event.is(FactKind::Stopping) => {
+            "was stopped".to_owned()
+        }
+        _ => return None,
+    })
 }
 
 /// Returns the display name of a state.

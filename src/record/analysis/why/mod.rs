@@ -26,6 +26,8 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, leaf, parent};
 use crate::record::kinds::FactKind;
+use crate::record::meaning::{Command, Failure, Meaning};
+use crate::record::state::{ChildState, older};
 use crate::record::view::Row;
 
 /// The number of output lines that are shown for the child that exited.
@@ -90,13 +92,20 @@ pub struct Step {
 
 /// Explains the last change of a path.
 pub fn explain(known: &Known<'_>) -> Why {
-    explain_with(known, |_| known.lines.to_vec())
+    let children: Vec<ChildState> = known.rows.iter().map(|&row| older::read(row.clone())).collect();
+    explain_with(known, &children, |_| known.lines.to_vec())
 }
 
-/// Like [`explain`], but calls `lines` to fetch the output of just the child that exited. The output of all
-/// children of a large site can be gigabytes.
-pub(in crate::record) fn explain_with(known: &Known<'_>, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Why {
+/// Like [`explain`], but with typed records instead of rows. It calls `lines` to fetch the output of just the
+/// child that exited, because the output of all children of a large site can be gigabytes.
+pub(in crate::record) fn explain_with(
+    known: &Known<'_>,
+    children: &[ChildState],
+    lines: impl FnOnce(&str) -> Vec<Arc<Line>>,
+) -> Why {
     let chain = Chain::find(known);
+    let present = &Present { path: known.path, rows: children, now: known.now, zone: known.zone };
+
     let mut facts = chain.steps();
     let left_out = facts.len().saturating_sub(FIRST_STEPS + LAST_STEPS);
     if left_out > 0 {
@@ -105,11 +114,11 @@ pub(in crate::record) fn explain_with(known: &Known<'_>, lines: impl FnOnce(&str
 
     let why = Why {
         path: known.path.to_owned(),
-        answer: answer::answer(known, &chain),
+        answer: answer::answer(present, &chain),
         facts,
         left_out,
-        now: outlook::now(known),
-        next: outlook::next(known, &chain),
+        now: outlook::now(present),
+        next: outlook::next(present, &chain),
         lines: chain.last_lines(lines),
         at: known.now,
         zone: known.zone,
@@ -152,9 +161,17 @@ pub(in crate::record) fn cause(known: &Known<'_>) -> Option<Cause> {
     Some(Cause { incident: first.incident, clause: answer::describe_cause(&chain, first), is_tree_start })
 }
 
-impl<'a> Known<'a> {
-    fn row(&self, path: &str) -> Option<&'a Row> {
-        self.rows.iter().find(|row| row.path == path).copied()
+/// The part of [`Known`] that is about the present, with typed records.
+struct Present<'a> {
+    path: &'a str,
+    rows: &'a [ChildState],
+    now: u64,
+    zone: i32,
+}
+
+impl<'a> Present<'a> {
+    fn row(&self, path: &str) -> Option<&'a ChildState> {
+        self.rows.iter().find(|row| row.path == path)
     }
 }
 
@@ -175,7 +192,7 @@ impl<'a> Chain<'a> {
     fn find(known: &Known<'a>) -> Chain<'a> {
         let path = known.path;
         // Incident numbers start over in a daemon that has no predecessor in the same boot.
-        let starts_numbering = |fact: &FactLine| fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
+        let starts_numbering = |fact: &FactLine| fact.meaning() == Meaning::DaemonStart { follows: false };
         let runs = || known.facts.split(starts_numbering).rev();
         let touched =
             |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact);
@@ -196,7 +213,12 @@ impl<'a> Chain<'a> {
                 let is_its_end = |fact: &FactLine| fact.path == path && fact.seq > failure.seq;
                 run.iter().filter(|fact| fact.incident == failure.incident || is_its_end(fact)).collect()
             }
-            None => run.iter().filter(|fact| fact.incident == incident).collect(),
+            None => {
+                let earlier = exit_under_hold(run, path, incident).map(|exit| exit.incident);
+                run.iter()
+                    .filter(|fact| fact.incident == incident || Some(fact.incident) == earlier)
+                    .collect()
+            }
         };
         let chain = Chain { path, events, operator: None, chaos: None, lease: None };
         let chaos = chain.cause().and_then(|cause| injected_fault(run, cause));
@@ -229,7 +251,9 @@ impl<'a> Chain<'a> {
             text: match fact.kind() {
                 FactKind::Restart => crate::record::fact::restart_clause(fact, &self.describe_siblings(at)),
                 // The preceding step shows that woodward did send the signal, as an injected fault.
-                FactKind::Ended if self.chaos.is_some() => fact.text.replace(", not sent by woodward", ""),
+                FactKind::Ended if self.chaos.is_some() && std::ptr::eq(*fact, cause) => {
+                    "ended: SIGKILL".to_owned()
+                }
                 FactKind::TreeEnded if self.lease.is_some() => "tree ended: the lease was lost".to_owned(),
                 _ => fact.text.clone(),
             },
@@ -308,14 +332,13 @@ impl<'a> Chain<'a> {
     /// that service has come up since.
     fn unresolved_start_failure(&self) -> Option<&'a FactLine> {
         let cause = self.cause()?;
-        let is_failed_start = |fact: &FactLine| match fact.kind() {
-            FactKind::StartFailed => fact.word("why") != Some("child"),
-            FactKind::Ended => fact.word("reason") == Some("not_ready"),
+        let is_failed_start = |fact: &FactLine| match fact.meaning() {
+            Meaning::Failure(failure) => failure == Failure::TimedOut || fact.is(FactKind::StartFailed),
             _ => false,
         };
         let mut recovered = HashSet::new();
         self.events.iter().rev().copied().find(|fact| {
-            if fact.is(FactKind::Ready) || fact.is(FactKind::Done) {
+            if matches!(fact.meaning(), Meaning::Ready | Meaning::Completed) {
                 recovered.insert(fact.path.clone());
             }
             is_failed_start(fact)
@@ -354,12 +377,38 @@ fn is_evidence(fact: &FactLine) -> bool {
 fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
     let last_run = || run.iter().rev().take_while(|fact| !(fact.path == path && fact.is(FactKind::Starting)));
     let end = last_run().find(|fact| fact.path == path && fact.is(FactKind::TreeEnded))?;
-    super::condition::tree_failure_cause(end).filter(|_| end.word("how") != Some("essential"))?;
+    if end.meaning() != (Meaning::TreeEnd { is_failure: true }) || end.word("how") == Some("essential") {
+        return None;
+    }
+
     let below = |kind: FactKind| {
         last_run().find(|fact| fact.path != path && is_within(&fact.path, path) && fact.kind() == kind)
     };
     let failures = [below(FactKind::LimitExceeded), below(FactKind::StartFailed)];
     failures.into_iter().flatten().max_by_key(|fact| fact.seq)
+}
+
+/// Returns whether the event is an exit that woodward has not asked for.
+fn is_own_exit(fact: &FactLine) -> bool {
+    fact.is(FactKind::Ended) && !fact.flag("asked")
+}
+
+fn was_killed(exit: &FactLine) -> bool {
+    exit.number("exit_signal") == Some(libc::SIGKILL as u64)
+}
+
+/// If `incident` is the end of a hold, returns the exit at or below `path` whose restart the hold has delayed.
+fn exit_under_hold<'a>(run: &'a [FactLine], path: &str, incident: u64) -> Option<&'a FactLine> {
+    let first = run.iter().position(|fact| fact.incident == incident)?;
+    if run[first].meaning() != Meaning::Command(Command::Release) {
+        return None;
+    }
+
+    let is_change = |fact: &&FactLine| {
+        let is_new_run = matches!(fact.meaning(), Meaning::Starting | Meaning::Command(Command::Stop));
+        is_within(&fact.path, path) && (is_new_run || fact.is(FactKind::Ended))
+    };
+    run[..first].iter().rfind(is_change).filter(|fact| is_own_exit(fact))
 }
 
 /// Returns the incidents in which a new daemon only took over running services.
@@ -389,20 +438,19 @@ fn operator_action<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a Fact
     const SOON: u64 = 10_000;
     let is_action = |fact: &&FactLine| {
         (fact.path == cause.path && fact.generation == cause.generation && fact.seq < cause.seq)
-            && (fact.is(FactKind::ConsoleInput) || fact.is(FactKind::ExecStarted))
+            && matches!(fact.meaning(), Meaning::Command(Command::Input | Command::Exec))
     };
-    let has_exited = cause.is(FactKind::Ended) && !cause.flag("asked");
+    let has_exited = is_own_exit(cause);
     run.iter().rfind(is_action).filter(|fact| has_exited && cause.at.saturating_sub(fact.at) <= SOON)
 }
 
 /// Returns the `woodward chaos` event that killed the process whose exit is `cause`, if there is one.
 fn injected_fault<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine> {
-    let killed = cause.is(FactKind::Ended) && cause.word("exit") == Some("SIGKILL") && !cause.flag("asked");
+    let killed = is_own_exit(cause) && was_killed(cause);
     let done = |fact: &&FactLine| {
-        fact.is(FactKind::Chaos)
+        fact.is_injected_kill()
             && fact.path == cause.path
             && fact.generation == cause.generation
-            && fact.text.contains("SIGKILL")
             && fact.at <= cause.at
     };
     run.iter().rfind(done).filter(|_| killed)

@@ -5,13 +5,14 @@ use std::time::Duration;
 use woodward_engine::spec::{Order, Strategy, restart_group};
 
 use super::answer::{describe_hold, nearest_hold, state_name};
-use super::{Chain, Known, list_names};
+use super::{Chain, Present, list_names};
 use crate::record::format::{about, clock, from_rfc3339, leaf, parent, span};
-use crate::record::kinds::FactKind;
-use crate::record::view::{Exhausted, Kind, Limit, Row, State};
+use crate::record::meaning::Meaning;
+use crate::record::state::ChildState;
+use crate::record::view::{Exhausted, Kind, Limit, State};
 
 /// Returns the `now` line, such as `up for 38s`.
-pub(super) fn now(known: &Known<'_>) -> Option<String> {
+pub(super) fn now(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     let since = from_rfc3339(&row.since).map(|at| known.now.saturating_sub(at));
     if let Some(schedule) = row.schedule() {
@@ -47,8 +48,40 @@ pub(super) fn now(known: &Known<'_>) -> Option<String> {
     Some(text)
 }
 
+#[cfg(feature = "full")]
+impl super::Why {
+    /// Adds the worst of the open `problems` that concern the path to the `now` line.
+    pub(crate) fn mention_problems(&mut self, problems: &[crate::record::problems::OpenProblem]) {
+        use crate::record::format::{is_within, stamp};
+
+        let mut own = problems.iter().filter(|problem| {
+            let mut paths = [&problem.path, &problem.root].into_iter().chain(&problem.affected);
+            paths.any(|path| is_within(path, &self.path))
+        });
+        let Some(problem) = own.next() else { return };
+
+        let state = if problem.recovering { "recovering" } else { problem.severity.name() };
+        let age = about(Duration::from_millis(self.at.saturating_sub(problem.since)));
+        let mut parts = Vec::from_iter(self.now.take());
+        parts.push(format!("open problem for {age} ({state}): {}", problem.summary));
+        if let Some(silence) = &problem.silence {
+            let reason = silence.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
+            parts.push(format!(
+                "silenced by {} until {}{reason}",
+                silence.by,
+                stamp(silence.until, self.zone)
+            ));
+        }
+        if let more @ 1.. = own.count() {
+            parts.push(format!("woodward status lists {more} more"));
+        }
+
+        self.now = Some(parts.join("; "));
+    }
+}
+
 /// Returns the `next` line: how many more crashes exceed the restart limit, and what happens then.
-pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
+pub(super) fn next(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     if row.schedule().is_some() {
         let due = from_rfc3339(row.next.as_deref()?)?;
@@ -71,8 +104,10 @@ pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
     let more = (limit.intensity + 1).saturating_sub(limit.used).max(1);
     let crashes = if more == 1 { "crash" } else { "crashes" };
     let below = if account.kind == Kind::Supervisor { "below" } else { "of" };
-    let counted =
-        chain.events.iter().rfind(|fact| fact.is(FactKind::Restart) && fact.number("count") != Some(0));
+    let counted = chain
+        .events
+        .iter()
+        .rfind(|fact| fact.meaning() == Meaning::Restart && fact.number("count") != Some(0));
     let period = Duration::from_secs(limit.period.into());
     let window = counted.filter(|_| limit.used > 0).map(|fact| fact.at + u64::from(limit.period) * 1000);
     let window = match window.filter(|end| *end > known.now) {
@@ -85,7 +120,7 @@ pub(super) fn next(known: &Known<'_>, chain: &Chain<'_>) -> Option<String> {
 }
 
 /// Describes what happens when the limit is exceeded, such as `gives up: the tree stops`.
-fn describe_consequence(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
+fn describe_consequence(known: &Present<'_>, row: &ChildState, limit: &Limit) -> String {
     match (limit.exhausted, parent(&row.path)) {
         (Some(Exhausted::Park), _) => "is parked".to_owned(),
         (Some(Exhausted::Failover), _) => "gives up: the tree fails over to another node".to_owned(),
@@ -109,9 +144,9 @@ fn describe_consequence(known: &Known<'_>, row: &Row, limit: &Limit) -> String {
 }
 
 /// Names the running siblings that a restart of `row` does not affect, as in `; naming and cdb stay up`.
-fn describe_unaffected(known: &Known<'_>, above: &Row, row: &Row) -> String {
-    let siblings: Vec<&Row> =
-        known.rows.iter().copied().filter(|other| parent(&other.path) == Some(above.path.as_str())).collect();
+fn describe_unaffected(known: &Present<'_>, above: &ChildState, row: &ChildState) -> String {
+    let siblings: Vec<&ChildState> =
+        known.rows.iter().filter(|other| parent(&other.path) == Some(above.path.as_str())).collect();
     let group = siblings.iter().position(|other| other.path == row.path).map(|at| {
         let place = |id: &String| siblings.iter().position(|other| leaf(&other.path) == id);
         let after: Vec<Vec<usize>> =
@@ -132,7 +167,7 @@ fn describe_unaffected(known: &Known<'_>, above: &Row, row: &Row) -> String {
 }
 
 /// Returns the time until the current backoff, parking period or readiness timeout ends.
-fn time_left(known: &Known<'_>, row: &Row) -> Option<String> {
+fn time_left(known: &Present<'_>, row: &ChildState) -> Option<String> {
     let next = from_rfc3339(row.next.as_deref()?)?;
     Some(about(Duration::from_millis(next.saturating_sub(known.now))))
 }

@@ -214,10 +214,12 @@ fn a_parked_child_shows_its_next_retry() {
 #[test]
 fn a_long_chain_of_failed_starts_is_shortened() {
     let path = "acs/x";
-    let mut facts = vec![fact(0, path, 1, "ended", "ended: exit 1").with("exit", "exit 1")];
+    let mut facts =
+        vec![fact(0, path, 1, "ended", "ended: exit 1").with("exit", "exit 1").with("exit_code", 1)];
     for n in 1..20 {
         facts.push(fact(n * 1000, path, n, "started", &format!("started, pid {n}, generation {n}")));
-        facts.push(fact(n * 1000 + 9, path, n, "start_failed", "start failed: exit 1 before it was ready"));
+        let failed = fact(n * 1000 + 9, path, n, "start_failed", "start failed: exit 1 before it was ready");
+        facts.push(failed.with("exit", "exit 1"));
     }
     facts.push(fact(20_000, path, 20, "backoff", "backing off, restart in 30s"));
     let backoff = Row { next: Some(rfc3339(AT + 50_000)), ..row(path, State::Backoff, AT + 20_000) };
@@ -260,7 +262,7 @@ fn only_the_output_of_the_exited_child_is_fetched() {
     let facts = group_restart_events();
     let known = Known { path: "acs", facts: &facts, rows: &[], lines: &[], now: AT, zone: 0 };
     let mut asked = Vec::new();
-    let why = explain_with(&known, |path| {
+    let why = explain_with(&known, &[], |path| {
         asked.push(path.to_owned());
         vec![line(path, 2, AT, "the last")]
     });
@@ -388,7 +390,7 @@ fn an_injected_fault_is_shown_as_the_cause() {
     let mut facts = group_restart_events();
     let channel = "acs/logging/channel";
     let text = "chaos: SIGKILL to its main process, pid 91211".to_owned();
-    facts.insert(0, FactLine::note(AT - 1, 0, channel, 2, "chaos", text));
+    facts.insert(0, FactLine::note(AT - 1, 0, channel, 2, "chaos", text).with("fault", "kill"));
     let text = check("acs/logging/logger", &facts, &[], &[], AT + 5000);
     assert!(
         text.starts_with("acs/logging/logger was restarted because acs/logging/channel was killed by chaos"),
@@ -430,4 +432,28 @@ fn the_unaffected_siblings_follow_from_the_dependencies() {
     rows[1].after = vec!["logging".to_owned()];
     let text = check("acs/logging/logger", &group_restart_events(), &rows, &[], AT + 40_000);
     assert!(text.contains("(0 of 3 in 5m); cdb stays up"), "{text}");
+}
+
+fn answer_of(facts: &[FactLine]) -> String {
+    explain(&Known { path: "t/a", facts, rows: &[], lines: &[], now: AT, zone: 0 }).answer
+}
+
+fn killed() -> FactLine {
+    fact(0, "t/a", 1, "ended", "").with("exit", "SIGKILL").with("exit_signal", 9)
+}
+
+#[test]
+fn the_failure_that_keeps_a_service_down_comes_first() {
+    let failed = fact(1, "t/a", 2, "start_failed", "start failed: exit 78 before it was ready");
+    assert_eq!(
+        answer_of(&[killed(), failed.with("exit", "exit 78"), fact(2, "t/a", 2, "parked", "")]),
+        "t/a is parked because it could not be started: exit 78 before it was ready; before that, it was killed"
+    );
+}
+
+#[test]
+fn a_crash_under_a_hold_still_explains_the_restart_after_the_release() {
+    let later = |generation, kind| FactLine { incident: 9, ..fact(5, "t/a", generation, kind, "") };
+    let facts = [killed(), later(1, "released"), later(2, "starting"), later(2, "ready")];
+    assert_eq!(answer_of(&facts), "t/a was restarted because it was killed");
 }

@@ -11,16 +11,25 @@
 //! All consequences of one cause share an incident number, so the first event of an incident decides whether
 //! its downtime is planned. Incident numbers start over in a daemon that has no predecessor in the same boot.
 //!
+//! A service that is down because of another one follows that root cause: its downtime is planned while an
+//! operator keeps the root down, and unplanned once the root has failed. A start that is on the list of
+//! problems is not planned either.
+//!
 //! Between two daemons there is a gap. A service that is adopted after the gap was up throughout. A service
 //! that has to be started again exited at an unknown time, and counts as down from the start of the second
 //! daemon.
 
+mod roots;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use woodward_engine::ByApply;
+
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, leaf};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
+use crate::record::meaning::{Command, Failure, Meaning};
 
 /// The availability state of a child at one moment, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -78,6 +87,8 @@ pub(crate) struct Timelines {
     pub(super) order: Vec<String>,
     /// The spans of each service. They have no gaps from the first span onwards.
     pub(super) spans: HashMap<String, Vec<Span>>,
+    /// The paths of the scheduled jobs.
+    pub(super) jobs: HashSet<String>,
 }
 
 /// Builds the timelines from `facts`, oldest first, up to `now`. If `live` is set, a daemon is running, so
@@ -101,6 +112,9 @@ pub(super) struct TimelineBuilder {
     /// The origin of each incident in the current numbering.
     origins: HashMap<u64, Origin>,
     held: HashMap<String, Arc<Cause>>,
+    /// For each root cause, the other children that have gone down because of it. Some may be up again.
+    followers: HashMap<String, HashSet<String>>,
+    jobs: HashSet<String>,
     /// The trees that have ended, so that their state is known without a daemon.
     ended_trees: HashSet<String>,
     gap: Option<Gap>,
@@ -130,6 +144,10 @@ struct Track {
     mentioned: bool,
     /// Whether it is being removed from the tree.
     is_removed: bool,
+    /// Whether its last start has neither succeeded nor ended.
+    is_starting: bool,
+    /// Whether it is down only because of the child that `cause` names.
+    is_following: bool,
     supervisor: bool,
 }
 
@@ -181,6 +199,8 @@ impl TimelineBuilder {
             tracks: HashMap::new(),
             origins: HashMap::new(),
             held: HashMap::new(),
+            followers: HashMap::new(),
+            jobs: HashSet::new(),
             ended_trees: HashSet::new(),
             gap: None,
             boot: None,
@@ -201,6 +221,8 @@ impl TimelineBuilder {
             tracks: self.tracks.iter().map(copy).collect(),
             origins: self.origins.clone(),
             held: self.held.clone(),
+            followers: self.followers.clone(),
+            jobs: self.jobs.clone(),
             ended_trees: self.ended_trees.clone(),
             boot: self.boot.clone(),
             no_cause: self.no_cause.clone(),
@@ -213,90 +235,96 @@ impl TimelineBuilder {
     pub(super) fn handle_event(&mut self, fact: &FactLine) {
         let before = self.at;
         self.at = self.at.max(fact.at);
-        if fact.is(FactKind::DaemonStarted) {
-            return self.daemon_started(before, fact);
+        if fact.is_of_job() && !self.jobs.contains(&fact.path) {
+            self.jobs.insert(fact.path.clone());
         }
-        if fact.path.is_empty() || fact.incident == 0 && !fact.is(FactKind::Evicted) {
-            return;
+
+        match fact.meaning() {
+            Meaning::DaemonStart { follows } => self.daemon_started(before, fact, follows),
+            _ if fact.path.is_empty() => {}
+            Meaning::ProblemOpened(problem) => self.on_problem(fact, problem),
+            Meaning::ProblemClosed { .. } => {
+                self.forget_unstarted_followers(fact.word("root").unwrap_or(&fact.path))
+            }
+            meaning if fact.incident != 0 || meaning == Meaning::Evicted => self.on_change(fact, meaning),
+            _ => {}
         }
-        let origin = self.origin(fact);
+    }
+
+    fn on_change(&mut self, fact: &FactLine, meaning: Meaning<'_>) {
+        let path = fact.path.as_str();
+        let origin = self.origin(fact, meaning);
         let fresh = self.ensure_track(fact);
-        match fact.kind() {
-            FactKind::Starting => self.on_starting(fact, &origin, fresh),
-            FactKind::Adopted => self.on_adopted(fact),
-            FactKind::Ready | FactKind::Done | FactKind::Declined => {
-                let nothing = self.no_cause.clone();
-                self.set(&fact.path, Condition::Up, nothing);
-                if let Some(track) = self.tracks.get_mut(&fact.path) {
-                    track.done = !fact.is(FactKind::Ready);
-                }
-                if fact.is(FactKind::Ready) && !fact.path.contains('/') {
-                    self.remove_unmentioned(&fact.path);
-                }
-            }
-            FactKind::Ended => self.on_exit(fact, &origin),
-            FactKind::Asked => self.on_requested_stop(&fact.path, &origin),
-            FactKind::StartFailed => {
-                self.count_exit_as_fault(&fact.path);
-                let cause = new_cause(&fact.path, fact.outcome());
-                self.mark_down(&fact.path, cause);
-            }
-            FactKind::Restart => {
-                self.count_exit_as_fault(&fact.path);
-                if fact.number("count") != Some(0) {
-                    // A held child is never restarted automatically, so the hold must have ended.
-                    self.held.retain(|held, _| !is_within(&fact.path, held));
+
+        match meaning {
+            Meaning::Starting => self.on_starting(fact, &origin, fresh),
+            Meaning::Adopted => self.on_adopted(fact),
+            Meaning::Ready => {
+                self.mark_up(path, false);
+                // A job never reports readiness, so an apply has turned this one into a service.
+                self.jobs.remove(path);
+                if !path.contains('/') {
+                    self.remove_unmentioned(path);
                 }
             }
-            FactKind::Backoff | FactKind::LimitExceeded | FactKind::Parked => {
-                self.count_exit_as_fault(&fact.path)
+            Meaning::Completed => self.mark_up(path, true),
+            Meaning::Failure(failure) => self.on_failure(fact, failure),
+            Meaning::NormalExit => self.on_normal_exit(fact),
+            Meaning::StopRequest { .. } | Meaning::Stopped => self.on_requested_stop(path, &origin),
+            Meaning::Restart => {
+                self.count_exit_as_fault(path);
+                // A held child is never restarted automatically, so the hold must have ended.
+                self.held.retain(|held, _| !is_within(path, held));
             }
-            _ if fact.blames_dependency() => self.count_exit_as_fault(&fact.path),
-            FactKind::AutoShutdown => {
-                let cause = new_cause(&fact.path, "exited and shut its supervisor down");
+            Meaning::Backoff | Meaning::GaveUp => self.count_exit_as_fault(path),
+            Meaning::Blame { dependency } => self.on_blame(path, dependency, origin),
+            Meaning::AutoShutdown => {
+                let cause = new_cause(path, "exited and shut its supervisor down");
                 self.origins.insert(fact.incident, Origin { condition: Condition::Planned, cause });
             }
-            FactKind::StoppedByHand => self.mark_planned(&fact.path, &origin.cause),
-            FactKind::StoppedByApply => self.mark_removed(&fact.path),
-            FactKind::Held => {
-                let cause = new_cause(&fact.path, &describe_request("held", fact));
-                self.held.insert(fact.path.clone(), cause.clone());
-                self.mark_planned(&fact.path, &cause);
+            Meaning::Command(Command::Stop) => {
+                self.mark_planned(path, &new_cause(path, &describe_request(Command::Stop, fact)));
             }
-            FactKind::Released => drop(self.held.remove(&fact.path)),
-            FactKind::Evicted => {
-                let nothing = self.no_cause.clone();
-                self.set(&fact.path, Condition::Absent, nothing);
+            Meaning::Command(Command::Hold) => {
+                let cause = new_cause(path, &describe_request(Command::Hold, fact));
+                self.held.insert(path.to_owned(), cause.clone());
+                self.mark_planned(path, &cause);
             }
-            FactKind::TreeEnded => {
-                self.ended_trees.insert(fact.path.clone());
-                let is_planned = match fact.word("how") {
-                    Some("stopped" | "shutdown") => true,
-                    Some("essential") => fact.number("exit_code") == Some(0),
-                    _ => false,
-                };
-                if is_planned {
-                    self.mark_planned(&fact.path, &new_cause(&fact.path, "the tree has ended"));
+            Meaning::Command(Command::Release) => drop(self.held.remove(path)),
+            Meaning::Changed(ByApply::Stopped) => self.mark_removed(path),
+            Meaning::Evicted => self.set(path, Condition::Absent, self.no_cause.clone()),
+            Meaning::TreeEnd { is_failure } => {
+                self.ended_trees.insert(path.to_owned());
+                if !is_failure {
+                    self.mark_planned(path, &new_cause(path, "the tree has ended"));
                 }
             }
             _ => {}
         }
     }
 
-    fn daemon_started(&mut self, before: u64, fact: &FactLine) {
+    fn mark_up(&mut self, path: &str, is_done: bool) {
+        let Some(track) = self.tracks.get_mut(path) else { return };
+        track.set(self.at, Condition::Up, self.no_cause.clone());
+        track.done = is_done;
+        track.is_starting = false;
+        track.is_following = false;
+    }
+
+    fn daemon_started(&mut self, before: u64, fact: &FactLine, follows: bool) {
         let boot = fact.word("boot").map(str::to_owned);
         let last = std::mem::replace(&mut self.boot, boot);
         let rebooted = last.is_some() && self.boot.is_some() && last != self.boot;
         self.gap = (!self.tracks.is_empty()).then_some(Gap { from: before, rebooted });
         self.daemon_start = self.at;
-        if !fact.flag("follows") {
+        if !follows {
             self.origins.clear();
         }
         self.tracks.values_mut().for_each(|track| track.mentioned = false);
     }
 
     /// Returns the origin of this event's incident. The first event of an incident defines it.
-    fn origin(&mut self, fact: &FactLine) -> Origin {
+    fn origin(&mut self, fact: &FactLine, meaning: Meaning<'_>) -> Origin {
         // Each run of a job is an incident, so the origins of those that are over must be dropped.
         if self.origins.len() > 2 * (self.tracks.len() + RECENT_INCIDENTS as usize) {
             let latest: HashSet<u64> = self.tracks.values().map(|track| track.incident).collect();
@@ -304,26 +332,7 @@ impl TimelineBuilder {
             self.origins.retain(|number, _| newest - number < RECENT_INCIDENTS || latest.contains(number));
         }
         let origin = self.origins.entry(fact.incident).or_insert_with(|| {
-            let (condition, text) = match fact.kind() {
-                FactKind::Ended if !fact.flag("asked") => (Condition::Down, describe_exit(fact)),
-                FactKind::Sick => (Condition::Down, "its health check failed".to_owned()),
-                FactKind::StartFailed => (Condition::Down, fact.outcome().to_owned()),
-                FactKind::LimitExceeded | FactKind::Stuck => (Condition::Down, fact.text.clone()),
-                FactKind::StoppedByHand => (Condition::Planned, describe_request("stopped", fact)),
-                FactKind::Restart if fact.number("count") == Some(0) => {
-                    (Condition::Planned, describe_request("restarted", fact))
-                }
-                FactKind::StartedByHand => (Condition::Planned, describe_request("started", fact)),
-                FactKind::StartedByApply | FactKind::StoppedByApply | FactKind::RestartedByApply => {
-                    (Condition::Planned, fact.kind.replace('_', " "))
-                }
-                FactKind::Released => (Condition::Planned, describe_request("released", fact)),
-                FactKind::Starting => (Condition::Planned, "was being started".to_owned()),
-                FactKind::Asked | FactKind::Stopping if !fact.path.contains('/') => {
-                    (Condition::Planned, "the tree was stopped".to_owned())
-                }
-                _ => (Condition::Planned, "stopped as planned".to_owned()),
-            };
+            let (condition, text) = describe_origin(fact, meaning);
             Origin { condition, cause: shared(&mut self.causes, new_cause(&fact.path, &text)) }
         });
         origin.clone()
@@ -341,8 +350,8 @@ impl TimelineBuilder {
         // A child that exits or is stopped was running before. Its start was in a history file that has been
         // deleted.
         let was_up = matches!(
-            fact.kind(),
-            FactKind::Ended | FactKind::Asked | FactKind::Sick | FactKind::DraggedAlong
+            fact.event_kind(),
+            EventKind::Ended | EventKind::Asked | EventKind::Sick | EventKind::DraggedAlong
         );
         let condition = if was_up { Condition::Up } else { Condition::Absent };
         let track = Track {
@@ -356,6 +365,8 @@ impl TimelineBuilder {
             done: false,
             mentioned: true,
             is_removed: false,
+            is_starting: false,
+            is_following: false,
             supervisor: fact.flag("supervisor"),
         };
         self.tracks.insert(fact.path.clone(), track);
@@ -370,6 +381,8 @@ impl TimelineBuilder {
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
         track.resolve_normal_exit();
         track.is_removed = false;
+        track.is_starting = true;
+        track.is_following = false;
         // If it had survived the gap, it would have been adopted instead of started.
         let died_in = gap.filter(|_| fresh);
         track.generation = fact.generation;
@@ -407,25 +420,31 @@ impl TimelineBuilder {
         track.generation = fact.generation;
     }
 
-    fn on_exit(&mut self, fact: &FactLine, origin: &Origin) {
-        if fact.flag("asked") {
-            return self.on_requested_stop(&fact.path, origin);
+    /// Returns the hold that keeps a child from being restarted.
+    fn hold_on(&self, path: &str) -> Option<Arc<Cause>> {
+        self.held.iter().find(|(held, _)| is_within(path, held)).map(|(_, cause)| cause.clone())
+    }
+
+    fn on_failure(&mut self, fact: &FactLine, failure: Failure) {
+        self.count_exit_as_fault(&fact.path);
+        match self.hold_on(&fact.path) {
+            // An unhealthy service keeps running under a hold.
+            Some(_) if fact.has_kind(EventKind::Sick) => {}
+            Some(hold) => self.set(&fact.path, Condition::Planned, hold),
+            None => self.mark_down(&fact.path, new_cause(&fact.path, &failure.summarize(fact))),
         }
-        let normal = matches!(fact.word("reason"), Some("normal" | "shutdown"));
-        if let Some(held) = self.held.iter().find(|(held, _)| is_within(&fact.path, held)) {
-            let cause = held.1.clone();
-            return self.set(&fact.path, Condition::Planned, cause);
+    }
+
+    fn on_normal_exit(&mut self, fact: &FactLine) {
+        let hold = self.hold_on(&fact.path);
+        let is_running = |track: &&mut Track| track.condition == Condition::Up && !track.done;
+        let Some(track) = self.tracks.get_mut(&fact.path).filter(is_running) else { return };
+
+        if let Some(hold) = hold {
+            return track.set(self.at, Condition::Planned, hold);
         }
-        let Some(track) = self.tracks.get_mut(&fact.path) else { return };
-        if normal && track.done {
-            return;
-        }
-        if normal && track.condition == Condition::Up {
-            track.exited_normally = true;
-        }
-        if !normal || track.exited_normally {
-            self.mark_down(&fact.path, new_cause(&fact.path, &describe_exit(fact)));
-        }
+        track.exited_normally = true;
+        self.mark_down(&fact.path, new_cause(&fact.path, &Failure::Exit.summarize(fact)));
     }
 
     /// Handles a stop that an operator requested, or that woodward initiated because of another event.
@@ -437,6 +456,7 @@ impl TimelineBuilder {
         let made = leaf(path).contains('#') && origin.condition == Condition::Planned;
         let condition = if made || track.is_removed { Condition::Absent } else { origin.condition };
         self.set(path, condition, origin.cause.clone());
+        self.follow(path);
     }
 
     /// Marks the children at or below `path` as removed. A running child stays up until it is asked to stop.
@@ -453,7 +473,11 @@ impl TimelineBuilder {
     /// Marks a child as down because of a fault. If it is already down, the first cause is kept.
     fn mark_down(&mut self, path: &str, cause: Arc<Cause>) {
         let cause = shared(&mut self.causes, cause);
-        self.set(path, Condition::Down, cause);
+        let was_planned = self.tracks.get(path).is_some_and(|track| track.condition == Condition::Planned);
+        self.set(path, Condition::Down, cause.clone());
+        if was_planned {
+            self.update_followers(path, Condition::Down, &cause);
+        }
     }
 
     fn set(&mut self, path: &str, condition: Condition, cause: Arc<Cause>) {
@@ -472,13 +496,19 @@ impl TimelineBuilder {
 
     /// Turns the current downtime at or below `path` into planned downtime from now on.
     fn mark_planned(&mut self, path: &str, cause: &Arc<Cause>) {
-        let at = self.at;
-        let below = self.tracks.iter_mut().filter(|(key, _)| is_within(key, path));
-        for (_, track) in below.filter(|(_, track)| track.condition == Condition::Down) {
+        let mut roots = Vec::new();
+        for (below, track) in self.tracks.iter_mut().filter(|(key, _)| is_within(key, path)) {
+            track.is_starting = false;
+            track.is_following = false;
             track.resolve_normal_exit();
             if track.condition == Condition::Down {
-                track.set(at, Condition::Planned, cause.clone());
+                track.set(self.at, Condition::Planned, cause.clone());
+                roots.push(below.clone());
             }
+        }
+
+        for root in roots {
+            self.update_followers(&root, Condition::Planned, &new_cause(&root, &cause.text));
         }
     }
 
@@ -514,7 +544,7 @@ impl TimelineBuilder {
             }
             spans.insert(path, track.spans);
         }
-        Timelines { begin: self.begin.min(now), order: self.order, spans }
+        Timelines { begin: self.begin.min(now), order: self.order, spans, jobs: self.jobs }
     }
 }
 
@@ -531,18 +561,29 @@ fn new_cause(path: &str, text: &str) -> Arc<Cause> {
 }
 
 /// Returns a clause such as `stopped by ana`.
-fn describe_request(what: &str, fact: &FactLine) -> String {
-    format!("{what} {}", fact.by_whom())
+fn describe_request(command: Command, fact: &FactLine) -> String {
+    format!("{} {}", command.participle().unwrap_or(command.name()), fact.by_whom())
 }
 
-/// Describes an unrequested exit, such as `killed by SIGKILL` or `exit 1`.
-fn describe_exit(ended: &FactLine) -> String {
-    let exit = ended.word("exit").unwrap_or("not known");
-    match (ended.word("reason"), ended.number("exit_signal")) {
-        (Some("sick"), _) => "its health check failed".to_owned(),
-        (Some("not_ready"), _) => "not ready in time".to_owned(),
-        (_, Some(_)) => format!("killed by {exit}"),
-        _ if exit == "not known" => "unknown: its exit was not observed".to_owned(),
-        _ => exit.to_owned(),
-    }
+/// Returns whether the downtime of an incident is planned, and its cause, given its first event.
+fn describe_origin(first: &FactLine, meaning: Meaning<'_>) -> (Condition, String) {
+    let is_stop = matches!(first.event_kind(), EventKind::Asked | EventKind::Stopping);
+    let planned = match meaning {
+        Meaning::Failure(failure) => return (Condition::Down, failure.summarize(first)),
+        Meaning::NormalExit => return (Condition::Down, Failure::Exit.summarize(first)),
+        Meaning::ChildNotStarted | Meaning::GaveUp | Meaning::Restart => {
+            return (Condition::Down, first.outcome().to_owned());
+        }
+        Meaning::Complication if first.has_kind(EventKind::Stuck) => {
+            return (Condition::Down, first.text.clone());
+        }
+        Meaning::Command(command) => return (Condition::Planned, describe_request(command, first)),
+        Meaning::Changed(ByApply::Started) => "started by apply",
+        Meaning::Changed(ByApply::Stopped) => "stopped by apply",
+        Meaning::Changed(ByApply::Restarted) => "restarted by apply",
+        Meaning::Starting => "was being started",
+        _ if is_stop && !first.path.contains('/') => "the tree was stopped",
+        _ => "stopped as planned",
+    };
+    (Condition::Planned, planned.to_owned())
 }

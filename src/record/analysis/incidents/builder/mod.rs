@@ -5,50 +5,38 @@
 //! ago. Any other failure begins a new incident, and so does a command that concerns nothing that is down. A failure that the
 //! engine then charges to a dependency is moved to the incident of that dependency.
 
+mod host;
+mod problems;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 
+use woodward_engine::ByApply;
+
 use super::{Action, Escalation, Incident, Kind, Outcome, Query, has_failed};
-use crate::record::condition::{STOPPED_BY, tree_failure_cause};
 use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, is_within, parent};
-use crate::record::kinds::{self, FactKind, Weight};
-use crate::record::view::{self, Row, State, View};
+use crate::record::kinds::EventKind;
+use crate::record::meaning::{BLAME_DELAY, Command, Failure, Meaning};
+use crate::record::state::ChildState;
+use crate::record::view::{self, State};
 
 /// How long a service must stay up until its next failure is a new incident, in milliseconds. A command that was given at
 /// most this long before a failure is listed with the failure.
 const QUIET_TIME: u64 = 60_000;
 /// How much older than the events the view can be, in milliseconds.
 const VIEW_LAG: u64 = 5000;
-/// The longest time between a failure and the event that charges it to a dependency, in milliseconds.
-const BLAME_DELAY: u64 = 2000;
 /// The most entries in the lists of one incident.
 const MAX_PATHS: usize = 100;
 const MAX_ESCALATIONS: usize = 20;
 const MAX_ACTIONS: usize = 50;
-
-/// Problems of the host that last for a while: the event that reports one, and the events that end it.
-const LASTING: [(&str, &[&str]); 12] = [
-    ("history_lost", &["history_back"]),
-    ("journal_lost", &["journal_back"]),
-    ("output_lost", &["output_back"]),
-    ("not_kept", &["kept_again"]),
-    ("provider_lost", &["provider_back"]),
-    ("node_dead", &["node_back"]),
-    ("store_away", &["store_back", "cluster_joined"]),
-    ("store_refused", &["store_back", "cluster_joined"]),
-    ("store_older", &["cluster_joined"]),
-    ("name_taken", &["cluster_joined"]),
-    ("term_over", &["cluster_joined"]),
-    ("group_broken", &["group_given", "group_starting"]),
-];
 
 /// An incident that later events can still change.
 struct Draft {
     incident: Incident,
     /// The other services that it has affected.
     affected: BTreeSet<String>,
-    /// The number of its services that are down, or 1 for a problem of the host that has not ended.
+    /// The number of its services that are down or impaired, plus that of its open problems.
     down: usize,
     /// When a service last went down or came back.
     changed: u64,
@@ -56,6 +44,19 @@ struct Draft {
     last_number: (u64, Option<usize>),
     /// It has turned out to be part of another incident.
     is_merged: bool,
+    /// It began with an apply that was not a way back.
+    is_plain_apply: bool,
+    /// How the service at which it began has failed last.
+    last_summary: Option<String>,
+}
+
+impl Draft {
+    /// Removes one of the reasons that keep the incident open.
+    fn settle_one(&mut self, at: u64, outcome: Outcome) {
+        self.down -= 1;
+        self.changed = self.changed.max(at);
+        self.incident.outcome = outcome;
+    }
 }
 
 /// Drafts are referred to by their index in `drafts`.
@@ -77,7 +78,17 @@ pub(super) struct Builder {
     /// The draft of the last apply of each tree.
     last_apply: HashMap<String, usize>,
     /// The last draft about the host for each kind of event and its subject.
-    host: HashMap<(String, String), usize>,
+    host: HashMap<(EventKind, String), usize>,
+    /// Those of the drafts in `host` whose problem has not ended.
+    lasting: HashMap<(EventKind, String), usize>,
+    /// The services that are running but impaired, each with its draft.
+    impaired: HashMap<String, usize>,
+    /// The paths on the list of problems, each with its draft.
+    problems: BTreeMap<String, usize>,
+    /// The draft of the last failure, impairment or problem of each path.
+    latest: HashMap<String, usize>,
+    /// The paths with a hold.
+    held: HashSet<String>,
     supervisors: HashSet<String>,
     /// The paths that an apply is removing.
     removed: HashSet<String>,
@@ -107,63 +118,73 @@ impl Builder {
         if fact.is_report() {
             return;
         }
-        let kind = fact.kind();
         if fact.generation != 0 && fact.incident != 0 {
-            self.is_running = kind != FactKind::TreeEnded;
+            self.is_running = !fact.has_kind(EventKind::TreeEnded);
         }
-        if fact.flag("supervisor") || kind == FactKind::Stopping {
+        if fact.flag("supervisor") || fact.has_kind(EventKind::Stopping) {
             self.supervisors.insert(fact.path.clone());
         }
-        match kind {
-            FactKind::DaemonStarted => self.daemon_started(&fact),
-            FactKind::Starting => drop(self.removed.remove(&fact.path)),
-            FactKind::Ready | FactKind::Done | FactKind::Declined | FactKind::Adopted | FactKind::Rests => {
+        if fact.has_kind(EventKind::Ended) {
+            self.end_impairment(&fact);
+            if self.supervisors.contains(&fact.path) {
+                return;
+            }
+        }
+
+        match fact.meaning() {
+            Meaning::DaemonStart { follows } => self.daemon_started(&fact, follows),
+            Meaning::Starting => drop(self.removed.remove(&fact.path)),
+            Meaning::Ready | Meaning::Completed | Meaning::Adopted | Meaning::Resting => {
+                self.end_impairment(&fact);
                 self.release(&fact.path, fact.at, Outcome::Recovered);
             }
-            FactKind::Ended => self.ended(fact),
-            FactKind::Sick => self.failure(&fact),
-            FactKind::StartFailed if fact.word("why") != Some("child") => self.failure(&fact),
-            FactKind::Restart if fact.number("count") == Some(0) && !fact.flag("own_limit") => {
-                self.command(&fact, "restart", "restarted");
-            }
-            FactKind::Restart | FactKind::Backoff => self.count_normal_exit(&fact),
-            FactKind::LimitExceeded | FactKind::Parked => {
+            Meaning::Failure(failure) => self.failure(&fact, failure),
+            Meaning::NormalExit => drop(self.normal_exits.insert(fact.path.clone(), fact)),
+            Meaning::Restart | Meaning::Backoff => self.count_normal_exit(&fact),
+            Meaning::GaveUp => {
                 self.count_normal_exit(&fact);
                 self.escalation(&fact);
             }
-            FactKind::Killed
-            | FactKind::Stuck
-            | FactKind::OutOfMemory
-            | FactKind::CoreDump
-            | FactKind::HookFailed
-            | FactKind::BackgroundKilled => self.escalation(&fact),
-            FactKind::Asked
+            Meaning::Complication | Meaning::TreeEnd { is_failure: true } => self.escalation(&fact),
+            Meaning::Blame { .. } => self.charge_to_dependency(&fact),
+
+            // A shutdown has no event of its own.
+            Meaning::StopRequest { .. }
                 if parent(&fact.path).is_none() && !self.by_number.contains_key(&fact.incident) =>
             {
-                self.command(&fact, "stop", "stopped");
+                self.command(&fact, Command::Stop);
             }
-            // Only a request to a process names a signal. Tasks count as down when they have exited.
-            FactKind::Asked if fact.word("signal").is_some() => self.interrupted(&fact),
-            FactKind::TreeEnded if tree_failure_cause(&fact).is_some() => self.escalation(&fact),
-            FactKind::TreeEnded | FactKind::GroupDown => self.give_up_on(&fact),
-            FactKind::StoppedByHand => {
-                self.command(&fact, "stop", "stopped");
-                self.give_up_on(&fact);
-            }
-            FactKind::StartedByHand => self.command(&fact, "start", "started"),
-            FactKind::Held => self.command(&fact, "hold", "held"),
-            FactKind::Released if fact.word("by").is_some() => self.command(&fact, "release", "released"),
-            FactKind::Signalled => self.command(&fact, "signal", ""),
-            FactKind::Reloaded => self.command(&fact, "reload", ""),
-            FactKind::ExecStarted => drop(self.note_action(&fact, "exec")),
-            FactKind::ConsoleInput => drop(self.note_action(&fact, "input")),
-            FactKind::Applied => self.applied(&fact),
-            FactKind::StartedByApply | FactKind::RestartedByApply | FactKind::StoppedByApply => {
-                self.changed_by_apply(&fact);
-            }
-            FactKind::JobFailed => {}
-            _ if fact.blames_dependency() => self.charge_to_dependency(&fact),
-            _ => self.host_event(&fact),
+            // A task counts as down only when it has exited.
+            Meaning::StopRequest { has_signal: true } | Meaning::Stopped => self.interrupted(&fact),
+            Meaning::TreeEnd { is_failure: false } => self.give_up_on(&fact),
+            Meaning::Command(command) => self.on_command(&fact, command),
+            Meaning::Applied => self.applied(&fact),
+            Meaning::Changed(change) => self.changed_by_apply(&fact, change),
+
+            Meaning::Impaired => self.begin_impairment(&fact),
+            Meaning::Restored => self.end_impairment(&fact),
+            Meaning::ProblemOpened(problem) => self.open_problem(&fact, problem),
+            Meaning::ProblemClosed { until } => self.close_problem(&fact.path, until, Outcome::Recovered),
+            Meaning::Other if fact.has_kind(EventKind::GroupDown) => self.give_up_on(&fact),
+            Meaning::Other | Meaning::Evicted => self.host_event(&fact),
+            Meaning::StopRequest { .. }
+            | Meaning::ChildNotStarted
+            | Meaning::WithSibling
+            | Meaning::AutoShutdown => {}
+        }
+    }
+
+    fn on_command(&mut self, fact: &FactLine, command: Command) {
+        match command {
+            Command::Exec | Command::Input | Command::Silence => drop(self.note_action(fact, command)),
+            Command::Release if fact.word("by").is_none() => {}
+            _ => self.command(fact, command),
+        }
+        match command {
+            Command::Stop => self.give_up_on(fact),
+            Command::Hold => drop(self.held.insert(fact.path.clone())),
+            Command::Release => drop(self.held.remove(&fact.path)),
+            _ => {}
         }
     }
 
@@ -171,6 +192,7 @@ impl Builder {
         let incident = Incident {
             id: format!("{}-{}", fact.at, fact.seq),
             kind,
+            planned: kind == Kind::Operator,
             path: fact.path.clone(),
             cause,
             began: fact.at,
@@ -192,6 +214,8 @@ impl Builder {
             changed: fact.at,
             last_number: (0, None),
             is_merged: false,
+            is_plain_apply: false,
+            last_summary: None,
         });
         self.drafts.len() - 1
     }
@@ -223,20 +247,11 @@ impl Builder {
 
     /// Ends the failures at or below the event's path, because those services are no longer meant to run.
     fn give_up_on(&mut self, fact: &FactLine) {
+        self.close_problems_within(&fact.path, fact.at, Outcome::Stopped);
         for (path, number) in self.down_within(&fact.path) {
-            if self.drafts[number].incident.kind == Kind::Failure || !fact.is(FactKind::TreeEnded) {
+            if self.drafts[number].incident.kind == Kind::Failure || !fact.has_kind(EventKind::TreeEnded) {
                 self.release(&path, fact.at, Outcome::Stopped);
             }
-        }
-    }
-
-    fn ended(&mut self, fact: FactLine) {
-        match (fact.word("reason"), fact.flag("asked")) {
-            _ if self.supervisors.contains(&fact.path) => {}
-            (Some("sick" | "not_ready"), _) => self.failure(&fact),
-            (_, true) => self.interrupted(&fact),
-            (Some("normal" | "shutdown"), false) => drop(self.normal_exits.insert(fact.path.clone(), fact)),
-            _ => self.failure(&fact),
         }
     }
 
@@ -244,11 +259,11 @@ impl Builder {
     fn count_normal_exit(&mut self, decision: &FactLine) {
         let exit = self.normal_exits.remove(&decision.path);
         if let Some(exit) = exit.filter(|exit| exit.incident == decision.incident) {
-            self.failure(&exit);
+            self.failure(&exit, Failure::Exit);
         }
     }
 
-    fn failure(&mut self, fact: &FactLine) {
+    fn failure(&mut self, fact: &FactLine, failure: Failure) {
         let last = self.last_failure.get(&fact.path).copied();
         // One failure can have several events, such as a failed health check and the exit that follows.
         let is_counted = last.is_some_and(|(generation, _)| generation == fact.generation && generation != 0);
@@ -261,10 +276,13 @@ impl Builder {
         };
         let open = self.down.get(&fact.path).copied();
         let open = open.filter(|number| self.drafts[*number].incident.kind == Kind::Failure);
+        let open = open.or_else(|| self.problems.get(&fact.path).copied());
         let number = match open.or(last.map(|(_, number)| number).filter(is_recent)) {
             Some(number) => number,
-            None => self.begin(fact, Kind::Failure, describe_failure(fact)),
+            None => self.begin(fact, Kind::Failure, failure.describe(fact)),
         };
+
+        self.latest.insert(fact.path.clone(), number);
         let before = self.by_number.insert(fact.incident, number);
         if before != Some(number) {
             self.drafts[number].last_number = (fact.incident, before);
@@ -280,11 +298,25 @@ impl Builder {
         if !lines.is_empty() {
             incident.lines = lines;
         }
-        if incident.path != fact.path && !is_counted {
-            draft.affected.insert(fact.path.clone());
-            let other = Escalation { at: fact.at, path: fact.path.clone(), text: describe_failure(fact) };
-            push_limited(&mut incident.escalations, other, MAX_ESCALATIONS);
+
+        if !is_counted {
+            let is_held = with_ancestors(&fact.path).any(|path| self.held.contains(path));
+            incident.planned = is_held && (incident.planned || incident.failures == 1);
+
+            // The first failure need not be the one that keeps the service down.
+            let is_news = if incident.path == fact.path {
+                let summary = failure.summarize(fact);
+                draft.last_summary.replace(summary.clone()).is_some_and(|last| last != summary)
+            } else {
+                draft.affected.insert(fact.path.clone());
+                true
+            };
+            if is_news {
+                let news = Escalation { at: fact.at, path: fact.path.clone(), text: failure.describe(fact) };
+                push_limited(&mut incident.escalations, news, MAX_ESCALATIONS);
+            }
         }
+
         for action in with_ancestors(&fact.path).filter_map(|path| self.last_action.get(path)) {
             if fact.at.saturating_sub(action.at) <= QUIET_TIME {
                 add_action(incident, action);
@@ -358,10 +390,10 @@ impl Builder {
 
     /// Adds a command to the incidents that have services down at or below its path. Returns the command, unless its
     /// operator is unknown, and the last of those incidents.
-    fn note_action(&mut self, fact: &FactLine, name: &str) -> (Option<Action>, Option<usize>) {
+    fn note_action(&mut self, fact: &FactLine, command: Command) -> (Option<Action>, Option<usize>) {
         let open: BTreeSet<usize> =
             self.down_within(&fact.path).into_iter().map(|(_, number)| number).collect();
-        let action = action(fact, name);
+        let action = action(fact, command.name());
         if let Some(action) = &action {
             open.iter().for_each(|number| add_action(&mut self.drafts[*number].incident, action));
             self.last_action.insert(fact.path.clone(), action.clone());
@@ -369,24 +401,27 @@ impl Builder {
         (action, open.last().copied())
     }
 
-    /// Handles a command. `done` is its past participle, or empty to use the text of the event.
-    fn command(&mut self, fact: &FactLine, name: &str, done: &str) {
-        let (action, open) = self.note_action(fact, name);
+    /// Adds a command to the incident that it concerns, or begins an incident with it.
+    fn command(&mut self, fact: &FactLine, command: Command) {
+        let (action, open) = self.note_action(fact, command);
+        let interrupts = matches!(command, Command::Stop | Command::Restart);
+
         // A stop or restart of a supervisor also interrupts services that are not part of any incident yet.
-        let reaches_further = matches!(name, "stop" | "restart") && !self.down.contains_key(&fact.path);
+        let reaches_further = interrupts && !self.down.contains_key(&fact.path);
         let number = open.filter(|_| !reaches_further).unwrap_or_else(|| {
-            let cause = match &action {
-                _ if done.is_empty() => fact.text.clone(),
-                Some(_) => format!("{done} {}", fact.by_whom()),
-                None => format!("{done} on request"),
+            let cause = match (command.participle(), &action) {
+                (None, _) => fact.text.clone(),
+                (Some(done), Some(_)) => format!("{done} {}", fact.by_whom()),
+                (Some(done), None) => format!("{done} on request"),
             };
             let number = self.begin(fact, Kind::Operator, cause);
             self.drafts[number].incident.actions.extend(action);
             number
         });
-        if matches!(name, "stop" | "restart") && fact.incident != 0 {
+
+        if interrupts && fact.incident != 0 {
             self.by_number.insert(fact.incident, number);
-        } else if name == "start" {
+        } else if command == Command::Start {
             // The start of a running service has the number of that service's last incident.
             self.by_number.entry(fact.incident).or_insert(number);
         }
@@ -397,10 +432,11 @@ impl Builder {
         let name =
             fact.word("cause").filter(|cause| matches!(*cause, "undo" | "rollback")).unwrap_or("apply");
         self.drafts[number].incident.actions.extend(action(fact, name));
+        self.drafts[number].is_plain_apply = name == "apply" && !fact.flag("pending");
         self.last_apply.insert(fact.path.clone(), number);
     }
 
-    fn changed_by_apply(&mut self, fact: &FactLine) {
+    fn changed_by_apply(&mut self, fact: &FactLine, change: ByApply) {
         // A one-shot with `apply_first` runs before its apply is recorded, and has no incident number.
         let Some(&number) = self.last_apply.get(tree_of(&fact.path)).filter(|_| fact.incident != 0) else {
             return;
@@ -413,74 +449,9 @@ impl Builder {
             }
             self.last_action.insert(fact.path.clone(), action);
         }
-        if fact.is(FactKind::StoppedByApply) {
+        if change == ByApply::Stopped {
             self.removed.insert(fact.path.clone());
             self.give_up_on(fact);
-        }
-    }
-
-    fn daemon_started(&mut self, fact: &FactLine) {
-        // A new daemon reports again whatever is still wrong with the host.
-        for (_, number) in self.host.drain() {
-            let draft = &mut self.drafts[number];
-            if draft.down > 0 {
-                (draft.down, draft.changed, draft.incident.outcome) = (0, fact.at, Outcome::Unknown);
-            }
-        }
-        let cause = match fact.flag("follows") {
-            true => "a new daemon took over, after an upgrade or a crash of woodward",
-            false => "woodward started again without having been shut down, as after a power loss",
-        };
-        if self.is_running {
-            self.begin(fact, Kind::Host, cause.to_owned());
-        }
-        if !fact.flag("follows") {
-            // Incident and generation numbers start over.
-            self.by_number.clear();
-            self.last_failure.clear();
-        }
-    }
-
-    fn host_event(&mut self, fact: &FactLine) {
-        // A log file that works again is reported for whichever service writes first.
-        let subject = match fact.kind() {
-            FactKind::OutputLost | FactKind::OutputBack => "",
-            _ => fact.word("about").unwrap_or(&fact.path),
-        };
-        for (problem, _) in LASTING.iter().filter(|(_, ends)| ends.contains(&fact.kind.as_str())) {
-            if let Some(number) = self.host.remove(&((*problem).to_owned(), subject.to_owned())) {
-                let draft = &mut self.drafts[number];
-                (draft.down, draft.changed, draft.incident.outcome) = (0, fact.at, Outcome::Recovered);
-            }
-        }
-        let lasts = LASTING.iter().any(|(problem, _)| *problem == fact.kind);
-        let is_notable = match fact.kind() {
-            // The event about the whole node names the groups.
-            FactKind::TermOver => fact.path.is_empty(),
-            FactKind::GroupGiven => fact.word("why") != Some("first"),
-            FactKind::JobMissed | FactKind::ApplyRefused | FactKind::NodeFenced | FactKind::Maintenance => {
-                true
-            }
-            _ => lasts || kinds::find(&fact.kind).is_some_and(|kind| kind.weight == Weight::Error),
-        };
-        if !is_notable {
-            return;
-        }
-        let key = (fact.kind.clone(), subject.to_owned());
-        let repeats = |draft: &Draft| {
-            draft.down > 0
-                || draft.incident.cause == fact.text && fact.at.saturating_sub(draft.changed) <= QUIET_TIME
-        };
-        match self.host.get(&key) {
-            Some(&number) if repeats(&self.drafts[number]) => self.drafts[number].changed = fact.at,
-            _ => {
-                let kind = if fact.is(FactKind::JobMissed) { Kind::Failure } else { Kind::Host };
-                let number = self.begin(fact, kind, fact.text.clone());
-                // State that could not be saved for one service has no event that ends it.
-                self.drafts[number].down =
-                    usize::from(lasts && (fact.path.is_empty() || !fact.is(FactKind::NotKept)));
-                self.host.insert(key, number);
-            }
         }
     }
 
@@ -495,8 +466,8 @@ impl Builder {
 
     /// Corrects the services that are down from the present state. No event says that a service will not come back, and the
     /// events of an old failure may be gone.
-    pub(super) fn compare_with(&mut self, view: &View, now: u64) {
-        let rows: HashMap<&str, &Row> = view.rows().map(|row| (row.path.as_str(), row)).collect();
+    pub(super) fn compare_with(&mut self, children: &[ChildState], now: u64) {
+        let rows: HashMap<&str, &ChildState> = children.iter().map(|row| (row.path.as_str(), row)).collect();
         for (path, number) in self.down_within("") {
             let draft = &self.drafts[number];
             let is_own_failure = draft.incident.kind == Kind::Failure && draft.incident.path == path;
@@ -506,7 +477,7 @@ impl Builder {
                 State::Stopped => {
                     is_own_failure
                         || row.held.is_some()
-                        || row.reason.as_ref().is_some_and(|reason| reason.starts_with(STOPPED_BY))
+                        || row.is_stopped_by_operator()
                         || parent(&path)
                             .and_then(|above| rows.get(above))
                             .is_some_and(|above| above.state != State::Up)
@@ -518,7 +489,7 @@ impl Builder {
                 self.release(&path, draft.changed, Outcome::NotRestarted);
             }
         }
-        for row in view.rows().filter(|row| row.kind != view::Kind::Supervisor && has_failed(row)) {
+        for row in children.iter().filter(|row| row.kind != view::Kind::Supervisor && has_failed(row)) {
             let since = from_rfc3339(&row.since).unwrap_or(now);
             if !self.down.contains_key(&row.path) && !self.last_failure.contains_key(&row.path) {
                 let cause = row.reason.clone().unwrap_or_else(|| "it has failed".to_owned());
@@ -550,9 +521,8 @@ impl Builder {
         let is_wanted = |draft: &Draft| {
             let incident = &draft.incident;
             // A SIGHUP from log rotation is recorded as an apply that changes nothing.
-            let is_idle_apply = incident.cause.starts_with("applied:")
-                && draft.affected.is_empty()
-                && incident.actions.is_empty();
+            let is_idle_apply =
+                draft.is_plain_apply && draft.affected.is_empty() && incident.actions.is_empty();
             let is_repeated = incident.kind == Kind::Operator
                 && (draft.down, draft.changed) == (0, incident.began)
                 && draft.affected.is_empty()
@@ -592,18 +562,5 @@ fn action(fact: &FactLine, name: &str) -> Option<Action> {
 fn add_action(incident: &mut Incident, action: &Action) {
     if !incident.actions.contains(action) {
         push_limited(&mut incident.actions, action.clone(), MAX_ACTIONS);
-    }
-}
-
-/// Describes a failure in one clause, such as `exit 3` or `killed by SIGKILL`.
-fn describe_failure(fact: &FactLine) -> String {
-    let exit = fact.word("exit").unwrap_or_default();
-    let is_plain_signal =
-        fact.number("exit_signal").is_some() && !fact.flag("asked") && fact.word("error").is_none();
-    match fact.kind() {
-        FactKind::Ended if is_plain_signal && !fact.text.ends_with("operator") => format!("killed by {exit}"),
-        FactKind::Ended if is_plain_signal => format!("killed by {}", fact.outcome()),
-        FactKind::Ended => fact.outcome().to_owned(),
-        _ => fact.text.clone(),
     }
 }

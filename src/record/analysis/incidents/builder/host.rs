@@ -1,0 +1,106 @@
+//! Builds the incidents of woodward itself, its host and its cluster.
+
+use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
+use crate::record::fact::FactLine;
+use crate::record::kinds::{self, EventKind, Weight};
+
+/// Problems of the host that last for a while: the event that reports one, and the events that end it.
+const LASTING: [(EventKind, &[EventKind]); 12] = [
+    (EventKind::HistoryLost, &[EventKind::HistoryBack]),
+    (EventKind::JournalLost, &[EventKind::JournalBack]),
+    (EventKind::OutputLost, &[EventKind::OutputBack]),
+    (EventKind::NotKept, &[EventKind::KeptAgain]),
+    (EventKind::ProviderLost, &[EventKind::ProviderBack]),
+    (EventKind::NodeDead, &[EventKind::NodeBack]),
+    (EventKind::StoreAway, &[EventKind::StoreBack, EventKind::ClusterJoined]),
+    (EventKind::StoreRefused, &[EventKind::StoreBack, EventKind::ClusterJoined]),
+    (EventKind::StoreOlder, &[EventKind::ClusterJoined]),
+    (EventKind::NameTaken, &[EventKind::ClusterJoined]),
+    (EventKind::TermOver, &[EventKind::ClusterJoined]),
+    (EventKind::GroupBroken, &[EventKind::GroupGiven, EventKind::GroupStarting]),
+];
+
+impl Builder {
+    pub(super) fn daemon_started(&mut self, fact: &FactLine, follows: bool) {
+        // A new daemon reports again whatever is still wrong with the host.
+        for (_, number) in std::mem::take(&mut self.lasting) {
+            self.drafts[number].settle_one(fact.at, Outcome::Unknown);
+        }
+        self.host.clear();
+
+        let cause = if follows {
+            "a new daemon took over, after an upgrade or a crash of woodward"
+        } else {
+            "woodward started again without having been shut down, as after a power loss"
+        };
+        if self.is_running {
+            self.begin(fact, Kind::Host, cause.to_owned());
+        }
+
+        if !follows {
+            self.by_number.clear();
+            self.last_failure.clear();
+            self.held.clear();
+            self.close_problems_within("", fact.at, Outcome::Unknown);
+        }
+    }
+
+    pub(super) fn host_event(&mut self, fact: &FactLine) {
+        let kind = fact.event_kind();
+        // A log file that works again is reported for whichever service writes first.
+        let subject = match kind {
+            EventKind::OutputLost | EventKind::OutputBack => "",
+            _ => fact.word("about").unwrap_or(&fact.path),
+        };
+
+        for (problem, _) in LASTING.iter().filter(|(_, ends)| ends.contains(&kind)) {
+            let key = (*problem, subject.to_owned());
+            self.host.remove(&key);
+            if let Some(number) = self.lasting.remove(&key) {
+                self.drafts[number].settle_one(fact.at, Outcome::Recovered);
+            }
+        }
+
+        let lasts = LASTING.iter().any(|(problem, _)| *problem == kind);
+        if !is_notable(fact, lasts) {
+            return;
+        }
+
+        let key = (kind, subject.to_owned());
+        let repeats = |draft: &Draft| {
+            draft.down > 0
+                || draft.incident.cause == fact.text && fact.at.saturating_sub(draft.changed) <= QUIET_TIME
+        };
+        if let Some(&number) = self.host.get(&key).filter(|number| repeats(&self.drafts[**number])) {
+            self.drafts[number].changed = fact.at;
+            return;
+        }
+
+        let origin = match kind {
+            EventKind::JobMissed if fact.flag("planned") => Kind::Operator,
+            EventKind::JobMissed => Kind::Failure,
+            _ => Kind::Host,
+        };
+        let number = self.begin(fact, origin, fact.text.clone());
+        // State that could not be saved for one service has no event that ends it.
+        if lasts && (fact.path.is_empty() || kind != EventKind::NotKept) {
+            self.drafts[number].down = 1;
+            self.lasting.insert(key.clone(), number);
+        }
+        self.host.insert(key, number);
+    }
+}
+
+fn is_notable(fact: &FactLine, lasts: bool) -> bool {
+    match fact.event_kind() {
+        // The event about the whole node names the groups.
+        EventKind::TermOver => fact.path.is_empty(),
+        EventKind::GroupGiven => fact.word("why") != Some("first"),
+        // The exit of the run has begun an incident already.
+        EventKind::JobFailed => false,
+        EventKind::JobMissed | EventKind::ApplyRefused | EventKind::NodeFenced | EventKind::Maintenance => {
+            true
+        }
+        _ => lasts || kinds::find(&fact.kind).is_some_and(|kind| kind.weight == Weight::Error),
+    }
+}

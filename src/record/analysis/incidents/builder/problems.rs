@@ -1,0 +1,110 @@
+//! Keeps an incident open while its service is impaired or is on the list of problems.
+//!
+//! Exits alone would miss a start that hangs, and would close a crash loop whenever the service is up.
+
+use std::collections::HashSet;
+use std::ops::Bound;
+
+use super::{Builder, Kind, Outcome, QUIET_TIME};
+use crate::record::condition::CRASH_LOOP;
+use crate::record::fact::FactLine;
+use crate::record::format::is_within;
+use crate::record::kinds::EventKind;
+use crate::record::meaning::Opened;
+use crate::record::problems::OpenProblem;
+
+impl Builder {
+    pub(super) fn begin_impairment(&mut self, fact: &FactLine) {
+        if self.impaired.contains_key(&fact.path) {
+            return;
+        }
+
+        let number = self.recent_failure(&fact.path, fact.at);
+        let number = number.unwrap_or_else(|| self.begin(fact, Kind::Failure, fact.text.clone()));
+        self.drafts[number].down += 1;
+        self.drafts[number].incident.failures += 1;
+        self.impaired.insert(fact.path.clone(), number);
+        self.latest.insert(fact.path.clone(), number);
+    }
+
+    pub(super) fn end_impairment(&mut self, fact: &FactLine) {
+        if let Some(number) = self.impaired.remove(&fact.path) {
+            self.drafts[number].settle_one(fact.at, Outcome::Recovered);
+        }
+    }
+
+    /// Returns the failure of `path` that was still going on around `since`.
+    fn recent_failure(&self, path: &str, since: u64) -> Option<usize> {
+        self.latest.get(path).copied().filter(|number| {
+            let draft = &self.drafts[*number];
+            !draft.is_merged && (draft.down > 0 || since.saturating_sub(draft.changed) <= QUIET_TIME)
+        })
+    }
+
+    /// Attaches a problem to the incident that has led to it, or begins an incident with it.
+    pub(super) fn open_problem(&mut self, event: &FactLine, problem: Opened<'_>) {
+        let Opened { root, since, .. } = problem;
+        // The problems of the host have events of their own.
+        if event.path.is_empty() {
+            return;
+        }
+
+        let is_failure = |number: &usize| self.drafts[*number].incident.kind == Kind::Failure;
+        let known = (self.problems.get(&event.path).copied())
+            .or_else(|| self.down_within(root).into_iter().map(|(_, number)| number).filter(is_failure).max())
+            .or_else(|| self.host.get(&(EventKind::named(problem.kind), root.to_owned())).copied())
+            .or_else(|| self.recent_failure(root, since));
+        let number = known.unwrap_or_else(|| {
+            let first = FactLine { at: since, path: root.to_owned(), ..event.clone() };
+            self.begin(&first, Kind::Failure, problem.cause.trim_end_matches('.').to_owned())
+        });
+
+        if self.problems.insert(event.path.clone(), number).is_none() {
+            self.drafts[number].down += 1;
+        }
+        self.drafts[number].incident.planned = false;
+        self.latest.insert(root.to_owned(), number);
+
+        for path in event.affected_paths().chain([root]) {
+            self.affect(number, path);
+            // A command has stopped this service, but the problem keeps it down.
+            if self.down.get(path).is_some_and(|other| self.drafts[*other].incident.kind == Kind::Operator) {
+                self.take_down(path, since, number);
+            }
+        }
+    }
+
+    pub(super) fn close_problem(&mut self, path: &str, at: u64, outcome: Outcome) {
+        let Some(number) = self.problems.remove(path) else { return };
+        let draft = &mut self.drafts[number];
+
+        // The events of a service that has failed show more exactly when and how it came back.
+        if draft.incident.failures > 0 {
+            draft.down -= 1;
+        } else {
+            draft.settle_one(at, outcome);
+        }
+    }
+
+    pub(super) fn close_problems_within(&mut self, top: &str, at: u64, outcome: Outcome) {
+        let from = self.problems.range::<str, _>((Bound::Included(top), Bound::Unbounded));
+        let near = from.map(|(path, _)| path).take_while(|path| path.starts_with(top));
+        let paths: Vec<String> = near.filter(|path| is_within(path, top)).cloned().collect();
+        paths.iter().for_each(|path| self.close_problem(path, at, outcome));
+    }
+
+    /// Corrects the problems from the daemon's list. The event of an old problem is outside the time range.
+    pub(in super::super) fn compare_with_problems(&mut self, listed: &[OpenProblem], now: u64) {
+        // Only a crash loop has to stay away for a while before it counts as over.
+        let open = || listed.iter().filter(|problem| !problem.recovering || problem.kind == CRASH_LOOP);
+
+        let paths: HashSet<&String> = open().map(|problem| &problem.path).collect();
+        let gone: Vec<String> = self.problems.keys().filter(|path| !paths.contains(path)).cloned().collect();
+        gone.iter().for_each(|path| self.close_problem(path, now, Outcome::Recovered));
+
+        for OpenProblem { path, kind, root, cause, since, affected, .. } in open() {
+            let event = FactLine::note(now, 0, path, 0, "", String::new()).with("affected", affected.clone());
+            self.open_problem(&event, Opened { kind, root, cause, since: *since });
+        }
+    }
+}

@@ -1,0 +1,140 @@
+// The list of open problems and silences. The daemons decide what is on it, and the page adds nothing.
+
+import { command, hasRole, hostOf } from "./api.js";
+import { confirm, toast } from "./dialog.js";
+import { el, put, redraw, setText } from "./dom.js";
+import { dateTime, duration, localTimes, plural } from "./format.js";
+import { isFromHistory, now, on, status } from "./status.js";
+import { button, conditionPill, runbookLink, serviceLink } from "./widgets.js";
+
+/** @typedef {import("./api.js").OpenProblem} OpenProblem */
+/** @typedef {import("./api.js").Silence} Silence */
+
+const SILENCE_TIMES = [["30m", "30 minutes"], ["2h", "2 hours"], ["8h", "8 hours"], ["1d", "1 day"], ["7d", "7 days"]];
+const DEFAULT_SILENCE = "2h";
+/** The number of problems that are shown before a click, and the number of affected paths that are named. */
+const FIRST_PROBLEMS = 5;
+const FIRST_AFFECTED = 5;
+
+/** Names what a silence covers. An empty path stands for the whole daemon of `tree`. @param {{ path: string, tree: string }} target */
+const subjectOf = ({ path, tree }) => path || `all problems of the daemon of ${tree}`;
+
+/**
+ * @param {"silence" | "unsilence"} name
+ * @param {{ path: string, tree: string }} target
+ * @param {import("./api.js").Query} values
+ */
+async function send(name, target, values) {
+  const failure = await command(name, { ...(target.path ? { path: target.path } : { tree: target.tree, all: true }), ...values });
+  if (!failure) toast(`${name === "silence" ? "Silenced" : "Ended the silence of"} ${subjectOf(target)}.`);
+  return failure;
+}
+
+/** @param {{ path: string, tree: string }} target */
+const canSilence = ({ tree }) => hasRole("operator") && !status.outage && !isFromHistory(tree);
+
+/**
+ * Returns the button that starts a silence, unless the user may not or no daemon would keep it.
+ *
+ * @param {{ path: string, tree: string }} target
+ * @param {Record<string, unknown>} [attributes]
+ */
+export function silenceButton(target, label = "Silence", attributes = {}) {
+  const open = () => {
+    const options = SILENCE_TIMES.map(([value, text]) => el("option", { value, selected: value === DEFAULT_SILENCE }, text));
+    confirm({
+      title: `Silence ${subjectOf(target)}`, button: "Silence", fields: [{ label: "Duration", field: el("select", { name: "for" }, options) }],
+      details: [el("p", { class: "muted" }, "No alerts are sent for the problems that begin here. They stay on this page, and supervision does not change. ",
+        "Problems that are still open at the end are announced.")],
+      run: (values) => send("silence", target, values),
+    });
+  };
+  return canSilence(target) && button(label, open, attributes);
+}
+
+/** @param {Silence} silence */
+function endButton(silence) {
+  const open = () => confirm({
+    title: `End the silence of ${subjectOf(silence)}`, button: "End silence", reason: false,
+    details: [el("p", { class: "muted" }, "Problems that are still open are announced.")],
+    run: () => send("unsilence", silence, {}),
+  });
+  return canSilence(silence) && button("End silence", open, { class: "small" });
+}
+
+/** @param {Omit<Silence, "tree">} silence */
+const describeSilence = ({ by, until, text }) => `Silenced by ${by} until ${dateTime(until)}${text ? `: “${text}”` : ""}`;
+
+/** A failover group on another node, or an invalid tree, has no page. @param {string} path */
+const linkTo = (path, text = path) => (status.rows.has(path) ? serviceLink(path, text) : text);
+
+/** @param {OpenProblem} problem */
+function renderProblem(problem) {
+  const { path, tree, root, severity, affected, silence } = problem;
+  const host = hostOf(tree);
+  const tone = silence ? "stopped" : severity === "critical" ? "failed" : "degraded";
+  const names = affected.slice(0, FIRST_AFFECTED).flatMap((other, index) => [index > 0 && ", ", linkTo(other)]);
+  const more = affected.length > FIRST_AFFECTED && ` and ${affected.length - FIRST_AFFECTED} more`;
+
+  return el("li", { class: `condition-${tone}`, "data-problem": path, "data-root": root },
+    conditionPill(tone, severity),
+    el("div", {},
+      el("p", {}, el("strong", {}, host && `${host}: `, linkTo(path, problem.summary)), " ",
+        el("span", { class: "muted" }, el("time", { "data-since": problem.since, title: `Since ${dateTime(problem.since)}` }),
+          problem.failures > 1 && ` · ${plural(problem.failures, "failure")}`, problem.recovering && " · recovering")),
+      el("p", {}, root !== path ? ["Root cause: ", linkTo(root), ". "] : [], localTimes(problem.cause)),
+      el("p", { class: "details" },
+        el("span", {}, host ? `Next, on ${host}: ` : "Next: ", el("code", {}, problem.next_step)),
+        affected.length > 0 && el("span", {}, "Also down: ", names, more), runbookLink(problem.runbook ?? undefined),
+        silence && el("span", {}, describeSilence(silence)))),
+    silence ? endButton({ ...silence, tree }) : silenceButton(problem, "Silence …", { class: "small" }));
+}
+
+/** @param {Silence} silence */
+function renderSilence(silence) {
+  return el("li", { class: "condition-stopped" }, conditionPill("stopped", "silence"),
+    el("p", {}, el("strong", {}, linkTo(silence.path, subjectOf(silence))), " ", el("span", { class: "muted" }, describeSilence(silence))),
+    endButton(silence));
+}
+
+/**
+ * Creates the card with the problems and silences that concern a view. It is hidden while there are none.
+ *
+ * @param {AbortSignal} signal
+ * @param {(entry: OpenProblem | Silence) => boolean} isWanted
+ */
+export function problemList(signal, isWanted) {
+  const element = el("section", { class: "card open-problems", "aria-label": "Open problems" });
+  let limit = FIRST_PROBLEMS;
+  let drawn = "";
+
+  function showAll() {
+    limit = Infinity;
+    render();
+  }
+
+  function showAges() {
+    for (const age of element.querySelectorAll("time")) setText(age, `for ${duration(Math.max(1, Math.round((now() - Number(age.dataset.since)) / 1000)) * 1000)}`);
+  }
+
+  function render() {
+    const problems = status.problems.filter(isWanted);
+    const isShown = (/** @type {Silence} */ { path, since }) => problems.some(({ silence }) => silence?.path === path && silence.since === since);
+    const silences = status.silences.filter((silence) => isWanted(silence) && !isShown(silence));
+    element.hidden = problems.length + silences.length === 0;
+
+    // Drawing again would clear the selection of a command that the user is about to copy.
+    const key = JSON.stringify([problems, silences, limit, status.outage === null]);
+    if (key === drawn) return showAges();
+    drawn = key;
+    redraw(element, () => {
+      put(element, el("ul", {}, problems.slice(0, limit).map(renderProblem), silences.map(renderSilence)),
+        problems.length > limit && button(`Show all ${problems.length} problems`, showAll, { class: "quiet" }));
+      showAges();
+    });
+  }
+
+  on("change", render, signal);
+  render();
+  return element;
+}
