@@ -13,7 +13,8 @@ use super::params::Params;
 use super::server::{ServerState, json, resolve_one};
 use super::siblings;
 use crate::record::format::parent;
-use crate::runtime::view::{self, Kind, View};
+use crate::record::state::ChildState;
+use crate::runtime::view::{self, Kind};
 
 /// The consequences of the manual commands for one child. All paths are full paths, in start order.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -49,30 +50,32 @@ pub(super) async fn impact<H: DaemonApi>(
     let asked = params.required("path")?;
     params.finish()?;
     let path = resolve_one(&server.daemon, &asked)?;
-    let (plan, view) = (server.daemon.plan_of(&path), server.daemon.view());
+    let plan = server.daemon.plan_of(&path);
+    let children = server.daemon.states_around(parent(&path).unwrap_or(&path));
     let together = siblings::restarted_together(plan.as_deref(), &path);
     let temporary = siblings::stopped_by_restart(plan.as_deref(), &path);
     // A restart leaves held siblings alone.
-    let held: HashSet<&str> = view.rows().filter(|row| row.held.is_some()).map(|row| &*row.path).collect();
+    let held: HashSet<&str> =
+        children.iter().filter(|row| row.held.is_some()).map(|row| &*row.path).collect();
     let is_free = |sibling: &&String| !held.contains(sibling.as_str());
     let stop = StopImpact {
-        stops: running_below(&view, [&path]),
+        stops: running_below(&children, [&path]),
         stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
     };
     let restart = RestartImpact {
-        restarts: running_below(&view, together.iter().filter(is_free).chain([&path])),
-        stops: running_below(&view, temporary.iter().filter(is_free)),
+        restarts: running_below(&children, together.iter().filter(is_free).chain([&path])),
+        stops: running_below(&children, temporary.iter().filter(is_free)),
         siblings: together,
     };
     Ok(json(StatusCode::OK, &Impact { path, stop, restart }))
 }
 
 /// Returns the running services at or below any of `tops`.
-fn running_below<'a>(view: &View, tops: impl IntoIterator<Item = &'a String>) -> Vec<String> {
+fn running_below<'a>(children: &[ChildState], tops: impl IntoIterator<Item = &'a String>) -> Vec<String> {
     let tops: HashSet<&str> = tops.into_iter().map(String::as_str).collect();
     let is_below =
         |path: &str| std::iter::successors(Some(path), |path| parent(path)).any(|path| tops.contains(path));
-    let running = view.rows().filter(|row| {
+    let running = children.iter().filter(|row| {
         let is_idle_job = row.schedule().is_some() && row.pid.is_none();
         row.kind != Kind::Supervisor
             && !is_idle_job

@@ -2,6 +2,7 @@
 
 mod acting;
 mod asking;
+mod causes;
 mod conditions;
 mod detached;
 mod first_day;

@@ -13,8 +13,9 @@ use crate::import::supervisord::direct::{Group, Process};
 use crate::import::supervisord::own::OwnSettings;
 use crate::os::clock;
 use crate::record::format::from_rfc3339;
+use crate::record::state::{Cause, ChildState};
 use crate::runtime::programs::Listing;
-use crate::runtime::view::{Row, State};
+use crate::runtime::view::State;
 use crate::util::report::Code;
 
 /// A connection to the tree of one configuration file.
@@ -31,7 +32,7 @@ pub(super) struct Info<'c> {
     pub group: &'c str,
     pub process: &'c Process,
     /// A service that is never restarted has no row after it has exited.
-    pub row: Option<Row>,
+    pub row: Option<ChildState>,
     /// supervisord's name for the state.
     pub state: &'static str,
 }
@@ -55,25 +56,32 @@ pub(super) fn full_name(group: &str, process: &str) -> String {
 }
 
 /// Returns the milliseconds since a service entered its state.
-pub(super) fn age(row: &Row) -> u64 {
+pub(super) fn age(row: &ChildState) -> u64 {
     from_rfc3339(&row.since).map_or(0, |since| clock::wall().saturating_sub(since))
 }
 
-fn state_of(process: &Process, row: Option<&Row>) -> &'static str {
+fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
     let Some(row) = row else { return "EXITED" };
-    let reason = row.reason.as_deref().unwrap_or_default();
+    let has_given_up = matches!(
+        row.cause(),
+        Some(Cause::LimitExceeded { .. } | Cause::StartFailed { .. } | Cause::ExitedBeforeReady { .. })
+    );
+
     match row.state {
         State::Up if age(row) >= process.startsecs.saturating_mul(1000) => "RUNNING",
         State::Up | State::Starting | State::Waiting => "STARTING",
         State::Backoff => "BACKOFF",
         State::Stopping => "STOPPING",
-        _ if row.manual || row.generation == 0 || reason.starts_with("stopped by") => "STOPPED",
+        _ if row.manual
+            || row.generation == 0
+            || matches!(row.cause(), Some(Cause::Stopped { .. } | Cause::Removed)) =>
+        {
+            "STOPPED"
+        }
         // A service that is never restarted is also parked after a crash, but then no limit was exceeded.
         State::Parked if row.limit.is_some_and(|limit| limit.used > limit.intensity) => "FATAL",
-        State::Parked if reason.contains(" times in ") || reason.contains("restart limit") => "FATAL",
         // A program that cannot be executed has no exit status.
-        State::Parked if row.exit.is_none() || reason.contains(": not ") => "FATAL",
-        State::Parked if reason.contains("before it was ready") => "FATAL",
+        State::Parked if row.exit.is_none() || has_given_up => "FATAL",
         State::Parked | State::Stopped | State::Done => "EXITED",
     }
 }
@@ -119,9 +127,9 @@ impl Connection {
 
     /// Returns all processes, sorted by group and name.
     pub fn processes(&self) -> Result<Vec<Info<'_>>, Problem> {
-        let rows: Vec<Row> =
-            self.client.get(&self.endpoint, &format!("/v1/status/{}", encode(&self.tree)))?;
-        let mut rows: HashMap<String, Row> = rows.into_iter().map(|row| (row.path.clone(), row)).collect();
+        let rows = self.client.status(&self.endpoint, &self.tree)?.rows;
+        let mut rows: HashMap<String, ChildState> =
+            rows.into_iter().map(|row| (row.path.clone(), row)).collect();
         let mut all = Vec::new();
         for group in &self.groups {
             for process in &group.processes {

@@ -10,6 +10,7 @@ use crate::daemon::existing::keeper_of;
 use crate::os::clock;
 use crate::record::Line;
 use crate::record::format::from_rfc3339;
+use crate::record::state::Cause;
 use crate::util::report;
 use crate::util::values::quantities;
 
@@ -84,11 +85,9 @@ fn description(info: &Info<'_>) -> String {
             let time = jiff::Timestamp::from_second(local);
             time.map(|time| time.strftime("%b %d %I:%M %p").to_string()).unwrap_or_default()
         }
-        "BACKOFF" | "FATAL" => match row.reason.as_deref().unwrap_or_default() {
-            reason if reason.contains("before it was ready") => {
-                "Exited too quickly (process log may have details)"
-            }
-            reason => reason,
+        "BACKOFF" | "FATAL" => match row.cause().map(Cause::innermost) {
+            Some(Cause::ExitedBeforeReady { .. }) => "Exited too quickly (process log may have details)",
+            _ => row.reason.as_deref().unwrap_or_default(),
         }
         .to_owned(),
         _ => String::new(),

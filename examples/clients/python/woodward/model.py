@@ -77,6 +77,15 @@ class Services:
 
 
 @dataclass(frozen=True)
+class RootCause:
+    """The child that explains why another child is not healthy."""
+
+    path: str
+    planned: bool
+    cause: Optional[dict[str, Any]] = None
+
+
+@dataclass(frozen=True)
 class Row:
     """One supervisor or worker."""
 
@@ -111,6 +120,17 @@ class Row:
     """A sentence that explains the condition."""
     services: Optional[Services] = None
     """For a supervisor, the services below it."""
+    wanted: Optional[str] = None
+    """`running`, `completed`, `idle` or `down`. None if the daemon is too old to report this and the fields below."""
+    cause: Optional[dict[str, Any]] = None
+    """What the child is waiting for, or else its last change. The entry `kind` says which other entries there are."""
+    root_cause: Optional[RootCause] = None
+    busy: bool = False
+    delayed: Optional[dict[str, Any]] = None
+    """The planned operation that waits for this busy service."""
+    restart_pending: bool = False
+    job: Optional[dict[str, Any]] = None
+    """The schedule and the last result of a scheduled job."""
 
     @property
     def is_good(self) -> bool:

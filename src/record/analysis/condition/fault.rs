@@ -1,5 +1,5 @@
 //! The rules for problems: a pure function from the children's records and the time to one fault for each
-//! root cause. `docs/concepts/problems.md` lists the rules for operators.
+//! root cause. `docs/concepts/states.md` lists the rules for operators.
 //!
 //! The specific rules recognize a known trouble at once. The general rule beneath them knows no causes, and
 //! reports every child that is wanted and stays down.

@@ -1,0 +1,82 @@
+//! `status --json` has typed causes, which survive a crash of the daemon.
+
+use serde_json::{Value, json};
+
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::kill_the_daemon;
+
+const TREE: &str = r#"
+id    = "t"
+order = "dependencies"
+
+[[child]]
+id      = "db"
+command = "sleep 1000"
+limit   = { intensity = 0, period = "10m", exhausted = "park" }
+
+[[child]]
+id      = "app"
+command = "sleep 1000"
+after   = ["db"]
+busy    = { file = "exposing", max = "1h", every = "50ms" }
+"#;
+
+fn wait_for(bed: &Bed, path: &str, field: &str, expected: &Value) {
+    bed.wait(&format!("{field} of {path} to be {expected}"), |bed| {
+        bed.row(path).pointer(field) == Some(expected)
+    });
+}
+
+/// Parks `t/db`, and makes `t/app` wait for it.
+fn outage() -> Bed {
+    let bed = Bed::up(TREE);
+
+    kill(bed.pid("t/db"), libc::SIGKILL);
+    wait_for(&bed, "t/db", "/state", &json!("parked"));
+    kill(bed.pid("t/app"), libc::SIGKILL);
+    wait_for(&bed, "t/app", "/cause", &json!({"kind": "waiting_for", "path": "t/db"}));
+
+    bed
+}
+
+#[test]
+fn a_waiting_service_names_its_root_cause_before_and_after_a_crash_of_the_daemon() {
+    let bed = outage();
+    let cause = json!({"kind": "limit_exceeded", "intensity": 0, "period": 600, "last": {"kind": "killed", "signal": 9}});
+    let root = json!({"path": "t/db", "cause": cause, "planned": false});
+
+    for _ in 0..2 {
+        wait_for(&bed, "t/db", "/cause", &cause);
+        wait_for(&bed, "t/app", "/root_cause", &root);
+        wait_for(&bed, "t", "/root_cause", &root);
+        assert_eq!(bed.row("t/app")["wanted"], "running");
+        kill_the_daemon(&bed);
+    }
+}
+
+#[test]
+fn a_stop_is_planned_whatever_its_comment_says() {
+    let bed = Bed::up(TREE);
+    let comment = "gave up: exit 1, 4 times in 10m; busy";
+
+    bed.client_ok(&["stop", "db", "-m", comment]);
+    kill(bed.pid("t/app"), libc::SIGKILL);
+    wait_for(&bed, "t/app", "/root_cause/path", &json!("t/db"));
+
+    let root = &bed.row("t/app")["root_cause"];
+    assert_eq!(root["planned"], true);
+    assert_eq!(root["cause"]["kind"], "stopped");
+    assert_eq!(root["cause"]["operator"]["text"], comment);
+    assert_eq!(bed.row("t/db")["wanted"], "down");
+}
+
+#[test]
+fn busy_is_a_field() {
+    let bed = Bed::up(TREE);
+
+    let file = bed.write("exposing", "");
+    wait_for(&bed, "t/app", "/busy", &json!(true));
+
+    std::fs::remove_file(file).expect("the file exists");
+    bed.wait("the service to be idle", |bed| bed.row("t/app").get("busy").is_none());
+}
