@@ -23,7 +23,8 @@ use super::message::{Daemon, Found, Problem, Shown};
 use super::places::Host;
 use super::resolve;
 use super::transport::{self, Incoming, TransportError};
-use crate::record::condition::Report;
+use crate::record::condition::{Condition, Report};
+use crate::record::problems::ProblemList;
 use crate::util::report::Code;
 use crate::util::values::durations;
 
@@ -73,7 +74,6 @@ struct Details {
     warnings: Vec<String>,
     #[cfg(feature = "full")]
     in_cluster: Option<bool>,
-    #[cfg(feature = "full")]
     has_problems: Option<bool>,
 }
 
@@ -208,9 +208,25 @@ impl Client {
     }
 
     /// Returns the open problems of a daemon. An older daemon, the small build and an embedded tree keep no list.
-    #[cfg(feature = "full")]
-    pub(crate) fn problems(&self, endpoint: &Endpoint) -> Option<crate::record::problems::ProblemList> {
+    pub(crate) fn problems(&self, endpoint: &Endpoint) -> Option<ProblemList> {
         self.get(endpoint, "/v1/problems").ok()
+    }
+
+    /// Returns the open problems of a daemon, given the status of its subtree `top`. They are not requested while
+    /// all is well, because the daemon would survey all of its trees.
+    pub(crate) fn problems_beside(&self, endpoint: &Endpoint, top: &str, report: &Report) -> ProblemList {
+        let is_well = report.roots().all(|root| root.verdict.condition == Condition::Healthy);
+        let has_problems = self.details.get(&endpoint.socket).and_then(|details| details.has_problems);
+
+        let listed = match has_problems {
+            Some(false) | None if is_well => return ProblemList::default(),
+            Some(_) => self.problems(endpoint),
+            None => None,
+        };
+        // The root cause of a part of a tree may be outside of that part.
+        let derived = || (!top.contains('/')).then(|| ProblemList::derive(report, crate::os::clock::wall()));
+
+        listed.or_else(derived).unwrap_or_default().about(&[top.to_owned()])
     }
 
     /// Returns what a daemon could not read or keep when it was found. An older daemon reports nothing.

@@ -13,6 +13,7 @@ use crate::os::clock;
 use crate::record::condition::{self, Condition, Report};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
+use crate::record::problems::ProblemList;
 use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::steady::steady;
 use crate::record::{Who, format, history, history_tail};
@@ -366,6 +367,15 @@ impl LastKnown {
         report.into_unknown()
     }
 
+    /// Returns the problem of a tree that gave up, or whose woodward has died.
+    pub(crate) fn problems(&self) -> ProblemList {
+        if self.is_lost() {
+            ProblemList::derive(&self.report(), self.last_seen)
+        } else {
+            ProblemList::default()
+        }
+    }
+
     /// Corrects the rows for the absence of a daemon: a service with a live process is up, and nothing is
     /// starting, stopping or waiting.
     fn reconcile_with_processes(&mut self, noted: &[Noted]) {
@@ -588,8 +598,9 @@ mod tests {
         let fact = |at, path: &str, kind: &str| FactLine::note(at, 1, path, 1, kind, String::new());
         let of = |facts: &[FactLine]| {
             let all = LastKnown::split_by_tree(facts.to_vec(), None).into_iter();
-            let paths =
-                |last: LastKnown| last.rows.into_iter().map(|row| row.path).collect::<Vec<_>>().join(" ");
+            let paths = |last: LastKnown| {
+                last.rows.into_iter().map(|row| row.path.clone()).collect::<Vec<_>>().join(" ")
+            };
             all.map(|last| (last.last_seen, paths(last))).collect::<Vec<_>>()
         };
         let mut facts = vec![

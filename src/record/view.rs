@@ -61,53 +61,7 @@ pub struct Row {
     pub manual: bool,
 }
 
-/// Starts the `waits_for` of a scheduled job that is idle or running. The schedule follows it.
-pub(crate) const JOB_SCHEDULE: &str = "schedule: ";
-/// Starts the `reason` of a scheduled job whose last run has failed. The cause follows it.
-pub(crate) const JOB_FAILED: &str = "last run failed: ";
-/// Starts the `reason` of a scheduled job that has missed a run and has not run since.
-pub(crate) const JOB_MISSED: &str = "missed ";
-/// Starts the `reason` of a scheduled job that has skipped a run, and has not finished a run in time since.
-pub(crate) const JOB_SKIPPED: &str = "skipped ";
-/// The part of a `reason` that marks a busy service.
-pub(crate) const BUSY: &str = "busy";
-/// Precedes the operation that waits for a service, in the same part of its `reason`.
-pub(crate) const DELAYING: &str = ", delaying ";
-
 impl Row {
-    /// Returns the schedule of a job that is idle or running.
-    pub(crate) fn schedule(&self) -> Option<&str> {
-        self.waits_for.as_deref()?.strip_prefix(JOB_SCHEDULE).filter(|_| self.kind != Kind::Supervisor)
-    }
-
-    /// Returns why the last run of a job failed, if it did.
-    pub(crate) fn job_failure(&self) -> Option<&str> {
-        self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_FAILED))
-    }
-
-    /// Returns which runs a job has missed since its last run, and why.
-    pub(crate) fn job_miss(&self) -> Option<&str> {
-        self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_MISSED))
-    }
-
-    /// Returns which runs a job has skipped because its previous run was still going.
-    pub(crate) fn job_skip(&self) -> Option<&str> {
-        self.schedule().and(self.reason.as_deref()?.strip_prefix(JOB_SKIPPED))
-    }
-
-    /// Returns the part of the reason that says that the service is busy, and which operation waits for it.
-    pub(crate) fn busy(&self) -> Option<&str> {
-        let reason = self.reason.as_deref().filter(|_| matches!(self.state, State::Up | State::Starting))?;
-        reason
-            .rsplit("; ")
-            .find(|part| *part == BUSY || (part.contains(DELAYING) && part.ends_with(" at the latest")))
-    }
-
-    /// Like [`Row::busy`], but only if an operation waits for the service.
-    pub(crate) fn delay(&self) -> Option<&str> {
-        self.busy().filter(|part| *part != BUSY)
-    }
-
     /// Moves all timestamps forward by `by` milliseconds.
     pub(crate) fn set_forward(&mut self, by: i64) {
         let hold_ends = self.held.as_mut().and_then(|held| held.until.as_mut());

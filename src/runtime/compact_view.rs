@@ -341,7 +341,7 @@ mod tests {
                 CompactRow::Full(Arc::new(older::read(Row {
                     kind: if is_supervisor { Kind::Supervisor } else { Kind::Service },
                     reason: reasons.get(reason).map(|text| (*text).to_owned()),
-                    waits_for: other(waits_for).filter(|other| parent(other) == parent(path)),
+                    waits_for: other(waits_for),
                     health: Some(Health { waits_for: other(checks_wait_for), ..Health::default() }.into()),
                     ..plain(path, state).to_row()
                 })))

@@ -12,6 +12,7 @@ pub(crate) mod incidents;
 pub mod page;
 #[cfg(feature = "full")]
 pub mod plan;
+pub(crate) mod problems;
 pub mod progress;
 #[cfg(test)]
 pub mod samples;

@@ -14,9 +14,10 @@ use http::Method;
 use crate::control::client;
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::{Blocker, RowIndex, is_in_transition, next_change};
+use crate::record::condition::Report;
 use crate::record::format::{is_within, parent, printable, span};
-use crate::record::view::DELAYING;
-use crate::runtime::view::{Row, State};
+use crate::record::state::ChildState;
+use crate::runtime::view::State;
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
 
@@ -169,13 +170,14 @@ impl Watcher {
     /// Says what the command is waiting for, unless that is among the messages already `reported`.
     fn report(&self, reported: &mut Vec<String>) {
         let Some(subject) = self.subject.locked().clone() else { return };
-        let text = subject.describe();
+        let awaited = subject.describe();
+        let text = awaited.text();
         if !reported.contains(&text) && self.subject.locked().is_some() {
             say(&format!("waiting for {text}"), true);
             reported.push(text.clone());
         }
         if let Subject::Paths(socket, ..) = &subject
-            && text == NO_ANSWER
+            && matches!(awaited, Awaited::SilentDaemon)
             && let Some(problem) = stays_silent(socket)
         {
             self.exit(&problem.into());
@@ -184,10 +186,11 @@ impl Watcher {
 
     fn time_out(&self, timeout: Duration) {
         let Some(subject) = self.subject.locked().clone() else { return };
-        let why = format!("timed out after {} waiting for {}", span(timeout), subject.describe());
+        let awaited = subject.describe();
+        let why = format!("timed out after {} waiting for {}", span(timeout), awaited.text());
         let failure = Failure::new(Code::TryAgain, format!("cannot {}: {why}", self.action));
         let busy = "to interrupt the busy service, repeat the command with --now";
-        self.exit(&failure.hint(if why.contains(DELAYING) { busy } else { self.hint }));
+        self.exit(&failure.hint(if matches!(awaited, Awaited::Busy(_)) { busy } else { self.hint }));
     }
 
     /// Exits the process, unless the command has finished in the meantime.
@@ -200,54 +203,75 @@ impl Watcher {
     }
 }
 
-impl Subject {
-    fn describe(&self) -> String {
+/// What a command is waiting for at one moment.
+enum Awaited {
+    /// The description of a busy service that delays the operation.
+    Busy(String),
+    Other(String),
+    SilentDaemon,
+}
+
+impl Awaited {
+    fn text(&self) -> String {
         match self {
-            Subject::Text(text) => text.clone(),
-            Subject::TextOrBusy(text, socket, known) => {
-                let rows = status(socket).unwrap_or_default();
-                let known_first = rows.iter().filter(|row| row.path == *known).chain(&rows);
-                describe_delay(known_first).unwrap_or_else(|| text.clone())
-            }
-            Subject::Paths(socket, paths, reported) => match status(socket) {
-                Some(rows) => {
-                    printable(&reported.clone().unwrap_or_else(|| describe_cause(&rows, paths))).into_owned()
-                }
-                None => NO_ANSWER.to_owned(),
-            },
+            Awaited::Busy(text) | Awaited::Other(text) => printable(text).into_owned(),
+            Awaited::SilentDaemon => NO_ANSWER.to_owned(),
         }
     }
 }
 
-fn status(socket: &Path) -> Option<Vec<Row>> {
-    let rows = client::ask::<Vec<Row>>(Method::GET, socket, "/v1/status");
-    block_on(async { tokio::time::timeout(QUERY_TIMEOUT, rows).await })?.ok()?.ok()
+impl Subject {
+    fn describe(&self) -> Awaited {
+        match self {
+            Subject::Text(text) => Awaited::Other(text.clone()),
+            Subject::TextOrBusy(text, socket, known) => {
+                let rows = status(socket).unwrap_or_default();
+                let known_first = rows.iter().filter(|row| row.path == *known).chain(&rows);
+                describe_delay(known_first).unwrap_or_else(|| Awaited::Other(text.clone()))
+            }
+            Subject::Paths(socket, paths, reported) => {
+                let Some(rows) = status(socket) else { return Awaited::SilentDaemon };
+
+                match (describe_cause(&rows, paths), reported) {
+                    (Awaited::Busy(_), Some(reported)) => Awaited::Busy(reported.clone()),
+                    (_, Some(reported)) => Awaited::Other(reported.clone()),
+                    (found, None) => found,
+                }
+            }
+        }
+    }
+}
+
+fn status(socket: &Path) -> Option<Vec<ChildState>> {
+    let report = client::ask::<Report>(Method::GET, socket, "/v1/status");
+    Some(block_on(async { tokio::time::timeout(QUERY_TIMEOUT, report).await })?.ok()?.ok()?.rows)
 }
 
 /// Describes the first of these services that delays an operation because it is busy.
-fn describe_delay<'a>(mut rows: impl Iterator<Item = &'a Row>) -> Option<String> {
-    rows.find_map(|row| Some(printable(&format!("{}, which is {}", row.path, row.delay()?)).into_owned()))
+fn describe_delay<'a>(mut rows: impl Iterator<Item = &'a ChildState>) -> Option<Awaited> {
+    rows.find_map(|row| Some(Awaited::Busy(format!("{}, which is {}", row.path, row.delay()?))))
 }
 
 /// Describes what the children at and below `paths` are waiting for.
-fn describe_cause(rows: &[Row], paths: &[String]) -> String {
-    let index = RowIndex::new(rows);
-    let is_meant = |row: &&Row| paths.is_empty() || paths.iter().any(|path| is_within(&row.path, path));
+fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
+    let index = RowIndex::new(rows.iter().map(|child| &child.row));
+    let is_meant =
+        |row: &&ChildState| paths.is_empty() || paths.iter().any(|path| is_within(&row.path, path));
     let busy =
         rows.iter().filter(is_meant).filter(|row| is_in_transition(row) || row.state == State::Waiting);
     // A request also waits while the supervisor is busy with a sibling.
     let siblings = paths.iter().filter_map(|path| index.child_in_transition(parent(path)?));
-    let cause = busy.chain(siblings).find_map(|row| match index.find_blocker(row) {
-        Blocker::InTransition(cause) => Some(next_change(cause)),
+    let cause = busy.map(|child| &child.row).chain(siblings).find_map(|row| match index.find_blocker(row) {
+        Blocker::InTransition(cause) => Some(Awaited::Other(next_change(cause))),
         Blocker::Stuck(_) => None,
     });
     let is_in_tree =
-        |row: &&Row| paths.iter().any(|path| path.split('/').next() == row.path.split('/').next());
+        |row: &&ChildState| paths.iter().any(|path| path.split('/').next() == row.path.split('/').next());
     // Other services of the tree may be delaying other operations.
     let meant_first = rows.iter().filter(is_meant).chain(rows).filter(is_in_tree);
     cause.or_else(|| describe_delay(meant_first)).unwrap_or_else(|| match paths.first() {
-        Some(path) => format!("the operation on {path} to finish"),
-        None => "the operation to finish".to_owned(),
+        Some(path) => Awaited::Other(format!("the operation on {path} to finish")),
+        None => Awaited::Other("the operation to finish".to_owned()),
     })
 }
 

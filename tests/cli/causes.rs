@@ -1,7 +1,8 @@
-//! `status --json` has typed causes, which survive a crash of the daemon.
+//! `status --json` has typed causes, which survive a crash of the daemon, and `status` lists the problems.
 
 use serde_json::{Value, json};
 
+use super::check;
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
 
@@ -68,6 +69,7 @@ fn a_stop_is_planned_whatever_its_comment_says() {
     assert_eq!(root["cause"]["kind"], "stopped");
     assert_eq!(root["cause"]["operator"]["text"], comment);
     assert_eq!(bed.row("t/db")["wanted"], "down");
+    assert!(!check(&bed, &["status"], 0, &[]).contains("problem"));
 }
 
 #[test]
@@ -79,4 +81,34 @@ fn busy_is_a_field() {
 
     std::fs::remove_file(file).expect("the file exists");
     bed.wait("the service to be idle", |bed| bed.row("t/app").get("busy").is_none());
+}
+
+#[test]
+fn status_lists_one_problem_for_a_root_cause_without_any_alert_channel() {
+    let bed = outage();
+    let expected = ["1 problem:", "t/db is parked (critical", "also down: t/app", "next: woodward "];
+
+    check(&bed, &["status"], 0, &expected);
+    check(&bed, &["status", "app"], 0, &expected);
+}
+
+#[test]
+fn status_lists_a_silence_of_a_healthy_tree() {
+    let bed = Bed::up(TREE);
+
+    bed.client_ok(&["silence", "db", "--for", "1h", "-m", "new disk"]);
+    check(&bed, &["status"], 0, &["t/db is silenced by", "new disk"]);
+}
+
+#[test]
+fn a_tree_whose_woodward_has_died_is_a_critical_problem() {
+    let mut bed = Bed::up(TREE);
+    let state = bed.path().join("state").display().to_string();
+
+    bed.kill_keeper();
+    check(&bed, &["status", "--state", &state], 69, &["1 problem:", "(critical", "woodward has died"]);
+
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    assert!(!check(&bed, &["status", "--state", &state], 0, &[]).contains("problem"));
 }

@@ -12,7 +12,8 @@ use crate::control::hosts::link::longer_delay;
 use crate::control::hosts::protocol::Query;
 use crate::record::condition::{Condition, Verdict};
 use crate::record::format::{is_within, printable};
-use crate::ui::page::colour;
+use crate::ui::page::{colour, columns};
+use crate::ui::problems::{self, Layout};
 use crate::ui::style::{Colour, Style, redraw};
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
@@ -113,6 +114,11 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
         .collect();
     text +=
         &format!("\n{} host{}: {}\n", rows.len(), if rows.len() == 1 { "" } else { "s" }, counts.join(", "));
+    for (host, survey) in rows.iter().filter_map(|(host, _)| Some((host, host.survey()?))) {
+        let layout =
+            Layout { now: survey.now.unwrap_or_default(), columns: columns(), style, show_all: false };
+        text.extend(problems::format(&survey.open_problems, Some(&host.name), layout));
+    }
     text += &drift::lines(&drift::all(site, hosts));
     if let Some((host, _)) = rows.first().filter(|(_, verdict)| verdict.condition != Condition::Healthy) {
         let hint = host.answer.as_ref().err().and_then(|problem| hint_for(&host.name, problem));
@@ -132,7 +138,9 @@ fn as_json(site: &Site, hosts: &[Surveyed], query: &Query) -> Value {
         let rows: Vec<&Value> =
             host.survey().into_iter().flat_map(|survey| &survey.rows).filter(is_selected).collect();
         let revisions: Vec<_> = host.survey().into_iter().flat_map(|survey| survey.in_effect()).collect();
+        let open = host.survey().map(|survey| survey.open_problems.clone()).unwrap_or_default();
         json!({
+            "open_problems": open.problems, "silences": open.silences,
             "revisions": revisions, "notes": drift::about(&notes, &host.name),
             "host": host.name, "condition": verdict.condition, "condition_reason": verdict.reason,
             "services": verdict.services, "rows": rows, "problem": host.problem(),

@@ -1,6 +1,7 @@
 //! Answers a [`Query`] about this host. It runs in the bridge.
 
 use std::io::ErrorKind;
+use std::mem::take;
 use std::os::unix::net::UnixStream;
 
 use serde::Deserialize;
@@ -12,12 +13,13 @@ use crate::control::cluster::condition::{ClusterReport, Failsafe};
 use crate::control::hosts::preview;
 use crate::control::hosts::protocol::{Group, Match, Query, Revision, Survey, tree_of};
 use crate::control::message::Problem;
-use crate::control::offline;
+use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
 use crate::control::target::{self, Target, invalid_response};
 use crate::os::clock;
 use crate::record::condition::{Condition, Count, Report, Status, Verdict};
 use crate::record::format::is_within;
+use crate::record::problems::ProblemList;
 use crate::runtime::view::Kind;
 use crate::tree::Options;
 use crate::ui::page::clause;
@@ -54,9 +56,14 @@ pub(super) fn survey(query: &Query) -> Survey {
     let running: Vec<String> =
         survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name)).cloned().collect();
     // A tree that gave up has no daemon any more, but it is the first thing that an operator must see.
-    let failed = offline::failed(&offline::not_running(&places, None, socket.is_some(), &running));
+    let absent = offline::not_running(&places, None, socket.is_some(), &running);
+    let failed = offline::failed(&absent);
     rows.extend(failed.iter().map(|status| serde_json::json!(status)));
     report.extend(failed);
+
+    let all =
+        ProblemList::merge(absent.iter().map(LastKnown::problems).chain([take(&mut survey.open_problems)]));
+    survey.open_problems = if query.paths.is_empty() { all } else { all.about(&survey.paths()) };
     survey.verdict = summarize(&survey, &report, query);
     if query.with_rows {
         survey.rows = rows;
@@ -142,6 +149,8 @@ fn read_daemons(
                 None => serde_json::json!(status),
             }));
         }
+        let own_problems = client.problems_beside(endpoint, "", &parsed);
+        survey.open_problems = ProblemList::merge([take(&mut survey.open_problems), own_problems]);
         report.extend(parsed);
     }
     Ok(())

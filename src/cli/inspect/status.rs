@@ -14,8 +14,10 @@ use crate::control::target::{self, Target};
 use crate::os::clock;
 use crate::record::condition::{Condition, Report};
 use crate::record::format::{parent, printable};
+use crate::record::problems::ProblemList;
 use crate::ui::detail;
 use crate::ui::page::{Page, clause, columns, page};
+use crate::ui::problems::{self, Layout};
 use crate::ui::style::{Style, watch, wrap};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::compact;
@@ -165,6 +167,7 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
 fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
     let mut pages = Vec::new();
     let mut everything = Report::default();
+    let mut lists = Vec::new();
     for endpoint in client.endpoints() {
         let report = client.status(endpoint, "")?;
         if args.json {
@@ -179,6 +182,7 @@ fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
                 let lines = away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
+            lists.push(client.problems_beside(endpoint, "", &report));
             pages.extend(runbooks(&report));
             pages.extend(storage_warnings(client, endpoint));
         }
@@ -186,15 +190,14 @@ fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
     let silent = client.silent().is_some();
     let absent = absent_trees(args, &running_trees(client), silent);
     if args.json {
-        let is_reported = |report: &Report| match report.condition() {
-            Condition::Failed => true,
-            Condition::Unknown => silent,
-            _ => false,
-        };
-        everything.extend(merged(absent.iter().map(LastKnown::report).filter(is_reported)));
+        let is_reported = |last: &&LastKnown| last.is_lost() || silent && last.end_event().is_none();
+        everything.extend(merged(absent.iter().filter(is_reported).map(LastKnown::report)));
         return json(&everything);
     }
     pages.extend(absent.iter().filter_map(|last| absent_tree_note(last, silent)));
+
+    lists.extend(absent.iter().map(LastKnown::problems));
+    pages.extend(draw_problems(args, &ProblemList::merge(lists)));
     Ok(pages.join("\n"))
 }
 
@@ -269,7 +272,10 @@ fn details(
     let away = cluster::locate_remote(client, endpoint, path);
     let away = away.map_or(String::new(), |(_, line)| wrap_hanging(&line).join("\n") + "\n\n");
     let revision = super::revisions::in_effect(client, endpoint, Some(path));
-    let warnings = storage_warnings(client, endpoint).map_or(String::new(), |text| format!("\n{text}"));
+    let problems = draw_problems(args, &client.problems_beside(endpoint, path, report));
+    let sections = storage_warnings(client, endpoint).into_iter().chain(problems);
+    let warnings = sections.fold(String::new(), |text, section| text + "\n" + &section);
+
     Ok(away + &detail::format_detail(&shown, report.iter().next(), &subtree, looks) + &revision + &warnings)
 }
 
@@ -318,6 +324,13 @@ fn draw(args: &Args, endpoint: &Endpoint, report: &Report, has_other_trees: bool
         has_other_trees,
         style: Style::for_stdout(),
     })
+}
+
+fn draw_problems(args: &Args, list: &ProblemList) -> Option<String> {
+    let layout =
+        Layout { now: clock::wall(), columns: columns(), style: Style::for_stdout(), show_all: args.all };
+
+    problems::format(list, None, layout)
 }
 
 fn json(report: &Report) -> Result<String, Failure> {
@@ -374,6 +387,8 @@ fn summarize_last_known(args: &Args, known: &[LastKnown], now: u64) -> String {
     if !lines.is_empty() {
         pages.push(lines.concat());
     }
+    let recent = known.iter().filter(|last| now.saturating_sub(last.last_seen) <= MAX_TREE_AGE);
+    pages.extend(draw_problems(args, &ProblemList::merge(recent.map(LastKnown::problems))));
     if old > 0 {
         let s = if old == 1 { "" } else { "s" };
         pages.push(format!(

@@ -15,6 +15,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWr
 use super::bundle::Bundle;
 use crate::control::message::Problem;
 use crate::record::condition::Verdict;
+use crate::record::problems::ProblemList;
 use crate::util::input::limits::TOTAL_FILE_SIZE;
 
 /// The line with which the bridge starts. Frames follow it.
@@ -141,6 +142,8 @@ pub(crate) struct Survey {
     pub matches: Vec<Match>,
     /// The most urgent condition among the matches, or of the whole host.
     pub verdict: Option<Verdict>,
+    /// The open problems that concern the matches, or those of the whole host.
+    pub open_problems: ProblemList,
     /// The status rows that the verdict is about.
     pub rows: Vec<Value>,
     /// Why the survey is incomplete: no daemon is running, one does not answer, or a path is ambiguous.

@@ -1,12 +1,13 @@
 //! The list of open problems, as `GET /v1/problems` returns it. `status`, `top`, the web console, the metrics
 //! and the alerts all show this list. The daemon assembles it in `alert`.
 
-// The small build has no alerts, and no command that displays the list.
+// The small build has no alerts, and derives the list from the status.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::condition::{CRASH_LOOP, DOWN, Fault};
+use crate::record::condition::{CRASH_LOOP, DOWN, Fault, Report};
+use crate::record::format::is_within;
 use crate::record::state::Cause;
 
 /// How urgent a problem or a message is. The names are the usual values of Alertmanager's `severity` label.
@@ -41,6 +42,32 @@ pub(crate) struct ProblemList {
 }
 
 impl ProblemList {
+    /// Derives the list for whole trees whose daemon is gone or keeps no list. `now` is when the rows were current.
+    pub(crate) fn derive(report: &Report, now: u64) -> ProblemList {
+        ProblemList::merge([ProblemList { problems: report.problems(now), silences: Vec::new() }])
+    }
+
+    /// Joins the lists of several daemons, with the worst problems first.
+    pub(crate) fn merge(lists: impl IntoIterator<Item = ProblemList>) -> ProblemList {
+        let mut all = ProblemList::default();
+        for list in lists {
+            all.problems.extend(list.problems);
+            all.silences.extend(list.silences);
+        }
+
+        all.problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        all
+    }
+
+    /// Keeps what is at, above or below one of `tops`, or keeps a service there down.
+    pub(crate) fn about(mut self, tops: &[String]) -> ProblemList {
+        let is_related = |path: &String| tops.iter().any(|top| is_within(path, top) || is_within(top, path));
+
+        self.problems.retain(|problem| problem.affected.iter().chain([&problem.path]).any(is_related));
+        self.silences.retain(|silence| is_related(&silence.path));
+        self
+    }
+
     /// Returns whether a problem or a silence has exactly this path, which need not have a row.
     pub(crate) fn mentions(&self, path: &str) -> bool {
         let paths = self.problems.iter().map(|problem| &problem.path);

@@ -195,7 +195,13 @@ impl ProgressPrinter {
                 Some(pid) => format!("is up, pid {pid}"),
                 None => "is up".to_owned(),
             },
-            State::Done if row.job_failure().is_some() => "has failed".to_owned(),
+            // Only a scheduled job is done after a failure.
+            State::Done
+                if problem.is_some_and(|problem| problem.code == Code::Failed.number())
+                    && matches!(self.verb, "start" | "restart") =>
+            {
+                "has failed".to_owned()
+            }
             State::Done => "is done".to_owned(),
             State::Stopped if self.verb == "stop" && problem.is_none() => {
                 format!("is stopped; start it again with woodward start {path}")

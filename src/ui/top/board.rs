@@ -9,6 +9,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use crate::record::Line;
 use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{is_within, leaf, parent};
+use crate::record::problems::OpenProblem;
 use crate::record::state::ChildState;
 use crate::runtime::view::Kind;
 
@@ -98,6 +99,8 @@ pub struct Board {
     pub children: Vec<ChildRow>,
     /// The error of a daemon that does not respond, in which case its rows are out of date.
     pub daemon_error: Option<String>,
+    /// The open problems of all daemons, the worst first.
+    pub problems: Vec<OpenProblem>,
     pub sort: Sort,
     pub mode: Mode,
     /// The text typed for the current search or filter.
@@ -123,6 +126,7 @@ impl Board {
             unicode,
             children: Vec::new(),
             daemon_error: None,
+            problems: Vec::new(),
             sort: Sort::Tree,
             mode: Mode::Browsing,
             typed: String::new(),
@@ -185,9 +189,14 @@ impl Board {
 
     /// Returns the children that need attention, the most urgent first. A supervisor that is only degraded by one of them is
     /// left out.
-    pub fn problems(&self) -> Vec<&ChildRow> {
+    fn troubled(&self) -> Vec<&ChildRow> {
+        let listed: HashSet<&str> = self.problems.iter().map(|problem| problem.path.as_str()).collect();
         let is_problem = |child: &&ChildRow| {
-            matches!(child.verdict.condition, Condition::Failed | Condition::Degraded | Condition::Unknown)
+            listed.contains(child.row.path.as_str())
+                || matches!(
+                    child.verdict.condition,
+                    Condition::Failed | Condition::Degraded | Condition::Unknown
+                )
         };
         let mut problems: Vec<&ChildRow> = self.children.iter().filter(is_problem).collect();
         let ancestors = problems
@@ -205,7 +214,7 @@ impl Board {
     pub fn visible_children(&self) -> Vec<&ChildRow> {
         let folded = |path: &str| self.folded.iter().any(|above| above != path && is_within(path, above));
         let wanted = |child: &&ChildRow| self.filter.is_empty() || child.row.path.contains(&self.filter);
-        let all = if self.problems_only { self.problems() } else { self.children.iter().collect() };
+        let all = if self.problems_only { self.troubled() } else { self.children.iter().collect() };
         let mut shown: Vec<&ChildRow> = all.into_iter().filter(wanted).collect();
         let by = |shown: &mut Vec<&ChildRow>, value: fn(&ChildRow) -> f64| {
             shown.retain(|child| child.row.kind != Kind::Supervisor);

@@ -13,14 +13,15 @@ use super::board::ChildRow;
 use super::{DaemonLocator, REFRESH_INTERVAL};
 use crate::control::client;
 use crate::control::message::Problem;
-use crate::control::offline;
+use crate::control::offline::{self, LastKnown};
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
-use crate::record::condition::{Report, Status};
+use crate::record::condition::{Fault, Report, Status};
+use crate::record::problems::{OpenProblem, ProblemList};
 use crate::util::report::Code;
 
-/// A daemon's status and usage, and the time of the response in microseconds.
-type PollResult = Result<(Report, Vec<ChildUsage>, u64), Problem>;
+/// A daemon's status and usage, the time of the response in microseconds, and its open problems.
+type PollResult = Result<((Report, Vec<ChildUsage>, u64), ProblemList), Problem>;
 
 pub struct DaemonPoller<'p> {
     locator: &'p DaemonLocator,
@@ -31,6 +32,8 @@ pub struct DaemonPoller<'p> {
     cpu_samples: HashMap<(String, u64), (u64, u64)>,
     /// The trees that gave up and whose daemon has exited, with the trees that were running when the history was read.
     failed: Option<(Vec<String>, Vec<ChildRow>)>,
+    /// The problems of the trees without a daemon, from the same reading of the history.
+    absent_problems: ProblemList,
 }
 
 #[derive(Default)]
@@ -39,8 +42,25 @@ struct DaemonState {
     pending_query: Option<JoinHandle<PollResult>>,
     /// The children from its last response.
     children: Vec<ChildRow>,
+    /// Its open problems. While it does not answer, that is the problem of each of its trees.
+    open_problems: ProblemList,
     /// The error of its last query, if that failed.
     problem: Option<Problem>,
+}
+
+impl DaemonState {
+    /// Notes that a query has failed. The problems of a daemon that has exited come from its history.
+    fn fail(&mut self, problem: Problem) {
+        if problem.code != Code::TryAgain.number() {
+            self.open_problems = ProblemList::default();
+        } else if self.problem.is_none() {
+            let trees = self.children.iter().map(|child| &child.row.path).filter(|path| !path.contains('/'));
+            self.open_problems.problems =
+                trees.map(|tree| OpenProblem::of(&Fault::unsupervised(tree), clock::wall())).collect();
+        }
+
+        self.problem = Some(problem);
+    }
 }
 
 impl<'p> DaemonPoller<'p> {
@@ -52,6 +72,7 @@ impl<'p> DaemonPoller<'p> {
             by_socket: BTreeMap::new(),
             cpu_samples: HashMap::new(),
             failed: None,
+            absent_problems: ProblemList::default(),
         })
     }
 
@@ -76,15 +97,24 @@ impl<'p> DaemonPoller<'p> {
                 let Ok(answer) = timeout_at(until, task).await else { continue };
                 daemon.pending_query = None;
                 match answer {
-                    Ok(Ok(answer)) => {
+                    Ok(Ok((answer, open_problems))) => {
+                        daemon.open_problems = open_problems;
                         (daemon.children, daemon.problem) = (child_rows(answer, cpu_samples), None)
                     }
-                    Ok(Err(problem)) => daemon.problem = Some(problem),
+                    Ok(Err(problem)) => daemon.fail(problem),
                     Err(_) => {}
                 }
             }
         });
         self.merge_results(&sockets)
+    }
+
+    /// Returns the open problems as of the last poll.
+    pub fn problems(&self) -> Vec<OpenProblem> {
+        let lists =
+            self.by_socket.values().map(|daemon| &daemon.open_problems).chain([&self.absent_problems]);
+
+        ProblemList::merge(lists.cloned()).problems
     }
 
     fn merge_results(&mut self, sockets: &[PathBuf]) -> (Vec<ChildRow>, Option<String>) {
@@ -124,7 +154,10 @@ impl<'p> DaemonPoller<'p> {
         self.failed.take_if(|(before, _)| *before != running);
         let DaemonLocator { socket, host } = self.locator;
         let (_, failed) = self.failed.get_or_insert_with(|| {
-            let report = offline::failed(&offline::not_running(host, None, socket.is_some(), &running));
+            let absent = offline::not_running(host, None, socket.is_some(), &running);
+            self.absent_problems = ProblemList::merge(absent.iter().map(LastKnown::problems));
+
+            let report = offline::failed(&absent);
             (running, child_rows((report, Vec::new(), 0), &mut HashMap::new()))
         });
         failed.clone()
@@ -135,7 +168,11 @@ async fn query_daemon(socket: PathBuf) -> PollResult {
     let rows = client::ask(Method::GET, &socket, "/v1/status").await?;
     // An older daemon has no usage endpoint.
     let usage = client::ask(Method::GET, &socket, "/v1/usage").await.unwrap_or_default();
-    Ok((rows, usage, clock::now().0 * 1000))
+    let sampled = clock::now().0 * 1000;
+
+    let listed = client::ask(Method::GET, &socket, "/v1/problems").await;
+    let problems = listed.unwrap_or_else(|_| ProblemList::derive(&rows, clock::wall()));
+    Ok(((rows, usage, sampled), problems))
 }
 
 fn child_rows(
@@ -185,7 +222,7 @@ mod tests {
         while seen.len() < 3 {
             let (found, away) = daemons.poll();
             assert_eq!(away, None, "the other one was waited for");
-            seen.extend(found.into_iter().map(|child| child.row.path));
+            seen.extend(found.into_iter().map(|child| child.row.path.clone()));
         }
     }
 }

@@ -12,10 +12,11 @@ use crate::record::condition::{Condition, Count};
 use crate::record::format::{from_rfc3339, line_clock, printable};
 use crate::runtime::view::Kind;
 use crate::ui::page;
+use crate::ui::problems;
 use crate::ui::style::{self, Colour};
 use crate::util::values::durations::compact;
 
-/// The most problems that are repeated below a table that does not show them.
+/// The most problems that are listed below the table of all services.
 const MAX_PINNED: usize = 3;
 /// The columns between the name and the reason, each with its width and its rank. A narrow terminal keeps the low ranks.
 const COLUMNS: [(&str, usize, usize); 5] =
@@ -29,8 +30,7 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
     let [head, body, foot_area] =
         Layout::vertical([Constraint::Length(1), Constraint::Min(1), Constraint::Length(foot.len() as u16)])
             .areas(frame.area());
-    let problems = board.problems();
-    frame.render_widget(Paragraph::new(summary(board, problems.len())), head);
+    frame.render_widget(Paragraph::new(summary(board, board.problems.len())), head);
     frame.render_widget(Paragraph::new(foot), foot_area);
     if let Mode::Reading(from) = board.mode {
         let lines = board.message.iter().skip(from).take(body.height.into());
@@ -44,17 +44,13 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
         draw_output(frame, pane, board, &path);
     }
     let shown = board.visible_children();
-    // Problems are repeated at the bottom whenever rows can be out of sight. At the top, they would make the rows jump.
-    let hides_rows = shown.len() >= usize::from(table.height) || shown.len() < board.children.len();
-    let pinned = if hides_rows && !board.problems_only && table.height >= 8 {
-        pinned(board, &problems)
-    } else {
-        Vec::new()
-    };
+    // The problems are at the bottom. At the top, they would make the rows jump.
+    let room = if board.problems_only { usize::MAX } else { MAX_PINNED };
+    let pinned = pinned(board, room.min(usize::from(table.height / 4)));
     let [table, strip] =
         Layout::vertical([Constraint::Min(1), Constraint::Length(pinned.len() as u16)]).areas(table);
     frame.render_widget(Paragraph::new(pinned), strip);
-    if shown.is_empty() && board.problems_only {
+    if shown.is_empty() && board.problems_only && board.problems.is_empty() {
         return frame.render_widget(Paragraph::new("no problems; p shows all services"), table);
     }
     draw_table(frame, table, board, &shown);
@@ -75,18 +71,26 @@ fn reason(board: &Board, child: &ChildRow) -> String {
     marks(board).for_locale(&printable(&page::describe_state(child.status(), now, clock::zone(now))))
 }
 
-/// Returns a heading and one line for each of the most urgent problems, or nothing if there are none.
-fn pinned(board: &Board, problems: &[&ChildRow]) -> Vec<Line<'static>> {
-    let title = match problems.len() {
-        0 => return Vec::new(),
-        1..=MAX_PINNED => "problems".to_owned(),
-        all => format!("{MAX_PINNED} of {all} problems; p shows all"),
+/// Returns a heading and two lines for each of the `most` urgent problems, or nothing if there are none.
+fn pinned(board: &Board, most: usize) -> Vec<Line<'static>> {
+    let title = match board.problems.len() {
+        all if all.min(most) == 0 => return Vec::new(),
+        all if all <= most => "problems".to_owned(),
+        all => format!("{most} of {all} problems; p lists their services"),
     };
-    let line = |child: &&ChildRow| {
-        let (mark, colour) = page::styled_mark(child.status(), marks(board));
-        Line::from(format!("{mark} {}  {}", child.row.path, reason(board, child))).style(paint(colour))
-    };
-    [rule(board, &title)].into_iter().chain(problems.iter().take(MAX_PINNED).map(line)).collect()
+
+    let line = |text: String| Line::from(marks(board).for_locale(&printable(&text)));
+    let mut lines = vec![rule(board, &title)];
+    for problem in board.problems.iter().take(most) {
+        // With `-H`, a path begins with its host.
+        let host = problem.path.split_once(':').map(|(host, _)| format!("{host}: ")).unwrap_or_default();
+        let headline =
+            format!("{host}{}; next: {}", problems::headline(problem, clock::wall()), problem.next_step);
+        lines.push(line(headline).style(paint(problems::colour(problem))));
+        lines.push(line(format!("  {}", problem.cause)));
+    }
+
+    lines
 }
 
 /// Draws the last output of `path`. Long lines are wrapped, and lines of a supervisor's services are named.
@@ -273,7 +277,8 @@ mod tests {
 
     use super::*;
     use crate::control::offline::blank;
-    use crate::record::condition::Verdict;
+    use crate::record::condition::{Fault, Verdict};
+    use crate::record::problems::OpenProblem;
     use crate::record::state::ChildState;
 
     #[test]
@@ -322,6 +327,8 @@ mod tests {
         let condition = |n| if n % 400 == 399 { Condition::Failed } else { Condition::Healthy };
         let mut board = Board::new(true);
         board.update((0..1000).map(|n| child(&format!("t/s{n}"), condition(n))).collect(), None);
+        let parked = |path| OpenProblem::of(&Fault::new(path, "parked", true, "It is parked.".to_owned()), 0);
+        board.problems = vec![parked("t/s399"), parked("t/s799")];
         let shown = screen(&board, 80, 24);
         assert!(["2 problems", "t/s399", "t/s799"].iter().all(|text| shown.contains(text)), "{shown}");
         for (width, height) in [(1, 1), (3, 30), (80, 2)] {

@@ -34,6 +34,7 @@ use crate::control::message::Problem;
 use crate::control::places::Host;
 use crate::control::target::{self, Target};
 use crate::record::Line;
+use crate::record::problems::OpenProblem;
 use crate::util::report::{Code, Failure};
 
 /// The time between two polls of the daemons.
@@ -60,7 +61,7 @@ impl DaemonLocator {
 enum Update {
     Terminal(std::io::Result<Event>),
     /// The children of all daemons that responded, and the error for those that did not.
-    Children(Vec<ChildRow>, Option<String>),
+    Children(Vec<ChildRow>, Vec<OpenProblem>, Option<String>),
     /// The result of an action, as lines of text.
     Outcome(Vec<String>),
     /// What else an action that awaits confirmation would do.
@@ -168,7 +169,10 @@ fn run_event_loop(
                     });
                 }
             }
-            Ok(Update::Children(children, away)) => board.update(children, away),
+            Ok(Update::Children(children, problems, away)) => {
+                board.update(children, away);
+                board.problems = problems;
+            }
             Ok(Update::Outcome(told)) => outcomes.push_back(told),
             Ok(Update::Consequences(action, text)) if confirming.as_ref() == Some(&action) => {
                 board.consequences = Some(text);
@@ -190,7 +194,7 @@ fn poll_daemons(place: &DaemonLocator, news: &Sender<Update>, wanted: &Receiver<
     };
     loop {
         let (found, away) = daemons.poll();
-        if news.send(Update::Children(found, away)).is_err()
+        if news.send(Update::Children(found, daemons.problems(), away)).is_err()
             || wanted.recv_timeout(REFRESH_INTERVAL) == Err(RecvTimeoutError::Disconnected)
         {
             return;

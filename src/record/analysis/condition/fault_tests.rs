@@ -177,6 +177,7 @@ fn planned_work_is_never_a_problem() {
         vec![child("t/", Stopped), child("t/standby", Stopped)],
         vec![child("t/", Up), because("t/batch", Stopped, Cause::Exited { code: 0 })],
         vec![child("t/", Up), with(child("t/job", Done), miss)],
+        vec![child("t/", Up), waits("t/app", "t/g/db"), stopped("t/g/", Stopped), child("t/g/db", Stopped)],
         // A start has taken a day so far, and has just made progress.
         vec![child("t/", Starting), entered(DAY - 59, child("t/a", Starting)), child("t/b", Waiting)],
         vec![child("t/", Starting), entered(DAY, child("t/a", Up)), child("t/b", Waiting)],

@@ -33,11 +33,6 @@ pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, jso
 use rules::Forest;
 pub(crate) use rules::{Input, inputs};
 
-/// Starts the `reason` of a row that was stopped on request. The requester follows it.
-pub(crate) const STOPPED_BY: &str = "stopped by ";
-/// The end of a reason that describes a saved decision.
-pub(crate) const SAVED: &str = " (saved)";
-
 /// Whether a service or supervisor is doing its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

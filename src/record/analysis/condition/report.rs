@@ -7,11 +7,11 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::flat_row::FlatRow;
-use super::{Condition, Conditions, Fault, Verdict, plain_verdict};
+use super::{CRASH_LOOP, Condition, Conditions, Fault, PROBLEM_AFTER, Verdict, plain_verdict};
 use crate::os::clock;
 use crate::record::format::is_within;
 use crate::record::problems::OpenProblem;
-use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted, older};
+use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
 use crate::record::view::Row;
 
 /// A child with its verdict.
@@ -190,8 +190,9 @@ impl Serialize for Report {
 
 impl Report {
     /// Like [`Report::of`], for rows without typed records.
+    #[cfg(test)]
     pub(crate) fn assess(rows: Vec<Row>, now: u64) -> Report {
-        Report::of(rows.into_iter().map(older::read).collect(), now)
+        Report::of(rows.into_iter().map(crate::record::state::older::read).collect(), now)
     }
 
     /// Computes the conditions of `rows`. `now` is in milliseconds since 1970.
@@ -237,7 +238,12 @@ impl Report {
             OpenProblem::of(fault, began.unwrap_or(now))
         };
 
-        self.faults(now).iter().map(problem).collect()
+        // Without the events, a single restart cannot be told from a crash loop.
+        let counts = |fault: &&Fault| {
+            fault.kind != CRASH_LOOP || u128::from(fault.lasted) >= PROBLEM_AFTER.as_millis()
+        };
+
+        self.faults(now).iter().filter(counts).map(problem).collect()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Status<'_>> {

@@ -1,4 +1,4 @@
-//! Follows each child that is not up to its root cause: through the siblings that it waits for, up to a
+//! Follows each child that is not up to its root cause: through the children that it waits for, up to a
 //! supervisor that is not running, and down to the child that keeps a supervisor starting or stopping.
 
 use super::Condition;

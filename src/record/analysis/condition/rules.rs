@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use woodward_engine::Exit;
 
-use super::Condition::{Degraded, Failed, Healthy, Starting, Stopped};
+use super::Condition::{self, Degraded, Failed, Healthy, Starting, Stopped};
 use super::{COMPLETED, Count, PROBLEM_AFTER, RUNNING, Verdict};
 use crate::record::format::{self, parent, span};
 use crate::record::state::{Cause, ChildState, Moment, older};
@@ -237,16 +237,21 @@ impl<'a> Forest<'a> {
                 None => break,
             }
         }
-        let condition = match self.verdicts.get(last) {
-            Some(verdict) => verdict.condition,
-            None if self.nodes[last].row.state == State::Waiting => Starting,
-            None => self.own_verdict(last).condition,
-        };
+        let condition = self.condition_of(last);
         let path = &self.nodes[direct].row.path;
         match condition {
             Failed => Verdict::new(Failed, format!("It cannot start because {path} has failed.")),
             Stopped => Verdict::new(Stopped, format!("It cannot start because {path} is stopped.")),
             _ => Verdict::new(Starting, format!("It is waiting for {path}.")),
+        }
+    }
+
+    /// Returns the condition of a node during the first pass, which may not have reached that node yet.
+    fn condition_of(&self, at: usize) -> Condition {
+        match self.verdicts.get(at) {
+            Some(verdict) => verdict.condition,
+            None if self.nodes[at].row.state == State::Waiting => Starting,
+            None => self.own_verdict(at).condition,
         }
     }
 
@@ -342,7 +347,7 @@ impl<'a> Forest<'a> {
         let path = &supervisor.path;
         let is_blamed = supervisor.cause().and_then(Cause::culprit).is_some_and(|(path, _)| path == row.path);
 
-        Some(match self.verdicts[above].condition {
+        Some(match self.condition_of(above) {
             Failed if is_blamed || has_exceeded_limit(row) || give_up_cause(row).is_some() => Verdict::new(
                 Failed,
                 sentence(&format!("Its failure made its supervisor {path} give up"), cause(row)),

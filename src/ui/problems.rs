@@ -1,0 +1,130 @@
+//! Formats the list of open problems and the silences for `status` and `top`.
+
+use super::page::clause;
+use super::style::{Colour, Style, wrap};
+use crate::record::format::printable;
+use crate::record::problems::{OpenProblem, ProblemList, Severity, Silence};
+use crate::util::values::durations::{compact, remaining};
+
+/// The most problems that a page lists, unless all are requested.
+const MAX_PROBLEMS: usize = 10;
+/// The most affected services that a problem names.
+const MAX_AFFECTED: usize = 5;
+
+/// The time and the properties of the output.
+#[derive(Clone, Copy)]
+pub(crate) struct Layout {
+    /// In milliseconds since 1970, on the clock of the host that has the problems.
+    pub now: u64,
+    pub columns: usize,
+    pub style: Style,
+    pub show_all: bool,
+}
+
+pub(crate) fn colour(problem: &OpenProblem) -> Colour {
+    match problem.severity {
+        _ if problem.silence.is_some() || problem.recovering => Colour::Dim,
+        Severity::Critical => Colour::BoldRed,
+        Severity::Warning | Severity::Info => Colour::Yellow,
+    }
+}
+
+/// Returns a line such as `shop/db is parked (critical, 3m old, silenced)`.
+pub(crate) fn headline(problem: &OpenProblem, now: u64) -> String {
+    let age = compact(now.saturating_sub(problem.since));
+    let recovering = if problem.recovering { ", recovering" } else { "" };
+    let silenced = if problem.silence.is_some() { ", silenced" } else { "" };
+
+    format!("{} ({}, {age} old{recovering}{silenced})", problem.summary, problem.severity.name())
+}
+
+/// Formats a list, or returns `None` if it is empty. `host` names the host among several.
+pub(crate) fn format(list: &ProblemList, host: Option<&str>, layout: Layout) -> Option<String> {
+    let place = host.map(|host| format!(" on {host}")).unwrap_or_default();
+    let count = list.problems.len();
+    let shown = if layout.show_all { count } else { count.min(MAX_PROBLEMS) };
+
+    let mut text = match count {
+        0 => String::new(),
+        1 => format!("1 problem{place}:\n"),
+        _ => format!("{count} problems{place}:\n"),
+    };
+    for problem in &list.problems[..shown] {
+        text += &entry(problem, layout);
+    }
+    if shown < count {
+        text += &format!("  and {} more; --all lists them\n", count - shown);
+    }
+
+    for silence in &list.silences {
+        text += &layout.paragraph("", &describe_silence(silence, &place, layout.now));
+        text.push('\n');
+    }
+
+    Some(text).filter(|text| !text.is_empty())
+}
+
+fn entry(problem: &OpenProblem, layout: Layout) -> String {
+    let headline = layout.paragraph("  ", &headline(problem, layout.now));
+    let mut lines = vec![
+        layout.style.paint(colour(problem), &headline),
+        layout.paragraph("    cause: ", &clause(&problem.cause)),
+    ];
+
+    if !problem.affected.is_empty() {
+        let (named, others) = problem.affected.split_at(problem.affected.len().min(MAX_AFFECTED));
+        let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+        lines.push(layout.paragraph("    also down: ", &(named.join(", ") + &more)));
+    }
+    // A command is not wrapped, so that it can be copied.
+    lines.push(format!("    next: {}", printable(&problem.next_step)));
+
+    lines.join("\n") + "\n"
+}
+
+fn describe_silence(silence: &Silence, place: &str, now: u64) -> String {
+    let subject = if silence.path.is_empty() { "everything" } else { &silence.path };
+    let left = remaining(silence.until.saturating_sub(now));
+    let comment = silence.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
+
+    format!("{subject}{place} is silenced by {} for another {left}{comment}", silence.by)
+}
+
+impl Layout {
+    /// Wraps `text` behind a label, without a final newline.
+    fn paragraph(self, label: &str, text: &str) -> String {
+        let lines = wrap(&self.style.for_locale(&printable(text)), self.columns - label.len() - 1);
+
+        label.to_owned() + &lines.join(&format!("\n{}", " ".repeat(label.len())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::condition::Fault;
+
+    #[test]
+    fn a_problem_shows_its_cause_age_consequences_next_step_and_silence() {
+        let text = Some("new disk".to_owned());
+        let silence =
+            Silence { path: "t/db".to_owned(), by: "ana".to_owned(), text, since: 0, until: 75_000 };
+        let problem = OpenProblem {
+            affected: (1..=7).map(|n| format!("t/w{n}")).collect(),
+            silence: Some(silence.clone()),
+            ..OpenProblem::of(&Fault::new("t/db", "parked", true, "It is parked: exit 1.".to_owned()), 0)
+        };
+        let list = ProblemList { problems: vec![problem], silences: vec![silence] };
+        let layout = Layout { now: 45_000, columns: 80, style: Style::plain(true), show_all: false };
+
+        assert_eq!(format(&ProblemList::default(), None, layout), None);
+        insta::assert_snapshot!(format(&list, None, layout).unwrap(), @r#"
+        1 problem:
+          t/db is parked (critical, 45s old, silenced)
+            cause: it is parked: exit 1
+            also down: t/w1, t/w2, t/w3, t/w4, t/w5 and 2 more
+            next: woodward why t/db
+        t/db is silenced by ana for another 30s: "new disk"
+        "#);
+    }
+}
