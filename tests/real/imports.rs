@@ -66,7 +66,7 @@ fn listeners_logs_and_programs_receive_what_they_do_under_supervisord() {
 }
 
 #[test]
-fn an_image_runs_under_docker_with_the_restrictions_of_kubernetes() {
+fn release_an_image_runs_under_docker_with_the_restrictions_of_kubernetes() {
     drop_in("under_docker.py", &[]);
 }
 
