@@ -231,7 +231,8 @@ fn a_second_instance_has_its_own_name_and_starts_without_its_repository() {
 
     let acs = acs.start();
     acs.bed.wait("the containers", |bed| bed.client(&["is-up", "acs3/containers"]).status.success());
-    assert_eq!(acs.lines("../ACS_INSTANCE.3/USED_CONTAINER_PORTS")[1], "bilboContainer 3350 127.0.0.1");
+    let ports = fs::read_to_string(acs.file("tmp/ACS_INSTANCE.3/USED_CONTAINER_PORTS")).expect("the ports");
+    assert!(ports.contains("bilboContainer 3350 127.0.0.1\n"), "{ports}");
     acs.bed.stop();
 }
 

@@ -282,6 +282,7 @@ pub const STOP: &[Key] = &[
         "For an asynchronous stop command: how long to wait for the service's exit after the command has \
          succeeded, before the signal is sent.",
     )
+    .means(Apply::Now, Unit::InFile, Container::OnHost)
     .sample("'2s'")
     .beside("command = 'true'"),
     key(

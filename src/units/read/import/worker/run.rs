@@ -260,6 +260,8 @@ impl<'s> ServiceImporter<'s> {
             };
             ends.retain(|command| !command.argv.iter().any(|word| ours(word)));
             self.ledger.left.retain(|left| !(left.key == "ExecStopPost" && ours(&left.value)));
+            // Every generated `after_stop` hook has the prefix `-`, because its failure is only reported.
+            ends.iter_mut().for_each(|command| command.may_fail = false);
         }
         self.set_hooks("after_stop", ends);
         if let Some(stop) = ImportedCommand::sequence(&self.take_commands("ExecStop")) {
