@@ -93,9 +93,16 @@ fn resolve<H: DaemonApi>(
 ) -> Result<String, Problem> {
     match asked {
         None => Ok(String::new()),
-        Some(path) if list.mentions(&path) => Ok(path),
+        Some(path) if list.mentions(&path) || is_planned(server, &path) => Ok(path),
         Some(asked) => resolve_one(&server.daemon, &asked),
     }
+}
+
+/// Returns whether `path` is the full path of a planned tree, supervisor, service or instance. A failover
+/// group has no rows while it runs on another node or on none.
+fn is_planned<H: DaemonApi>(server: &ServerState<H>, path: &str) -> bool {
+    let template = path.split_once('#').map_or(path, |(template, _)| template);
+    !template.is_empty() && server.daemon.planned_paths().iter().any(|planned| is_within(planned, template))
 }
 
 async fn change<H>(

@@ -15,7 +15,8 @@ use crate::runtime::Handle;
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
 
-/// Turns off each alert channel whose settings are invalid, and returns the reasons. The other channels keep working.
+/// Turns off each alert channel whose settings are invalid, and returns the reasons. The other channels keep
+/// working.
 pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
     let alerts = alert_settings(settings, "");
     let mut reasons = Vec::new();
@@ -57,8 +58,8 @@ pub(super) struct Alerts {
     dead_man: Option<JoinHandle<()>>,
 }
 
-/// Sets up the channels, or shares those of the cluster. The tester also reports the `invalid` alert settings, so that a
-/// test does not pass without a channel that was meant to be used.
+/// Sets up the channels, or shares those of the cluster. The tester also reports the `invalid` alert
+/// settings, so that a test does not pass without a channel that was meant to be used.
 pub(super) fn prepare(
     settings: &Settings,
     os: &Os,

@@ -8,7 +8,7 @@ use super::finding::{Advice, Finding, Survey};
 use super::tracker::{FAILED_FOR, Tracker};
 use crate::record::condition::{CRASH_LOOP, Condition, Fault, tree_failure_cause};
 use crate::record::fact::FactLine;
-use crate::record::format::{is_within, parent};
+use crate::record::format::{is_within, parent, range_within};
 use crate::record::kinds::EventKind;
 
 /// A service that exits sooner than this after it was ready, in milliseconds, has not been of use.
@@ -147,6 +147,12 @@ impl EventReader {
         let path = &event.path;
 
         match kind {
+            EventKind::StoppedByHand => {
+                let noted = range_within(&self.services, path).map(|(noted, _)| noted.clone());
+                for stopped in noted.filter(|noted| is_within(noted, path)).collect::<Vec<String>>() {
+                    self.services.remove(&stopped);
+                }
+            }
             EventKind::StartedByHand => tracker.note_repair(path),
             EventKind::Restart if self.services.get(path).is_some_and(|notes| notes.is_over_mark) => {}
             EventKind::Restart if !is_unplanned(event) => tracker.note_repair(path),
@@ -215,7 +221,8 @@ impl EventReader {
             .collect()
     }
 
-    /// Names the deploy in a fault of a service that it has changed. Starting that service again would not help.
+    /// Names the deploy in a fault of a service that it has changed. Starting that service again would not
+    /// help.
     fn with_deploy(&self, mut finding: Finding) -> Finding {
         let paths = || successors(Some(finding.culprit.as_str()), |path| parent(path));
         let deploy = paths().last().and_then(|tree| self.deploys.get_key_value(tree));
@@ -311,8 +318,8 @@ fn is_orderly(end: &FactLine) -> bool {
         && (end.flag("asked") || reason == Some("normal") || end.number("exit_code") == Some(0))
 }
 
-/// Returns whether a restart was not requested. It is uncounted after a run of `min_uptime`, which has the period
-/// 0, and for an external child, which has `own_limit`.
+/// Returns whether a restart was not requested. It is uncounted after a run of `min_uptime`, which has the
+/// period 0, and for an external child, which has `own_limit`.
 fn is_unplanned(restart: &FactLine) -> bool {
     restart.number("count") != Some(0) || restart.number("period") == Some(0) || restart.flag("own_limit")
 }

@@ -91,7 +91,8 @@ pub(crate) fn key_of(kind: &str, group: &str) -> String {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Survey {
     pub faults: Vec<Finding>,
-    /// The conditions, by key, that decide whether a problem without a fault is over. A removed path has none.
+    /// The conditions, by key, that decide whether a problem without a fault is over. A removed path has
+    /// none.
     pub conditions: HashMap<String, Condition>,
     /// The failover groups whose trees this node has.
     pub groups: BTreeSet<String>,

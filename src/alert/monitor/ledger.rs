@@ -84,8 +84,8 @@ struct Ended {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Ledger {
-    /// The problems that are owed a last message, each with the label that the channel has accepted. A problem
-    /// is entered before the first attempt, because an attempt that seems to fail may have arrived.
+    /// The problems that are owed a last message, each with the label that the channel has accepted. A
+    /// problem is entered before the first attempt, because an attempt that seems to fail may have arrived.
     announced: BTreeMap<String, Option<Label>>,
     last_sent: Option<u64>,
     /// When each announced problem was last sent as news.
@@ -199,7 +199,8 @@ impl Ledger {
     /// Notes which of the announced problems are silenced, and drops what is no longer needed.
     pub(super) fn review(&mut self, now: u64, tracker: &Tracker, silences: &Silences) {
         for key in self.announced.keys() {
-            // An earlier release has stored no time. Counting from now keeps an upgrade from sending anything.
+            // An earlier release has stored no time. Counting from now keeps an upgrade from sending
+            // anything.
             self.last_news.entry(key.clone()).or_insert(now);
             if tracker.problems.get(key).is_some_and(|problem| silences.covering(&problem.fault).is_some()) {
                 self.silenced.insert(key.clone());

@@ -121,7 +121,8 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
     (rows, json)
 }
 
-/// Returns the alerts of one problem for a receiver that keeps a state. A label that has changed ends its alert.
+/// Returns the alerts of one problem for a receiver that keeps a state. A label that has changed ends its
+/// alert.
 fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
     let fault = &item.problem.fault;
     let alert = |label: &Label, course| Alert {
@@ -140,7 +141,7 @@ fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
     }
 
     let course = |label: &Label| match label.kind.as_str() {
-        "tree_ended" | "tree_invalid" => Course::Unattended,
+        "tree_ended" => Course::Unattended,
         _ if fault.cluster.is_some() => Course::Unattended,
         _ => Course::Lasting,
     };

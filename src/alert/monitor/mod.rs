@@ -6,8 +6,8 @@
 //! cluster ────────┘            silences ─┴─► a ledger per channel ─► message ─► courier
 //! ```
 //!
-//! `tracker`, `silences` and `ledger` are pure state machines, and `state` combines them. `task` feeds them, and
-//! `store` keeps them for the next daemon.
+//! `tracker`, `silences` and `ledger` are pure state machines, and `state` combines them. `task` feeds them,
+//! and `store` keeps them for the next daemon.
 
 mod courier;
 mod events;
@@ -90,7 +90,8 @@ impl Monitor {
         (Monitor { inputs: sender, is_empty: is_empty.clone() }, Unstarted { inputs: receiver, is_empty })
     }
 
-    /// Returns whether the list may have had an entry at the last survey. Unlike the list, this costs no survey.
+    /// Returns whether the list may have had an entry at the last survey. Unlike the list, this costs no
+    /// survey.
     pub(crate) fn may_have_problems(&self) -> bool {
         !self.is_empty.load(Ordering::Relaxed)
     }

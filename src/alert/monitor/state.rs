@@ -80,7 +80,8 @@ impl State {
             }
         };
 
-        // Receivers identify an entry by its path and kind. Events sort first, so a lasting problem replaces them.
+        // Receivers identify an entry by its path and kind. Events sort first, so a lasting problem replaces
+        // them.
         let mut entries = BTreeMap::new();
         for problem in self.tracker.problems.values().filter(is_listed).chain(&self.tracker.unconfirmed) {
             let silence = self.silences.covering(&problem.fault).cloned();

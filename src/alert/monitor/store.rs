@@ -1,7 +1,7 @@
 //! Stores the problems, the silences and what each channel has been sent, for the next daemon.
 //!
-//! The copy in the run state is written at once. The copy beside the history outlasts a reboot, and is written
-//! in the background because its disk may hang.
+//! The copy in the run state is written at once. The copy beside the history outlasts a reboot, and is
+//! written in the background because its disk may hang.
 
 use std::io;
 use std::path::{Path, PathBuf};

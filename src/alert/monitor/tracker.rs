@@ -1,7 +1,7 @@
 //! Decides which problems are open, as a pure function of conditions, events and the time in milliseconds.
 //!
-//! A fault must last before it opens a problem, and must stay away before the problem is resolved. A problem that
-//! comes back is flapping, and must then stay away much longer, unless an operator has repaired it.
+//! A fault must last before it opens a problem, and must stay away before the problem is resolved. A problem
+//! that comes back is flapping, and must then stay away much longer, unless an operator has repaired it.
 
 use std::collections::{BTreeMap, HashSet};
 use std::iter::successors;
@@ -181,7 +181,8 @@ impl Problem {
         let is_calm = match condition {
             _ if is_covered => false,
             None | Some(Condition::Healthy | Condition::Stopped) => true,
-            // A supervisor with a degraded child may be about to give up again, or the child may be another matter.
+            // A supervisor with a degraded child may be about to give up again, or the child may be another
+            // matter.
             Some(Condition::Degraded) => now >= self.last_active + FLAP_WINDOW,
             Some(_) => false,
         };
@@ -310,8 +311,8 @@ impl Tracker {
         signs.reported = Some((fault, now + EVENT_LASTS));
     }
 
-    /// Notes that an operator has started, restarted or changed what is at and below `path`. Its problems then
-    /// end without a long wait, so that the next failure is news again.
+    /// Notes that an operator has started, restarted or changed what is at and below `path`. Its problems
+    /// then end without a long wait, so that the next failure is news again.
     pub(super) fn note_repair(&mut self, path: &str) {
         let below = range_within(&self.problems, path)
             .map(|(key, _)| key.as_str())
@@ -366,8 +367,8 @@ impl Tracker {
         lasting.flat_map(|fault| ancestors(&fault.path)).map(str::to_owned).collect()
     }
 
-    /// Returns whether a fault is part of another problem: a supervisor's restarts that are `explained`, or the
-    /// failures of a service during the retries of a supervisor that has failed.
+    /// Returns whether a fault is part of another problem: a supervisor's restarts that are `explained`, or
+    /// the failures of a service during the retries of a supervisor that has failed.
     fn is_covered(&self, fault: &Fault, explained: &HashSet<String>) -> bool {
         let above = ancestors(&fault.path).filter_map(|path| self.problems.get(path));
         let mut failed = above.filter(|problem| {
@@ -383,8 +384,8 @@ impl Tracker {
         }
     }
 
-    /// Opens, updates and resolves problems. With `is_last`, the daemon is exiting and cannot wait to see what
-    /// lasts.
+    /// Opens, updates and resolves problems. With `is_last`, the daemon is exiting and cannot wait to see
+    /// what lasts.
     pub(super) fn observe(&mut self, now: u64, survey: &Survey, is_last: bool) {
         let faults = self.merge_reported(now, survey);
         let explained = self.explained_supervisors(&faults);

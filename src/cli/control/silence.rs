@@ -53,13 +53,16 @@ fn change_all(args: &Args) -> Result<Code, Failure> {
         return client.silent().map_or(Ok(Code::Done), |silent| Err(silent.clone().into()));
     };
 
-    // An invalid tree has a problem but no row, and a silence can outlast its service.
-    let lists_it = |endpoint: &&Endpoint| client.problems(endpoint).is_some_and(|list| list.mentions(asked));
-    let (endpoint, path) =
-        match client.endpoints().iter().filter(|it| client.may_have_problems(it)).find(lists_it) {
-            Some(endpoint) => (endpoint, asked.clone()),
-            None => client.locate_to_change(asked)?,
-        };
+    // A full path needs no row: its failover group may run elsewhere, and a silence can outlast its service.
+    let knows_it = |endpoint: &&Endpoint| {
+        endpoint.daemon.trees.iter().any(|tree| is_within(asked, tree))
+            || client.may_have_problems(endpoint)
+                && client.problems(endpoint).is_some_and(|list| list.mentions(asked))
+    };
+    let (endpoint, path) = match client.endpoints().iter().find(knows_it) {
+        Some(endpoint) => (endpoint, asked.clone()),
+        None => client.locate_to_change(asked)?,
+    };
 
     change(args, &client, endpoint, &path)?;
     Ok(Code::Done)

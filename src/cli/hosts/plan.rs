@@ -1,4 +1,5 @@
-//! Decides which host gets which command, and in which order, for the commands that change services or daemons.
+//! Decides which host gets which command, and in which order, for the commands that change services or
+//! daemons.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -45,7 +46,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             Some(problem) => change.fail(number, problem.clone()),
             None => change.skip(number, why_idle(survey, !paths.is_empty())),
         }
-        // If one daemon is silent, the trees of the others are still changed. An ambiguous path changes nothing.
+        // If one daemon is silent, the trees of the others are still changed. An ambiguous path changes
+        // nothing.
         if !survey.sockets.is_empty()
             && survey.problem.as_ref().is_none_or(|problem| problem.code == Code::TryAgain.number())
         {
@@ -64,9 +66,10 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             let arguments = match command.as_str() {
                 "upgrade" => vec![arguments.clone()],
                 "signal" => found.into_iter().map(|path| vec![path, arguments[1].clone()]).collect(),
-                // A standby gets the silence too, so that it still applies after the group has moved.
-                "silence" if paths.is_empty() || is_standby(survey) => vec![arguments.clone()],
-                "silence" => found.into_iter().map(|path| vec![path]).collect(),
+                "silence" if paths.is_empty() => vec![Vec::new()],
+                "silence" => {
+                    paths_to_silence(&paths[0], survey, &running).into_iter().map(|path| vec![path]).collect()
+                }
                 _ if paths.is_empty() && has_trees(survey) || !found.is_empty() => vec![found],
                 _ => Vec::new(),
             };
@@ -79,8 +82,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     Ok(change.run(site.parallel.unwrap_or(if is_whole { usize::MAX } else { 1 })).await)
 }
 
-/// Fails the nodes of each selected failover group for which no selected node has a lease, and removes them from `running`.
-/// Returns whether there are any.
+/// Fails the nodes of each selected failover group for which no selected node has a lease, and removes them
+/// from `running`. Returns whether there are any.
 fn fail_without_lease(site: &Site, running: &mut Vec<(usize, &Survey)>, change: &mut Change<'_>) -> bool {
     let groups = running.iter().flat_map(|&(_, survey)| &survey.groups);
     let able: HashSet<(String, String)> = groups
@@ -108,9 +111,21 @@ fn fail_without_lease(site: &Site, running: &mut Vec<(usize, &Survey)>, change: 
     running.len() < before
 }
 
-/// Returns whether a requested path is in a failover group that does not run on this host.
-fn is_standby(survey: &Survey) -> bool {
-    survey.matches.iter().any(|one| !one.elsewhere.is_empty())
+/// Returns the full paths that `asked` stands for on one host. A standby gets the silence of a failover group
+/// too, so that it still applies after a move.
+fn paths_to_silence(asked: &str, survey: &Survey, running: &[(usize, &Survey)]) -> Vec<String> {
+    let is_in_own_group = |path: &String| survey.groups.iter().any(|group| group.name == tree_of(path));
+    let matches = running.iter().flat_map(|(_, other)| &other.matches);
+    let found = matches.flat_map(|one| one.paths.iter().chain(&one.earlier)).cloned();
+
+    let mut paths: Vec<String> = found.filter(is_in_own_group).chain(survey.paths()).collect();
+    if paths.is_empty() {
+        paths.extend(Some(asked.trim_matches('/').to_owned()).filter(is_in_own_group));
+    }
+    paths.sort();
+    paths.dedup();
+
+    paths
 }
 
 fn has_trees(survey: &Survey) -> bool {
@@ -131,13 +146,14 @@ fn why_idle(survey: &Survey, has_paths: bool) -> String {
 fn step(site: &Site, invocation: &Invocation, arguments: &[String]) -> Step {
     let mut words = vec![invocation.command.clone()];
     words.extend(invocation.has("all").then(|| "--all".to_owned()));
+    words.extend(invocation.has("end").then(|| "--end".to_owned()));
     words.extend(arguments.iter().take(MAX_NAMED).cloned());
     words.extend((arguments.len() > MAX_NAMED).then(|| format!("and {} more", arguments.len() - MAX_NAMED)));
     Step { description: words.join(" "), request: Request::Run(site.command(invocation.words(arguments))) }
 }
 
-/// Starts providers before their dependents, and stops them after. A whole failover group is started or stopped through the
-/// cluster, so that no other node takes it over.
+/// Starts providers before their dependents, and stops them after. A whole failover group is started or
+/// stopped through the cluster, so that no other node takes it over.
 fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], change: &mut Change<'_>) {
     let levels = Levels::new(running);
     let is_start = site.invocation.command == "start";
@@ -240,7 +256,8 @@ fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
     }
 }
 
-/// Returns the external children that are not ready, and that the running child `path` would wait for after a stop.
+/// Returns the external children that are not ready, and that the running child `path` would wait for after a
+/// stop.
 fn unready_externals<'r>(rows: &'r [Value], path: &str) -> Vec<&'r Value> {
     let path_of = |row: &Value| row["path"].as_str().unwrap_or_default().to_owned();
     let index = |path: &str| rows.iter().position(|row| row["path"] == path);
@@ -271,7 +288,8 @@ fn unready_externals<'r>(rows: &'r [Value], path: &str) -> Vec<&'r Value> {
         .collect()
 }
 
-/// Shuts down dependents before providers, and standby nodes before the nodes that would hand their groups to them.
+/// Shuts down dependents before providers, and standby nodes before the nodes that would hand their groups to
+/// them.
 fn shut_down(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
     let levels = Levels::new(running);
     for &(number, survey) in running {

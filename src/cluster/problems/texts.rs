@@ -1,5 +1,5 @@
-//! The wording of the cluster's problems. It is for someone who has just been woken up: what happened, why, and
-//! what to do.
+//! The wording of the cluster's problems. It is for someone who has just been woken up: what happened, why,
+//! and what to do.
 
 use std::collections::BTreeMap;
 

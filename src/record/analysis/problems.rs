@@ -42,7 +42,8 @@ pub(crate) struct ProblemList {
 }
 
 impl ProblemList {
-    /// Derives the list for whole trees whose daemon is gone or keeps no list. `now` is when the rows were current.
+    /// Derives the list for whole trees whose daemon is gone or keeps no list. `now` is when the rows were
+    /// current.
     pub(crate) fn derive(report: &Report, now: u64) -> ProblemList {
         ProblemList::merge([ProblemList { problems: report.problems(now), silences: Vec::new() }])
     }
@@ -108,7 +109,8 @@ pub(crate) struct OpenProblem {
 }
 
 impl OpenProblem {
-    /// Returns the problem for a fault that began at `since`. A client uses this where no daemon keeps a list.
+    /// Returns the problem for a fault that began at `since`. A client uses this where no daemon keeps a
+    /// list.
     pub(crate) fn of(fault: &Fault, since: u64) -> OpenProblem {
         OpenProblem {
             path: fault.path.clone(),
@@ -136,11 +138,13 @@ pub(crate) fn summary(fault: &Fault) -> String {
         kind if fault.path.is_empty() => {
             return crate::record::kinds::find(kind).map_or(kind, |kind| kind.subject).to_owned();
         }
+        _ if matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. })) => {
+            "has an invalid tree file"
+        }
         "parked" => "is parked",
         "tree_ended" => "gave up",
         "job_missed" => "has missed a run",
         "out_of_memory" => "ran out of memory",
-        "tree_invalid" => "has an invalid tree file",
         "unsupervised" => "is not supervised",
         DOWN => "is down",
         CRASH_LOOP => "keeps crashing",
