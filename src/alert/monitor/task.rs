@@ -228,8 +228,10 @@ impl Task {
     fn gather(&mut self, is_last: bool) -> Option<Survey> {
         let Some(runtime) = &self.runtime else { return Some(self.cluster.clone()) };
         let tracker = &self.state.tracker;
-        let (faults, conditions) =
-            runtime.faults_and_conditions(|path| tracker.follows(path) || self.events.knows(path))?;
+        let found = runtime.faults_and_conditions(|path| tracker.follows(path) || self.events.knows(path));
+        // A node that has only ever been a standby has no rows, and never publishes a view.
+        let is_standby = !self.cluster.groups.is_empty() && self.started.0.elapsed() >= TICK;
+        let (faults, conditions) = found.or_else(|| is_standby.then(Default::default))?;
 
         let faults = faults.into_iter().map(Finding::from).collect();
         let mut survey = Survey { faults, conditions, ..self.cluster.clone() };

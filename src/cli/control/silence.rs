@@ -7,7 +7,7 @@ use crate::control::client::{Client, Endpoint, encode};
 use crate::control::cluster::sheet::Sheet;
 use crate::control::target::Target;
 use crate::os::clock;
-use crate::record::format::{is_within, stamp};
+use crate::record::format::{self, is_within};
 use crate::record::problems::Silence;
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;
@@ -101,7 +101,8 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
         report::print(&format!("{}: not silenced\n", name(path)));
     }
     for silence in &silences {
-        let until = stamp(silence.until, clock::zone(silence.until));
+        let zone = clock::zone(silence.until);
+        let until = format!("{} {}", format::day(silence.until, zone), format::clock(silence.until, zone));
         let state =
             if args.end { "the silence has ended".to_owned() } else { format!("silenced until {until}") };
         report::print(&format!("{}: {state}\n", name(&silence.path)));
