@@ -16,6 +16,7 @@ use crate::control::message::{Problem, Step};
 use crate::control::waiting::{Blocker, RowIndex, is_in_transition, next_change};
 use crate::record::condition::Report;
 use crate::record::format::{is_within, parent, printable, span};
+use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
 use crate::runtime::view::State;
 use crate::util::report::{self, Code, Failure};
@@ -98,7 +99,7 @@ impl WaitMonitor {
     /// Takes note of a line of the response, in which the daemon may report what it is waiting for.
     pub(crate) fn note(&self, step: &Step) {
         if let Step::Fact(fact) = step
-            && fact.kind == "awaiting"
+            && fact.has_kind(EventKind::Awaiting)
             && let Some(Subject::Paths(_, _, reported)) = &mut *self.subject.locked()
         {
             *reported = fact.word("awaited").map(str::to_owned);

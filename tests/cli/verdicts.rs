@@ -249,11 +249,11 @@ fn a_program_that_becomes_fatal_after_a_daemon_crash_fails_its_revision() {
     );
     assert_eq!(supervisorctl(&bed, &["update"]), 0);
     bed.wait("the program", |bed| {
-        bed.status().iter().any(|row| row["path"] == "site/new" && row["state"] == "up")
+        bed.status().iter().any(|row| row["path"] == "site/priority-999/new" && row["state"] == "up")
     });
 
     kill_the_daemon(&bed);
-    kill(bed.pid("site/new"), libc::SIGKILL);
+    kill(bed.pid("site/priority-999/new"), libc::SIGKILL);
     assert_eq!(outcome_of_last_revision(&bed), "failed");
     bed.stop();
 }

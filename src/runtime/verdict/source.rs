@@ -8,6 +8,7 @@ use super::{Awaited, Judge, Proof, Unmet, Uptimes, Verdict};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
+use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
 use crate::runtime::Handle;
 
@@ -118,7 +119,14 @@ impl Announcer {
         }
 
         self.announced.clone_from(&known);
-        let event = FactLine::note(clock::wall(), 0, path, 0, "awaiting", format!("waiting for {awaited}"));
+        let event = FactLine::note(
+            clock::wall(),
+            0,
+            path,
+            0,
+            EventKind::Awaiting.name(),
+            format!("waiting for {awaited}"),
+        );
         Some(match known {
             Some(text) => event.with("awaited", text),
             None => event,
