@@ -16,6 +16,7 @@ TIMEOUT = 2.5 * int(os.environ.get("ACS_STARTUP_TIMEOUT_MULTIPLIER", "2"))
 MANAGER_HANDLE = 0x05000000
 HEADER_SIZE = 12
 REPLY = 1
+LOCATION_FORWARD = 3
 
 
 class CallFailed(Exception):
@@ -51,18 +52,24 @@ class Reply:
             raise CallFailed("the reply is incomplete")
         return self.data[self.position - size : self.position]
 
-    def number(self) -> int:
-        self.take(-self.position % 4)
-        return int.from_bytes(self.take(4), "little" if self.is_little_endian else "big")
+    def number(self, size: int = 4) -> int:
+        self.take(-self.position % size)
+        return int.from_bytes(self.take(size), "little" if self.is_little_endian else "big")
 
     def string(self) -> str:
         return os.fsdecode(self.take(self.number())[:-1])
 
-    def skip_tagged_list(self) -> None:
-        """Skips the service contexts of a reply, or the profiles of a reference."""
-        for _ in range(self.number()):
-            self.number()
-            self.take(self.number())
+    def tagged_list(self) -> dict[int, bytes]:
+        """Reads the service contexts of a reply, or the profiles of a reference."""
+        pairs = [(self.number(), self.take(self.number())) for _ in range(self.number())]
+        return dict(reversed(pairs))
+
+    def reference(self) -> Object:
+        self.string()  # This is the object's type.
+        iiop = self.tagged_list().get(0, b"")
+        # The profile begins with its byte order and two bytes for its version.
+        profile = Reply(iiop, iiop.startswith(b"\1"), position=3)
+        return Object(profile.string(), profile.number(2), profile.take(profile.number()))
 
 
 @dataclass
@@ -71,7 +78,7 @@ class Object:
     port: int
     key: bytes
 
-    def call(self, operation: str, *arguments: int | str, one_way: bool = False) -> Reply:
+    def call(self, operation: str, *arguments: int | str, one_way: bool = False, forwards: int = 3) -> Reply:
         # The request has no service contexts, the ID 1, and no principal.
         body = encode(0, 1, int(not one_way), self.key, operation, b"", *arguments)
         what = f"cannot call {operation} at {self.host}:{self.port}"
@@ -89,9 +96,12 @@ class Object:
         except OSError as error:
             raise CallFailed(f"{what}: {error}") from error
 
-        reply.skip_tagged_list()
+        reply.tagged_list()
         reply.number()  # This is the request's ID.
-        if reply.number() != 0:
+        status = reply.number()
+        if status == LOCATION_FORWARD and forwards:
+            return reply.reference().call(operation, *arguments, forwards=forwards - 1)
+        if status != 0:
             raise Raised(f"{what}: {reply.string()}")
         return reply
 
@@ -132,7 +142,7 @@ def logins(pattern: str = "*") -> dict[str, Login]:
         name = reply.string()
         handle = reply.number()
         reply.string()  # The container's reference is a type and a list of profiles.
-        reply.skip_tagged_list()
+        reply.tagged_list()
         found[name] = Login(handle, [reply.number() for _ in range(reply.number())])
     return found
 
