@@ -198,12 +198,12 @@ impl ChildState {
         }
     }
 
-    /// Returns which runs a job has missed since its last run, and why.
+    /// Returns a clause such as `missed the run due 04:00: t/db was not ready`.
     pub(crate) fn job_miss(&self) -> Option<&str> {
         self.job.as_ref()?.missed.as_deref()
     }
 
-    /// Returns which runs a job has skipped because its previous run was still going.
+    /// Returns a clause such as `skipped the run due 04:00: the previous run was still going`.
     pub(crate) fn job_skip(&self) -> Option<&str> {
         self.job.as_ref()?.skipped.as_deref()
     }

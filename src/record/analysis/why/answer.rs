@@ -40,8 +40,8 @@ fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
 
     if let Some(job) = &row.job {
         let news = match (row.job_miss(), row.job_skip(), &job.last_run) {
-            (Some(miss), ..) => format!(", and it missed {miss}"),
-            (_, Some(skip), _) => format!(", and it skipped {skip}"),
+            (Some(miss), ..) => format!(", and it {miss}"),
+            (_, Some(skip), _) => format!(", and it {skip}"),
             _ if row.state == State::Up => " and is running".to_owned(),
             (.., Some(run)) => format!(", and its {run}"),
             (.., None) => " that has not run yet".to_owned(),
