@@ -112,3 +112,20 @@ fn a_tree_whose_woodward_has_died_is_a_critical_problem() {
     bed.wait_until_up();
     assert!(!check(&bed, &["status", "--state", &state], 0, &[]).contains("problem"));
 }
+
+#[test]
+fn a_hung_one_shot_keeps_its_age_across_a_crash_of_the_daemon() {
+    let bed =
+        Bed::started("id = 't'\nchild = [{ id = 'migrate', kind = 'oneshot', command = 'sleep 1000' }]");
+    let since = |bed: &Bed| -> jiff::Timestamp {
+        bed.row("t/migrate")["since"].as_str().and_then(|text| text.parse().ok()).expect("it is a timestamp")
+    };
+    bed.wait("the process", |bed| bed.row("t/migrate")["pid"].is_number());
+    bed.wait("it to age", |bed| jiff::Timestamp::now().duration_since(since(bed)).as_secs() >= 2);
+
+    let crashed = jiff::Timestamp::now();
+    kill_the_daemon(&bed);
+    wait_for(&bed, "t/migrate", "/state", &json!("starting"));
+
+    assert!(since(&bed) < crashed, "{}", bed.row("t/migrate"));
+}

@@ -243,9 +243,17 @@ impl Engine {
             }
             (state, Fate::Ready | Fate::Started) => {
                 let first = state != Some(ChildStatus::Up { ready: false });
+                let since = self.child[child_index].history.since;
+
                 self.set_state(child_index, ChildStatus::Starting);
                 self.set_start_timeout(child_index);
                 self.worker_started(child_index, first);
+
+                // A timeout begins again. A start without one keeps its age, which shows that it hangs.
+                let is_unchanged = !first && state == Some(self.child[child_index].state);
+                if is_unchanged && !self.has_timer(child_index) {
+                    self.child[child_index].history.since = since;
+                }
             }
         }
     }
