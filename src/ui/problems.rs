@@ -32,10 +32,10 @@ pub(crate) fn colour(problem: &OpenProblem) -> Colour {
 /// Returns a line such as `shop/db is parked (critical, 3m old, silenced)`.
 pub(crate) fn headline(problem: &OpenProblem, now: u64) -> String {
     let age = compact(now.saturating_sub(problem.since));
-    let recovering = if problem.recovering { ", recovering" } else { "" };
+    let tense = if problem.recovering { "was " } else { "" };
     let silenced = if problem.silence.is_some() { ", silenced" } else { "" };
 
-    format!("{} ({}, {age} old{recovering}{silenced})", problem.summary, problem.severity.name())
+    format!("{} ({tense}{}, {age} old{silenced})", problem.summary, problem.severity.name())
 }
 
 /// Formats a list, or returns `None` if it is empty. `host` names the host among several.
@@ -66,6 +66,11 @@ pub(crate) fn format(list: &ProblemList, host: Option<&str>, layout: Layout) -> 
 
 fn entry(problem: &OpenProblem, layout: Layout) -> String {
     let headline = layout.paragraph("  ", &headline(problem, layout.now));
+    if problem.recovering {
+        // Its cause and its consequences no longer apply.
+        return format!("{}\n", layout.style.paint(colour(problem), &headline));
+    }
+
     let mut lines = vec![
         layout.style.paint(colour(problem), &headline),
         layout.paragraph("    cause: ", &clause(&problem.cause)),

@@ -87,7 +87,7 @@ fn pinned(board: &Board, most: usize) -> Vec<Line<'static>> {
         let headline =
             format!("{host}{}; next: {}", problems::headline(problem, clock::wall()), problem.next_step);
         lines.push(line(headline).style(paint(problems::colour(problem))));
-        lines.push(line(format!("  {}", problem.cause)));
+        lines.extend((!problem.recovering).then(|| line(format!("  {}", problem.cause))));
     }
 
     lines
