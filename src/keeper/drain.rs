@@ -30,7 +30,8 @@ pub const CONSUMED: u64 = 8;
 /// The offset of the header field that counts the bytes discarded by the keeper.
 pub const DISCARDED: u64 = 16;
 /// The bit in the mode of a segment whose output must not be discarded. The header has no space for a flag.
-pub const WAITS: u32 = libc::S_IXUSR;
+/// Linux ignores the sticky bit of a file, and no file system sets it by default.
+pub const WAITS: u32 = libc::S_ISVTX;
 
 /// A shared memory page that records whether the keeper or the daemon reads the log pipes.
 #[derive(Debug)]
