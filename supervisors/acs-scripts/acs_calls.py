@@ -28,9 +28,13 @@ class Raised(CallFailed):
 
 
 def encode(*values: int | str | bytes) -> bytes:
-    """Encodes unsigned longs, strings and sequences of octets."""
+    """Encodes booleans, unsigned longs, strings and sequences of octets."""
     data = b""
     for value in values:
+        if isinstance(value, bool):
+            data += bytes([value])
+            continue
+
         data += bytes(-len(data) % 4)
         if isinstance(value, int):
             data += struct.pack("<I", value)
@@ -59,6 +63,9 @@ class Reply:
     def string(self) -> str:
         return os.fsdecode(self.take(self.number())[:-1])
 
+    def numbers(self) -> list[int]:
+        return [self.number() for _ in range(self.number())]
+
     def tagged_list(self) -> dict[int, bytes]:
         """Reads the service contexts of a reply, or the profiles of a reference."""
         pairs = [(self.number(), self.take(self.number())) for _ in range(self.number())]
@@ -80,7 +87,7 @@ class Object:
 
     def call(self, operation: str, *arguments: int | str, one_way: bool = False, forwards: int = 3) -> Reply:
         # The request has no service contexts, the ID 1, and no principal.
-        body = encode(0, 1, int(not one_way), self.key, operation, b"", *arguments)
+        body = encode(0, 1, not one_way, self.key, operation, b"", *arguments)
         what = f"cannot call {operation} at {self.host}:{self.port}"
 
         try:
@@ -143,8 +150,28 @@ def logins(pattern: str = "*") -> dict[str, Login]:
         handle = reply.number()
         reply.string()  # The container's reference is a type and a list of profiles.
         reply.tagged_list()
-        found[name] = Login(handle, [reply.number() for _ in range(reply.number())])
+        found[name] = Login(handle, reply.numbers())
     return found
+
+
+def components(container: Object) -> dict[int, str]:
+    """Returns the names of the components that are running in a container, by handle."""
+    reply = container.call("get_component_info", 0)
+
+    found = {}
+    for _ in range(reply.number()):
+        _type, _code, _reference = reply.string(), reply.string(), (reply.string(), reply.tagged_list())
+        name = reply.string()
+        _clients, _container, _container_name = reply.numbers(), reply.number(), reply.string()
+        found[reply.number()] = name
+        _access, _interfaces = reply.number(), [reply.string() for _ in range(reply.number())]
+    return found
+
+
+def request_component(name: str) -> None:
+    """Makes the manager the owner of a component, unless that is dynamic and so cannot be requested by name."""
+    if manager().call("get_component_info", MANAGER_HANDLE, 0, name, "*", False).number():
+        manager().call("get_component", MANAGER_HANDLE, name, True)
 
 
 def container_keys(name: str) -> dict[str, bytes]:

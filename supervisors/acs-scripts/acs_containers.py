@@ -10,7 +10,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from acs_calls import CallFailed, Object, container_keys, local_address, logins, manager
+from acs_calls import (
+    CallFailed,
+    Object,
+    Raised,
+    components,
+    container_keys,
+    local_address,
+    logins,
+    manager,
+    request_component,
+)
 
 MULTIPLIER = int(os.environ.get("ACS_STARTUP_TIMEOUT_MULTIPLIER", "2"))
 # The seconds that a container takes to log in again. Java and Python containers first sleep for 10 s.
@@ -55,6 +65,8 @@ class Container:
         # These files are as old as the time since the container was missed, and since it was told to log in.
         self.missed = self.directory / "missed"
         self.asked = self.directory / "asked"
+        # This file has the handle of the last login at which the manager knew all components.
+        self.adopted = self.directory / "adopted"
 
     @staticmethod
     def load(child_id: str) -> Container:
@@ -62,7 +74,7 @@ class Container:
 
     def save(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
-        remove(self.missed, self.asked)
+        remove(self.missed, self.asked, self.adopted)
 
         draft = self.record.with_suffix(".new")
         draft.write_text(json.dumps([self.name, self.language, self.host, self.port]))
@@ -101,6 +113,32 @@ class Container:
             print(f"asking {self.name} to log in at the manager on {manager().host}", flush=True)
             self.object.call("disconnect", one_way=True)
             self.asked.touch()
+
+    def note_first_login(self) -> None:
+        with suppress(CallFailed, KeyError):
+            self.adopted.write_text(str(logins(self.name)[self.name].handle))
+
+    def restore_components(self) -> list[str]:
+        """Makes the manager adopt the running components after a new login. Returns those that it refuses.
+
+        The manager itself adopts only startup components, and loses one if its handle is in use at that moment.
+        Between logins nothing is requested, because that could revive a component that is being released.
+        """
+        refused: list[str] = []
+        with suppress(CallFailed):
+            login = logins(self.name).get(self.name)
+            if not login or (self.adopted.exists() and self.adopted.read_text() == str(login.handle)):
+                return []
+
+            for handle, name in components(self.object).items():
+                try:
+                    if handle not in login.components:
+                        request_component(name)
+                except Raised:
+                    refused.append(name)
+            if not refused:
+                self.adopted.write_text(str(login.handle))
+        return refused
 
 
 def supervised() -> list[Container]:
