@@ -108,8 +108,8 @@ void woodward_host_outlive(woodward_host *host, const char *directory);
  * unless the tree has `initial_start = "fail"`. */
 int woodward_host_start(woodward_host *host, char *error, size_t size);
 
-/* Waits until every child is up or has completed. Returns 1 on success, 0 on timeout and -1 if the tree has terminated.
- * If `seconds` is negative, there is no timeout. */
+/* Waits until every child is up or has completed. Returns 1 on success, 0 on timeout and -1 if the tree has terminated,
+ * or a child is stopped or parked for good. If `seconds` is negative, there is no timeout. */
 int woodward_host_ready(woodward_host *host, double seconds);
 
 /* Waits until the tree terminates on its own or contact with it is lost, and returns 1. Returns 0 on timeout.

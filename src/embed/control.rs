@@ -14,8 +14,9 @@ use super::{AnyChild, BuildError, Event, State, View, child};
 use crate::control::resolve;
 use crate::record::Who;
 use crate::record::format::is_within;
+use crate::record::state::Moment;
 use crate::runtime::busy::{Interruption, Operation};
-use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes};
+use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
 use crate::runtime::{Closed, Handle, InstanceError};
 
 /// The user name under which requests through this API appear in events.
@@ -363,10 +364,16 @@ impl Control {
     /// ```
     pub async fn ready(&self) -> bool {
         let goal = Goal::all_up(&self.root, Uptimes::default(), Retries::Until(u64::MAX));
-        matches!(
-            self.verdict(Judge::new(goal, Phase::CarriedOut), &self.root, Duration::ZERO).await,
-            Some(Ok(()))
-        )
+        let mut judge = Judge::new(goal, Phase::CarriedOut);
+
+        // A tree that is ready answers without yielding, so that a timeout of zero works as a query.
+        let is_supervised = self.supervised.has_changed().is_ok();
+        let is_ready = judge.assess(self.handle.states().rows(), Moment::now()) == Verdict::Met;
+        if is_supervised && is_ready {
+            return true;
+        }
+
+        matches!(self.verdict(judge, &self.root, Duration::ZERO).await, Some(Ok(())))
     }
 
     /// Waits until the tree has terminated for any reason, or is no longer supervised.

@@ -295,6 +295,7 @@ async fn the_library_does_not_wait_for_a_stopped_child() {
 
     running.start_child_again("db").await.expect("it starts");
     assert!(running.ready().await);
+    assert_eq!(tokio::time::timeout(std::time::Duration::ZERO, running.ready()).await, Ok(true));
     assert_eq!(running.status().row("t/web").map(|row| row.state), Some(State::Up));
     running.stop().await.expect("the tree stops");
 }
