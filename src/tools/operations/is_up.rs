@@ -205,13 +205,22 @@ fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
     };
     for (endpoint, path) in &asked {
         let query = if path.is_empty() { String::new() } else { format!("?path={}", encode(path)) };
-        let up: Up = client.get(endpoint, &format!("/v1/up{query}"))?;
+        let mut up: Up = client.get(endpoint, &format!("/v1/up{query}"))?;
         if up.up {
             continue;
         }
         if reported.insert((&endpoint.socket, path)) {
             found.report.extend(client.status(endpoint, path)?);
         }
+
+        // An older daemon also lists the services that have completed.
+        if found.report.rows.iter().any(|child| child.has_exited_normally()) {
+            let all = verdicts::older_records(client.status(endpoint, "")?);
+            let completed = all.iter().filter(|child| child.has_exited_normally());
+            let completed: HashSet<&str> = completed.map(|child| child.path.as_str()).collect();
+            up.missing.retain(|path| !completed.contains(path.as_str()));
+        }
+
         found.up.missing.extend(up.missing.into_iter().filter(|path| listed.insert(path.clone())));
     }
     found.up.up = found.up.missing.is_empty();

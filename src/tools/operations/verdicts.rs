@@ -2,6 +2,7 @@
 //! in this process.
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,8 +16,9 @@ use crate::control::message::{Problem, Step};
 use crate::control::target::invalid_response;
 use crate::control::wait;
 use crate::record::condition::Report;
-use crate::record::state::Moment;
-use crate::runtime::verdict::{Proof, Uptimes, Verdict};
+use crate::record::state::{ChildState, Moment, Wanted};
+use crate::runtime::verdict::{Proof, Uptimes, Verdict, is_below_any};
+use crate::runtime::view::{Kind, State};
 use crate::ui::wait::WaitMonitor;
 use crate::util::report::Code;
 
@@ -103,7 +105,7 @@ async fn judge_here(socket: &Path, path: String, terms: Terms) -> Result<Step, P
     let (path, problem) = loop {
         let now = Moment::now();
         let report: Report = client::ask(Method::GET, socket, "/v1/status").await?;
-        match judge.assess(report.rows.iter().map(Cow::Borrowed), now) {
+        match judge.assess(older_records(report).into_iter().map(Cow::Owned), now) {
             Verdict::Met => break (path, None),
             Verdict::Failed(unmet) => break (unmet.child.path.clone(), Some(wait::problem(&unmet))),
             Verdict::Pending { .. } => {}
@@ -111,4 +113,23 @@ async fn judge_here(socket: &Path, path: String, terms: Terms) -> Result<Step, P
         sleep(CHECK_INTERVAL).await;
     };
     Ok(Step::Outcome { path, row: None, problem, lines: Vec::new() })
+}
+
+/// Returns the records of an older daemon. It does not show restart types, so a normal exit counts as a
+/// completion only if a running supervisor without a hold has left the service down.
+pub(super) fn older_records(report: Report) -> Vec<ChildState> {
+    let mut records = report.rows;
+    let mut without_restarts = HashSet::new();
+
+    for child in &mut records {
+        let is_inactive =
+            child.kind == Kind::Supervisor && !matches!(child.state, State::Up | State::Starting);
+        if is_inactive || child.held.is_some() {
+            without_restarts.insert(child.path.clone());
+        }
+        if child.has_exited_normally() && is_below_any(&child.path, &without_restarts) {
+            child.wanted = Wanted::Running;
+        }
+    }
+    records
 }
