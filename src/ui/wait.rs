@@ -30,6 +30,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// A command gives up on a daemon that has answered nothing for this long, as other clients do.
 const MAX_SILENCE: Duration = Duration::from_secs(10);
+/// A wait without a known cause is not reported for this many queries, because the daemon may yet name one.
+const UNEXPLAINED_QUERIES: u32 = 3;
 const NO_ANSWER: &str = "the daemon to answer";
 
 /// The unfinished last line of standard output. The lock also keeps the threads from printing at the same time.
@@ -87,7 +89,8 @@ impl WaitMonitor {
             threads.push(repeat_after(timeout, move || watcher.time_out(timeout)));
         }
         let mut reported = Vec::new();
-        threads.push(repeat_after(QUIET_TIME, move || watcher.report(&mut reported)));
+        let mut unexplained = 0;
+        threads.push(repeat_after(QUIET_TIME, move || watcher.report(&mut reported, &mut unexplained)));
         WaitMonitor { subject, _threads: threads }
     }
 
@@ -169,11 +172,14 @@ struct Watcher {
 
 impl Watcher {
     /// Says what the command is waiting for, unless that is among the messages already `reported`.
-    fn report(&self, reported: &mut Vec<String>) {
+    fn report(&self, reported: &mut Vec<String>, unexplained: &mut u32) {
         let Some(subject) = self.subject.locked().clone() else { return };
         let awaited = subject.describe();
         let text = awaited.text();
-        if !reported.contains(&text) && self.subject.locked().is_some() {
+
+        *unexplained = if matches!(awaited, Awaited::Unexplained(_)) { *unexplained + 1 } else { 0 };
+        let is_premature = (1..=UNEXPLAINED_QUERIES).contains(&*unexplained);
+        if !is_premature && !reported.contains(&text) && self.subject.locked().is_some() {
             say(&format!("waiting for {text}"), true);
             reported.push(text.clone());
         }
@@ -209,13 +215,17 @@ enum Awaited {
     /// The description of a busy service that delays the operation.
     Busy(String),
     Other(String),
+    /// The description of an operation for which no child is known to be responsible.
+    Unexplained(String),
     SilentDaemon,
 }
 
 impl Awaited {
     fn text(&self) -> String {
         match self {
-            Awaited::Busy(text) | Awaited::Other(text) => printable(text).into_owned(),
+            Awaited::Busy(text) | Awaited::Other(text) | Awaited::Unexplained(text) => {
+                printable(text).into_owned()
+            }
             Awaited::SilentDaemon => NO_ANSWER.to_owned(),
         }
     }
@@ -271,8 +281,8 @@ fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
     // Other services of the tree may be delaying other operations.
     let meant_first = rows.iter().filter(is_meant).chain(rows).filter(is_in_tree);
     cause.or_else(|| describe_delay(meant_first)).unwrap_or_else(|| match paths.first() {
-        Some(path) => Awaited::Other(format!("the operation on {path} to finish")),
-        None => Awaited::Other("the operation to finish".to_owned()),
+        Some(path) => Awaited::Unexplained(format!("the operation on {path} to finish")),
+        None => Awaited::Unexplained("the operation to finish".to_owned()),
     })
 }
 

@@ -92,6 +92,7 @@ fn restarting_a_supervisor_fails_unless_its_services_come_up() {
     assert_eq!((bed.state("t/s/off"), bed.state("t/s/a")), ("stopped".into(), "up".into()));
     let broken = bed.write("broken", "");
     check(&bed, &["restart", "s"], 1, &["cannot restart t/s: t/s/a is parked"]);
+    check(&bed, &["start", "s"], 1, &["cannot start t/s: t/s/a"]);
     fs::remove_file(broken).expect("the file can be removed");
     check(&bed, &["start", "s"], 0, &[]);
     check(&bed, &["is-up"], 0, &[]);

@@ -140,6 +140,8 @@ impl<H: DaemonApi> Follower<'_, H> {
         let Follower { task, verb, seen, .. } = self;
         let about = seen.instance.as_deref().filter(|_| self.starts_instance).unwrap_or(&task.path);
         let mut failed = seen.failed;
+        let failure =
+            seen.failure.map(|(path, why)| if path == about { why } else { format!("{path}: {why}") });
 
         let problem: Option<Problem> = match ending {
             Ending::Abandoned => return None,
@@ -147,7 +149,7 @@ impl<H: DaemonApi> Follower<'_, H> {
             Ending::Done => None,
             Ending::NotCarriedOut(error) => Some(error.into_problem(verb, about, &task.path)),
             Ending::Refused(kind) => {
-                Some(refusal::of_engine(verb, about, kind, seen.failure.as_deref(), &task.daemon.view()))
+                Some(refusal::of_engine(verb, about, kind, failure.as_deref(), &task.daemon.view()))
             }
             Ending::Unmet(unmet) => {
                 if seen.exited.contains(&unmet.generation()) {
@@ -209,8 +211,8 @@ pub(super) struct SeenEvents {
     failed: Option<(String, u64)>,
     /// The generations of the processes that have exited.
     exited: HashSet<u64>,
-    /// The reason for the last failed start.
-    failure: Option<String>,
+    /// The path of the last failed start, and its reason.
+    failure: Option<(String, String)>,
 }
 
 impl SeenEvents {
@@ -228,7 +230,7 @@ impl SeenEvents {
             }
             FactKind::StartFailed => {
                 self.failed = Some((fact.path.clone(), fact.generation));
-                self.failure = Some(fact.outcome().to_owned());
+                self.failure = Some((fact.path.clone(), fact.outcome().to_owned()));
             }
             _ => {}
         }

@@ -193,6 +193,10 @@ impl ProgressPrinter {
         let state = match row.state {
             State::Up => match row.pid {
                 Some(pid) => format!("is up, pid {pid}"),
+                // A supervisor keeps running although its services have failed to start.
+                None if problem.is_some() && matches!(self.verb, "start" | "restart") => {
+                    "is running".to_owned()
+                }
                 None => "is up".to_owned(),
             },
             // Only a scheduled job is done after a failure.
