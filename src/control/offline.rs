@@ -12,7 +12,7 @@ use crate::control::resolve;
 use crate::os::clock;
 use crate::record::condition::{self, Condition, Report};
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::problems::ProblemList;
 use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::steady::steady;
@@ -192,9 +192,9 @@ pub fn read_events(kept: &Kept) -> Option<Vec<FactLine>> {
 fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
     let (mut is_last, mut has_start) = (true, false);
     let mut is_first = |fact: &FactLine| {
-        has_start |= fact.is(FactKind::Starting) && !fact.path.contains('/');
+        has_start |= fact.has_kind(EventKind::Starting) && !fact.path.contains('/');
         std::mem::take(&mut is_last) && fact.at < oldest
-            || has_start && fact.is(FactKind::DaemonStarted) && !fact.flag("follows")
+            || has_start && fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows")
     };
     history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first).ok().map(steady)
 }
@@ -254,8 +254,8 @@ fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
     let mut trees: Vec<(&str, bool)> = Vec::new();
     for fact in facts {
         let root = fact.path.split('/').next().unwrap_or_default();
-        let starts = fact.path == root && fact.is(FactKind::Starting);
-        let boots = fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
+        let starts = fact.path == root && fact.has_kind(EventKind::Starting);
+        let boots = fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows");
         // All trees seen so far belong to an earlier run.
         if boots || starts && trees.iter().all(|(_, over)| *over) {
             trees.clear();
@@ -267,7 +267,7 @@ fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
         if at == trees.len() {
             trees.push((root, false));
         }
-        trees[at].1 = !starts && (trees[at].1 || fact.path == root && fact.is(FactKind::TreeEnded));
+        trees[at].1 = !starts && (trees[at].1 || fact.path == root && fact.has_kind(EventKind::TreeEnded));
     }
     trees.into_iter().map(|(tree, _)| tree.to_owned()).collect()
 }
@@ -300,7 +300,7 @@ impl LastKnown {
         let root = |fact: &FactLine| !fact.path.contains('/');
         // Each run of a tree begins with the start of its root.
         let last_run_start =
-            all_events.iter().rposition(|fact| root(fact) && fact.is(FactKind::Starting)).unwrap_or(0);
+            all_events.iter().rposition(|fact| root(fact) && fact.has_kind(EventKind::Starting)).unwrap_or(0);
         let last_seen = all_events.last()?.at;
         let mut last = LastKnown {
             rows: replay_rows(&all_events[last_run_start..]),
@@ -323,7 +323,7 @@ impl LastKnown {
     /// Returns the event that ended the last run of the tree, if its daemon recorded one.
     pub fn end_event(&self) -> Option<&FactLine> {
         let root = &self.rows.first()?.path;
-        self.last_run_events().iter().rfind(|fact| fact.is(FactKind::TreeEnded) && fact.path == *root)
+        self.last_run_events().iter().rfind(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == *root)
     }
 
     fn cause_of_failure(&self) -> Option<Cause> {
@@ -331,7 +331,7 @@ impl LastKnown {
         let recorded = condition::tree_failure(end)?;
         // Earlier releases did not record the cause, so the last failure of a service stands in for it.
         let is_failure = |fact: &&FactLine| {
-            matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed | FactKind::Sick)
+            matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed | EventKind::Sick)
                 && !fact.flag("asked")
                 && self.rows.iter().any(|row| row.path == fact.path && row.kind != Kind::Supervisor)
         };
@@ -468,19 +468,19 @@ impl RowBuilder {
         row.generation = row.generation.max(fact.generation);
         let operator =
             || Some(Who { by: fact.word("by")?.to_owned(), text: fact.word("text").map(str::to_owned) });
-        let state = match fact.kind() {
-            FactKind::Starting => State::Starting,
-            FactKind::Started => {
+        let state = match fact.event_kind() {
+            EventKind::Starting => State::Starting,
+            EventKind::Started => {
                 row.pid = fact.number("pid").and_then(|pid| i32::try_from(pid).ok());
                 return;
             }
-            FactKind::Ready => State::Up,
-            FactKind::Done | FactKind::Declined => State::Done,
-            FactKind::Ended | FactKind::StartFailed | FactKind::StoppedByHand => State::Stopped,
-            FactKind::Asked | FactKind::Stopping => State::Stopping,
-            FactKind::Backoff => State::Backoff,
-            FactKind::Parked => State::Parked,
-            FactKind::Restart | FactKind::DraggedAlong => {
+            EventKind::Ready => State::Up,
+            EventKind::Done | EventKind::Declined => State::Done,
+            EventKind::Ended | EventKind::StartFailed | EventKind::StoppedByHand => State::Stopped,
+            EventKind::Asked | EventKind::Stopping => State::Stopping,
+            EventKind::Backoff => State::Backoff,
+            EventKind::Parked => State::Parked,
+            EventKind::Restart | EventKind::DraggedAlong => {
                 row.restarts += 1;
                 // A restart that counts toward the limit follows an exit, which has already set the reason.
                 let reason = match fact.word("with") {
@@ -498,17 +498,17 @@ impl RowBuilder {
                 row.restarts += 1;
                 State::Waiting
             }
-            FactKind::BackgroundKilled => {
+            EventKind::BackgroundKilled => {
                 row.set_cause(Some(Cause::Daemonized));
                 return;
             }
-            FactKind::Held => {
+            EventKind::Held => {
                 let word = |name: &str| fact.word(name).map(str::to_owned);
                 let by = word("by").unwrap_or_default();
                 row.held = Some(Held { by, text: word("text"), until: until(fact) });
                 return;
             }
-            FactKind::Released => {
+            EventKind::Released => {
                 row.held = None;
                 return;
             }
@@ -522,17 +522,17 @@ impl RowBuilder {
 
         let detail = || fact.end().unwrap_or(&fact.text).to_owned();
         let number = |name: &str| i32::try_from(fact.number(name)?).ok();
-        let cause = match (fact.kind(), number("exit_code"), number("exit_signal")) {
-            (FactKind::StoppedByHand, ..) => Some(Cause::Stopped { operator: operator(), saved: false }),
+        let cause = match (fact.event_kind(), number("exit_code"), number("exit_signal")) {
+            (EventKind::StoppedByHand, ..) => Some(Cause::Stopped { operator: operator(), saved: false }),
             // The exit was requested, and the cause already names the requester.
-            (FactKind::Ended, ..) if fact.flag("asked") && self.incident == fact.incident => None,
-            (FactKind::Ended, _, Some(signal)) if !fact.flag("asked") => Some(Cause::Killed { signal }),
-            (FactKind::Ended, Some(code), _) if !fact.flag("asked") && fact.word("error").is_none() => {
+            (EventKind::Ended, ..) if fact.flag("asked") && self.incident == fact.incident => None,
+            (EventKind::Ended, _, Some(signal)) if !fact.flag("asked") => Some(Cause::Killed { signal }),
+            (EventKind::Ended, Some(code), _) if !fact.flag("asked") && fact.word("error").is_none() => {
                 Some(Cause::Exited { code })
             }
-            (FactKind::Ended, ..) => Some(Cause::Ended { detail: detail() }),
-            (FactKind::StartFailed, None, None) => Some(Cause::StartFailed { detail: detail() }),
-            (FactKind::StartFailed, code, signal) => {
+            (EventKind::Ended, ..) => Some(Cause::Ended { detail: detail() }),
+            (EventKind::StartFailed, None, None) => Some(Cause::StartFailed { detail: detail() }),
+            (EventKind::StartFailed, code, signal) => {
                 Some(Cause::ExitedBeforeReady { code, signal, detail: detail() })
             }
             _ => None,

@@ -19,7 +19,7 @@ use crate::plan::{Check, Health, Plan, WorkerPlan};
 use crate::record::condition::{Conditions, Status};
 use crate::record::fact::{self, FactLine};
 use crate::record::format::{is_within, span};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
 use crate::util::secrets::{hide, hide_arguments};
 use crate::util::values::shell_quote;
@@ -303,14 +303,14 @@ fn describe_health_check(health: &Health, options: &ProbeOptions) -> String {
 fn last_runs(facts: &[Arc<FactLine>], path: &str) -> Vec<Run> {
     let mut runs: VecDeque<Run> = VecDeque::with_capacity(MAX_RUNS + 1);
     for fact in facts.iter().filter(|fact| fact.path == path && fact.generation > 0) {
-        match fact.kind() {
-            FactKind::Starting => {
+        match fact.event_kind() {
+            EventKind::Starting => {
                 runs.push_back(Run { generation: fact.generation, started: fact.at, ended: None, how: None });
                 if runs.len() > MAX_RUNS {
                     runs.pop_front();
                 }
             }
-            FactKind::Ended | FactKind::StartFailed | FactKind::Done | FactKind::Declined => {
+            EventKind::Ended | EventKind::StartFailed | EventKind::Done | EventKind::Declined => {
                 if let Some(run) = runs.iter_mut().rev().find(|run| run.generation == fact.generation) {
                     run.ended = Some(fact.at);
                     run.how = Some(fact.outcome().to_owned());

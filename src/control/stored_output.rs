@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::offline::LastKnown;
 use super::places::Host;
 use crate::record::format::is_within;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
 
@@ -25,7 +25,7 @@ pub(crate) fn find(
     let journal_uid =
         Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
     let facts = || known.iter().flat_map(|last| &last.all_events);
-    let starts = facts().filter(|fact| fact.is(FactKind::Started) && fact.number("pid").is_some());
+    let starts = facts().filter(|fact| fact.has_kind(EventKind::Started) && fact.number("pid").is_some());
     let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
     let mut writers: HashMap<&str, usize> = HashMap::new();
     last_starts

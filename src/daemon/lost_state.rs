@@ -20,7 +20,7 @@ use crate::control::places::Places;
 use crate::os::{self, clock};
 use crate::record::fact::FactLine;
 use crate::record::history_tail;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::util::report::{Code, Failure, print_stderr};
 
 /// The unit of a process's start time in `/proc`, in milliseconds.
@@ -133,7 +133,7 @@ fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
     let last = last_events(history);
     let by_pid: HashMap<i64, &FactLine> = last
         .values()
-        .filter(|fact| fact.is(FactKind::Started))
+        .filter(|fact| fact.has_kind(EventKind::Started))
         .filter_map(|fact| Some((i64::try_from(fact.number("pid")?).ok()?, fact)))
         .collect();
     let pipes = fs::canonicalize(run).unwrap_or_else(|_| run.to_owned()).join("log");
@@ -148,7 +148,10 @@ fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
             continue;
         };
         // A process that is older than the last exit of its service was spared by a stop.
-        if last.get(&path).is_some_and(|fact| !fact.is(FactKind::Started) && began + 2 * TICK < fact.at) {
+        if last
+            .get(&path)
+            .is_some_and(|fact| !fact.has_kind(EventKind::Started) && began + 2 * TICK < fact.at)
+        {
             continue;
         }
         let of_cgroup = os::restore_cgroup_location(run, &path, pid);
@@ -170,11 +173,13 @@ fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
 /// Returns the last start or exit of each service in the last run.
 fn last_events(history: Option<&Path>) -> HashMap<String, FactLine> {
     let booted = clock::wall().saturating_sub(clock::lasting().0);
-    let mut is_first =
-        |fact: &FactLine| fact.at < booted || fact.is(FactKind::DaemonStarted) && !fact.flag("follows");
+    let mut is_first = |fact: &FactLine| {
+        fact.at < booted || fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows")
+    };
     let facts = history_tail::read_back_to(history, None, &mut is_first).unwrap_or_default().into_iter();
-    let matters =
-        |fact: &FactLine| matches!(fact.kind(), FactKind::Started | FactKind::Ended | FactKind::StartFailed);
+    let matters = |fact: &FactLine| {
+        matches!(fact.event_kind(), EventKind::Started | EventKind::Ended | EventKind::StartFailed)
+    };
     facts.filter(matters).map(|fact| (fact.path.clone(), fact)).collect()
 }
 

@@ -3,7 +3,7 @@
 use woodward_engine::effect::TreeEnd;
 
 use super::{Control, Event, Lost, Running};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 
 /// The error of [`Running::wait`] and [`Running::wait_with_signals`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,7 +84,7 @@ impl Running {
 
 fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
     let events = control.handle.record().facts(&control.root);
-    let last = events.iter().rfind(|event| event.is(FactKind::TreeEnded));
+    let last = events.iter().rfind(|event| event.has_kind(EventKind::TreeEnded));
     let cause = match (end, last.and_then(|event| event.word("cause"))) {
         (TreeEnd::Stopped | TreeEnd::Shutdown, _) | (TreeEnd::Essential(_), None) => return Ok(()),
         (_, cause) => cause.unwrap_or("a child failed").to_owned(),
@@ -94,5 +94,5 @@ fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
 
 /// Returns whether the event reports that the tree has terminated because of a failure.
 pub(super) fn is_failure(event: &Event) -> bool {
-    event.is(FactKind::TreeEnded) && event.word("cause").is_some()
+    event.has_kind(EventKind::TreeEnded) && event.word("cause").is_some()
 }

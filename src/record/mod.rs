@@ -67,7 +67,7 @@ use events::event_store::EventStore;
 use fact::FactLine;
 #[cfg(feature = "full")]
 pub(crate) use files::permissions::create_log_file;
-use kinds::FactKind;
+use kinds::EventKind;
 use output::backpressure::{Backpressure, Deliveries};
 use output::last_lines::LineTimes;
 use output::line_splitter::LineSplitter;
@@ -262,7 +262,7 @@ impl Record {
         }
         let text =
             format!("daemon started, woodward {}, pid {}", crate::util::version::own(), std::process::id());
-        let started = FactLine::note(clock::wall(), 0, "", 0, FactKind::DaemonStarted.name(), text);
+        let started = FactLine::note(clock::wall(), 0, "", 0, EventKind::DaemonStarted.name(), text);
         let started = match clock::boot() {
             Some(boot) => started.with("boot", boot),
             None => started,
@@ -295,8 +295,8 @@ impl Record {
     pub(crate) fn set_storage_problem(&self, subject: &str, problem: Option<String>) {
         let has_failed = self.0.storage_problems.locked().contains_key(subject);
         let (kind, text) = match problem {
-            Some(text) if !has_failed => (FactKind::NotKept, text),
-            None if has_failed => (FactKind::KeptAgain, format!("writing {subject} works again")),
+            Some(text) if !has_failed => (EventKind::NotKept, text),
+            None if has_failed => (EventKind::KeptAgain, format!("writing {subject} works again")),
             _ => return,
         };
         self.fact(FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with(SUBJECT, subject));
@@ -650,10 +650,12 @@ impl Inner {
     }
 
     fn track_storage_problem(&self, line: &FactLine) {
-        let (subject, has_failed) = match line.kind() {
-            FactKind::HistoryLost | FactKind::HistoryBack => ("history", line.is(FactKind::HistoryLost)),
-            FactKind::NotKept | FactKind::KeptAgain => {
-                (line.word(SUBJECT).unwrap_or_default(), line.is(FactKind::NotKept))
+        let (subject, has_failed) = match line.event_kind() {
+            EventKind::HistoryLost | EventKind::HistoryBack => {
+                ("history", line.has_kind(EventKind::HistoryLost))
+            }
+            EventKind::NotKept | EventKind::KeptAgain => {
+                (line.word(SUBJECT).unwrap_or_default(), line.has_kind(EventKind::NotKept))
             }
             _ => return,
         };

@@ -18,7 +18,7 @@ use crate::os::clock;
 use crate::record::condition::{self, Condition, Report};
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, rfc3339};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
 use crate::record::view::{Kind, Row, State, blank};
 use crate::util::sync::Locked;
@@ -100,9 +100,9 @@ impl AbsentTrees {
         let Ok(event) = serde_json::from_str::<FactLine>(json) else { return };
         let mut memory = self.memory();
         let Some(tree) = memory.trees.get_mut(&event.path) else { return };
-        match event.kind() {
-            FactKind::TreeEnded => tree.end = Some(event),
-            FactKind::Starting => tree.end = None,
+        match event.event_kind() {
+            EventKind::TreeEnded => tree.end = Some(event),
+            EventKind::Starting => tree.end = None,
             _ => {}
         }
     }

@@ -14,7 +14,7 @@ use crate::control::offline::LastKnown;
 use crate::control::target::{Target, invalid_response, query_each};
 use crate::os::clock;
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::log_search::filter::{self, Filter};
 use crate::record::steady::steady;
 use crate::record::{format, history, history_tail, other_histories};
@@ -154,7 +154,7 @@ impl Output<'_> {
         let (mut is_clock_set, mut is_partial) = (false, false);
         let mut is_first = |fact: &FactLine| {
             // The times before a change of the clock can be corrected only with all events.
-            is_clock_set |= fact.is(FactKind::ClockSet);
+            is_clock_set |= fact.has_kind(EventKind::ClockSet);
             let is_counted = paths::contains(paths, &fact.path) && self.is_shown(fact);
             missing = missing.saturating_sub(usize::from(is_counted));
             is_partial = !is_clock_set && (fact.at < self.filter.since || missing == 0);

@@ -11,7 +11,7 @@ use crate::os::clock;
 use crate::record::condition::{Condition, Report};
 use crate::record::fact::FactLine;
 use crate::record::format;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
 use crate::record::steady::steady;
 use crate::record::why::{Known, Why, explain};
@@ -172,13 +172,13 @@ fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
         return Some(first);
     }
     let there = |path: &str| rows.is_empty() || rows.iter().any(|row| row.path == path);
-    let happened = |fact: &&FactLine| match fact.kind() {
-        FactKind::Ended => !fact.flag("asked") && fact.number("exit_code") != Some(0),
-        FactKind::Restart
-        | FactKind::StartFailed
-        | FactKind::Sick
-        | FactKind::StoppedByHand
-        | FactKind::LimitExceeded => true,
+    let happened = |fact: &&FactLine| match fact.event_kind() {
+        EventKind::Ended => !fact.flag("asked") && fact.number("exit_code") != Some(0),
+        EventKind::Restart
+        | EventKind::StartFailed
+        | EventKind::Sick
+        | EventKind::StoppedByHand
+        | EventKind::LimitExceeded => true,
         _ => false,
     };
     let last = facts.iter().filter(|fact| there(&fact.path)).rfind(happened);

@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 
 /// The event log of one node.
 #[derive(Clone, Debug)]
@@ -87,7 +87,7 @@ pub struct Proof {
 /// clocks, in milliseconds.
 pub fn audit(records: &[NodeLog], error: u64) -> Vec<Audit> {
     let groups: BTreeSet<&str> = (records.iter().flat_map(|record| &record.facts))
-        .filter(|fact| fact.is(FactKind::GroupStarting) && !fact.path.is_empty())
+        .filter(|fact| fact.has_kind(EventKind::GroupStarting) && !fact.path.is_empty())
         .map(|fact| fact.path.as_str())
         .collect();
     let clocks = Clocks::estimate(records, error);
@@ -141,8 +141,8 @@ impl Auditor<'_> {
         for (n, fact) in record.facts.iter().enumerate() {
             let own = fact.path == self.group;
             let open = lives.last_mut().filter(|life| life.until.is_none() && life.at_the_latest.is_none());
-            match (fact.kind(), open) {
-                (FactKind::GroupStarting, _) if own => {
+            match (fact.event_kind(), open) {
+                (EventKind::GroupStarting, _) if own => {
                     let Some(epoch) = fact.number("epoch") else { continue };
                     lives.push(EpochRun {
                         epoch,
@@ -157,22 +157,22 @@ impl Auditor<'_> {
                 }
                 // This event names its epoch, so it overrides an end that was inferred from other events. Two
                 // machines may have shared this node name.
-                (FactKind::GroupDown, _) if own => {
+                (EventKind::GroupDown, _) if own => {
                     let epoch = fact.number("epoch");
                     let ended = |life: &&mut EpochRun| Some(life.epoch) == epoch && life.until.is_none();
                     if let Some(life) = lives.iter_mut().rfind(ended) {
                         (life.until, life.lines.1, life.how) = (Some(fact.at), Some(n), fact.text.clone());
                     }
                 }
-                (FactKind::TermOver, Some(life)) if own => {
+                (EventKind::TermOver, Some(life)) if own => {
                     (life.until, life.lines.1, life.how) = (Some(fact.at), Some(n), fact.text.clone());
                 }
                 // A node kills all its groups before it rejoins.
-                (FactKind::ClusterJoined, Some(life)) => {
+                (EventKind::ClusterJoined, Some(life)) => {
                     (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
                     life.how = "has no recorded stop, but its node rejoined later".to_owned();
                 }
-                (FactKind::DaemonStarted, open) => {
+                (EventKind::DaemonStarted, open) => {
                     let now = fact.word("boot").map(str::to_owned);
                     if let Some(life) = open.filter(|_| boot.is_some() && now.is_some() && boot != now) {
                         (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
@@ -236,7 +236,7 @@ impl Auditor<'_> {
         let Some(end) = a.lines.1 else { return false };
         self.records[a.record].facts[end..].iter().any(|fact| {
             let epoch = fact.number("epoch").unwrap_or_default();
-            fact.is(FactKind::GroupGiven)
+            fact.has_kind(EventKind::GroupGiven)
                 && fact.path == self.group
                 && fact.word("from") == Some(&a.node)
                 && epoch > a.epoch
@@ -249,7 +249,7 @@ impl Auditor<'_> {
     fn describe_silence(&self, a: &EpochRun, b: &EpochRun) -> String {
         let facts = &self.records[b.record].facts[..=b.lines.0];
         let dead = facts.iter().rev().find(|fact| {
-            fact.is(FactKind::NodeDead)
+            fact.has_kind(EventKind::NodeDead)
                 && fact.word("about") == Some(&a.node)
                 && fact.number("silent").is_some()
         });
@@ -273,10 +273,9 @@ impl Auditor<'_> {
             let within = |n: usize| {
                 lives.iter().any(|life| life.lines.0 <= n && life.lines.1.is_none_or(|end| n <= end))
             };
-            let stray =
-                record.facts.iter().enumerate().skip(first).find(|(n, fact)| {
-                    fact.is(FactKind::Started) && fact.path.starts_with(&below) && !within(*n)
-                });
+            let stray = record.facts.iter().enumerate().skip(first).find(|(n, fact)| {
+                fact.has_kind(EventKind::Started) && fact.path.starts_with(&below) && !within(*n)
+            });
             if let Some((_, fact)) = stray {
                 found.push(format!("{} was started on {} outside any epoch", fact.path, record.node));
             }
@@ -307,7 +306,7 @@ impl Clocks {
         for (a, of_a) in records.iter().enumerate() {
             for (b, of_b) in records.iter().enumerate().filter(|(b, _)| *b != a) {
                 let given = |record: &NodeLog| -> BTreeMap<(String, u64), u64> {
-                    let given = record.facts.iter().filter(|fact| fact.is(FactKind::GroupGiven));
+                    let given = record.facts.iter().filter(|fact| fact.has_kind(EventKind::GroupGiven));
                     given
                         .filter_map(|fact| Some(((fact.path.clone(), fact.number("epoch")?), fact.at)))
                         .collect()

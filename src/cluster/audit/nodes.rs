@@ -13,7 +13,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::NodeLog;
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 
 /// Merges `sources` into one log per node. A source may repeat events of other sources or of itself.
 pub fn merge_by_node(sources: Vec<Vec<FactLine>>) -> Vec<NodeLog> {
@@ -102,20 +102,20 @@ impl SegmentTracker {
 }
 
 fn epoch_or_term(fact: &FactLine) -> Option<u64> {
-    match fact.kind() {
-        FactKind::GroupStarting | FactKind::GroupDown => fact.number("epoch"),
-        FactKind::ClusterJoined => fact.number("term"),
+    match fact.event_kind() {
+        EventKind::GroupStarting | EventKind::GroupDown => fact.number("epoch"),
+        EventKind::ClusterJoined => fact.number("term"),
         _ => None,
     }
 }
 
 fn begins_a_boot(fact: &FactLine) -> bool {
-    fact.is(FactKind::DaemonStarted) && !fact.flag("follows")
+    fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows")
 }
 
 /// Returns whether the event comes from the daemon's cluster task.
 fn is_cluster_event(fact: &FactLine) -> bool {
-    fact.is_of_group() || matches!(fact.kind(), FactKind::ClusterJoined | FactKind::TermOver)
+    fact.is_of_group() || matches!(fact.event_kind(), EventKind::ClusterJoined | EventKind::TermOver)
 }
 
 /// Returns whether the event can occur only once: terms and epochs are numbered, and each daemon numbers its
@@ -135,7 +135,7 @@ impl Segment {
     fn new(node: String, facts: Vec<FactLine>) -> Segment {
         let mut boot = None;
         let note = |fact: FactLine| {
-            if fact.is(FactKind::DaemonStarted) {
+            if fact.has_kind(EventKind::DaemonStarted) {
                 boot = fact.word("boot").map(str::to_owned);
             }
             KeyedEvent { key: identity_key(&fact), fact, boot: boot.clone() }

@@ -188,7 +188,7 @@ fn numbered_events(node: &str, lines: &[Line<'_>]) -> Vec<FactLine> {
     let mut facts = record(node, lines).facts;
     let mut seq = 0;
     for fact in &mut facts {
-        seq = if fact.is(FactKind::DaemonStarted) && !fact.flag("follows") { 1 } else { seq + 1 };
+        seq = if fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows") { 1 } else { seq + 1 };
         fact.seq = seq;
     }
     facts

@@ -22,7 +22,7 @@ use super::server::{Peer, ServerState, json};
 use crate::cluster::Handle;
 use crate::os::clock;
 use crate::record::Who;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::steady::steady;
 use crate::util::report::Code;
 use condition::ClusterReport;
@@ -72,12 +72,12 @@ pub(super) async fn record<H: DaemonApi>(
     facts.retain(|fact| {
         fact.is_of_group()
             || matches!(
-                fact.kind(),
-                FactKind::ClusterJoined
-                    | FactKind::TermOver
-                    | FactKind::NodeDead
-                    | FactKind::DaemonStarted
-                    | FactKind::Started
+                fact.event_kind(),
+                EventKind::ClusterJoined
+                    | EventKind::TermOver
+                    | EventKind::NodeDead
+                    | EventKind::DaemonStarted
+                    | EventKind::Started
             )
     });
     Ok(json(StatusCode::OK, &facts))

@@ -14,7 +14,7 @@ use crate::control::message::{Daemon, Found, Problem};
 use crate::control::params::Params;
 use crate::control::resolve;
 use crate::record::condition::Encoding;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::settings::Setting;
 use crate::util::report::Code;
 
@@ -146,8 +146,10 @@ pub(in crate::control) async fn why<H: DaemonApi>(
     let explain = || server.daemon.why(&path, zone.unwrap_or(0));
     let mut why = explain();
     // The answer quotes the output of a child that has exited, and some of it may still be in the pipe.
-    let exits =
-        why.facts.iter().filter(|step| matches!(step.fact.kind(), FactKind::Ended | FactKind::StartFailed));
+    let exits = why
+        .facts
+        .iter()
+        .filter(|step| matches!(step.fact.event_kind(), EventKind::Ended | EventKind::StartFailed));
     let mut exited: Vec<String> = exits.map(|step| step.fact.path.clone()).collect();
     exited.extend((why.left_out > 0).then(|| path.clone()));
     exited.dedup();

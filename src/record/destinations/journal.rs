@@ -39,7 +39,7 @@ use crate::os::is_send_queue_empty;
 use crate::record::EventCallback;
 use crate::record::fact::FactLine;
 use crate::record::format::leaf;
-use crate::record::kinds::{self, FactKind, Weight};
+use crate::record::kinds::{self, EventKind, Weight};
 use crate::record::output::stream::Batch;
 
 /// A job for the journal thread.
@@ -202,7 +202,8 @@ fn encode_event(line: &FactLine) -> Vec<u8> {
 
 /// Returns the priority of an event. An exit is a warning only if it was neither requested nor normal.
 pub(crate) fn severity(line: &FactLine) -> Weight {
-    let crash = line.is(FactKind::Ended) && !line.flag("asked") && line.word("reason") != Some("normal");
+    let crash =
+        line.has_kind(EventKind::Ended) && !line.flag("asked") && line.word("reason") != Some("normal");
     match kinds::find(&line.kind) {
         _ if crash => Weight::Warning,
         Some(kind) => kind.weight,

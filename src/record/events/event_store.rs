@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::iter::successors;
 
 use super::fact::FactLine;
-use super::kinds::FactKind;
+use super::kinds::EventKind;
 use super::packed::{PackedEvent, PackedEvents};
 use super::steady::steady;
 use crate::record::format::{is_within, parent, range_within};
@@ -76,7 +76,7 @@ impl EventStore {
         if begins_incident {
             self.newest_incident = line.incident;
         }
-        let begins_takeover = line.incident > self.newest_takeover && line.kind == FactKind::Adopted.name();
+        let begins_takeover = line.incident > self.newest_takeover && line.kind == EventKind::Adopted.name();
         if begins_takeover {
             self.newest_takeover = line.incident;
         }

@@ -3,7 +3,7 @@
 use woodward_engine::What;
 
 use super::fact::FactLine;
-use super::kinds::FactKind;
+use super::kinds::EventKind;
 
 /// Starts the `status_text` of an external child whose provider cannot be observed. The reason follows it.
 pub(crate) const STATE_UNKNOWN: &str = "external, state unknown: ";
@@ -153,7 +153,7 @@ pub(in crate::record) fn explain(cause: &FactLine, events: &[&FactLine]) -> Opti
     }
     let ended = Link::read(cause)?;
     let (_, previous) = ended.change.clone()?;
-    let ready = events.iter().rfind(|event| event.path == cause.path && event.is(FactKind::Ready));
+    let ready = events.iter().rfind(|event| event.path == cause.path && event.has_kind(EventKind::Ready));
     let link = match ready.and_then(|ready| Link::read(ready)) {
         Some(ready) if ready.node != previous => Link { change: Some((Change::Moved, previous)), ..ready },
         Some(ready) if ready.incident == ended.incident && ready.incident != 0 => {

@@ -10,7 +10,7 @@ use std::path::Path;
 use memchr::memmem::Finder;
 
 use super::fact::FactLine;
-use super::kinds::FactKind;
+use super::kinds::EventKind;
 use super::{history, recent};
 
 pub(in crate::record) const BLOCK_SIZE: u64 = 64 << 10;
@@ -45,7 +45,7 @@ pub(crate) fn last_of_paths(
     directory: Option<&Path>,
     run: &Path,
     mut paths: BTreeMap<String, u64>,
-    kinds: &[FactKind],
+    kinds: &[EventKind],
 ) -> io::Result<Vec<FactLine>> {
     let kinds: Vec<_> =
         kinds.iter().map(|kind| Finder::new(&format!(r#""kind":"{}""#, kind.name())).into_owned()).collect();

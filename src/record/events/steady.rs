@@ -4,7 +4,7 @@
 //! amount, so that the difference between two timestamps is the time that really elapsed.
 
 use super::fact::FactLine;
-use super::kinds::FactKind;
+use super::kinds::EventKind;
 
 /// The event field with the size of the jump in milliseconds. It is negative if the clock was set back.
 pub(in crate::record) const JUMP_FIELD: &str = "by_ms";
@@ -27,7 +27,7 @@ pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
         if let Some(until) = fact.number("until").filter(|_| by != 0) {
             fact.fields.insert("until".to_owned(), until.saturating_add_signed(by).into());
         }
-        if fact.is(FactKind::ClockSet) {
+        if fact.has_kind(EventKind::ClockSet) {
             by += fact.fields.get(JUMP_FIELD).and_then(serde_json::Value::as_i64).unwrap_or(0);
         }
         if boots.pop_if(|begin| *begin == n).is_some() {
@@ -39,7 +39,7 @@ pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
 
 /// Returns the index of the first event of each boot, except for the first boot.
 fn boot_starts(facts: &[FactLine]) -> Vec<usize> {
-    let started = facts.iter().enumerate().filter(|(_, fact)| fact.is(FactKind::DaemonStarted));
+    let started = facts.iter().enumerate().filter(|(_, fact)| fact.has_kind(EventKind::DaemonStarted));
     let known: Vec<(usize, &str)> = started.filter_map(|(n, fact)| Some((n, fact.word("boot")?))).collect();
     known.windows(2).filter(|two| two[0].1 != two[1].1).map(|two| two[1].0).collect()
 }

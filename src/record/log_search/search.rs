@@ -15,7 +15,7 @@ use super::journal::{self, JournalCursor};
 use super::warnings::{GapCause, Warnings};
 use crate::record::Line;
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::stores::{Store, StoredFile};
 
 /// The read buffers of all files together take about this many bytes.
@@ -98,10 +98,11 @@ impl EarlierActivity {
     fn from_histories(histories: Vec<Vec<FactLine>>) -> EarlierActivity {
         let mut past = EarlierActivity::default();
         for facts in histories {
-            let run =
-                facts.iter().rposition(|fact| fact.is(FactKind::DaemonStarted) && !fact.flag("follows"));
+            let run = facts
+                .iter()
+                .rposition(|fact| fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows"));
             for (index, fact) in facts.into_iter().enumerate() {
-                if fact.is(FactKind::Started) {
+                if fact.has_kind(EventKind::Started) {
                     past.first_start.entry(fact.path.clone()).or_insert(fact.at);
                 }
                 if run.is_some_and(|run| index < run) {

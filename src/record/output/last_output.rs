@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::stream::Source;
 use crate::os::clock;
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::{Record, format};
 use crate::util::sync::Locked;
 
@@ -79,7 +79,7 @@ impl Record {
         let waited = format::span(self.0.places.settings.flush_within.0);
         let text = format!("{loss} did not accept them within {waited} (the setting flush_within)");
 
-        self.fact(FactLine::note(clock::wall(), 0, "", 0, FactKind::OutputLost.name(), text));
+        self.fact(FactLine::note(clock::wall(), 0, "", 0, EventKind::OutputLost.name(), text));
         self.keep();
         let _ = timeout(LAST_EVENT_TIMEOUT, self.0.sinks.events_flushed()).await;
     }

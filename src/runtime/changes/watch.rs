@@ -10,7 +10,7 @@ use woodward_engine::effect::ErrorKind;
 use super::Update;
 use super::machine::{Cause, Event, Fault, Machine, Subject, Verdict};
 use crate::record::Line;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
 use crate::runtime::Handle;
 use crate::runtime::apply::{Forecast, Reload, What};
@@ -155,14 +155,14 @@ impl Handle {
         let facts = self.record.facts(tree);
         let switched = facts
             .iter()
-            .rposition(|fact| fact.is(FactKind::Applied) && fact.number("revision") == Some(number));
+            .rposition(|fact| fact.has_kind(EventKind::Applied) && fact.number("revision") == Some(number));
 
         let mut tops = HashSet::new();
         let mut started = Vec::new();
         for fact in &facts[switched.unwrap_or(facts.len())..] {
-            match fact.kind() {
-                FactKind::StartedByApply | FactKind::RestartedByApply => _ = tops.insert(fact.path.clone()),
-                FactKind::Starting if is_below_any(&fact.path, &tops) => started.push(fact.path.clone()),
+            match fact.event_kind() {
+                EventKind::StartedByApply | EventKind::RestartedByApply => _ = tops.insert(fact.path.clone()),
+                EventKind::Starting if is_below_any(&fact.path, &tops) => started.push(fact.path.clone()),
                 _ => {}
             }
         }

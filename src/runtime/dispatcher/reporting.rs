@@ -15,7 +15,7 @@ use crate::os::clock;
 use crate::record::Stream;
 use crate::record::fact::{Extras, FactContext, FactLine};
 use crate::record::format::is_within;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::runtime::running_plan::RunningPlan;
 use crate::util::secrets::hide;
 
@@ -142,7 +142,7 @@ impl Dispatcher {
         self.context.supervisord.observe(&path, fact, &extras);
         // A shutdown has no event of its own, so its reason goes on the request to stop each tree.
         if let Some(who) = extras.who.filter(|who| who.text.is_some())
-            && line.is(FactKind::Asked)
+            && line.has_kind(EventKind::Asked)
             && !line.path.contains('/')
         {
             line.text = format!("{} by {who}", line.text);
@@ -176,7 +176,7 @@ impl Dispatcher {
             budget = self.table.supervisor_budget(above);
         }
         let leftovers = left_behind.map(|who| leftovers_event(fact, &line, &who));
-        if leftovers.as_ref().is_some_and(|fact| fact.is(FactKind::BackgroundKilled)) {
+        if leftovers.as_ref().is_some_and(|fact| fact.has_kind(EventKind::BackgroundKilled)) {
             self.annotations.mark_daemonized(&line.path);
         }
         let short = match fact.what {

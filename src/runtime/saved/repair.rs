@@ -9,7 +9,7 @@ use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::from_rfc3339;
 use crate::record::history_tail;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::runtime::groups::root;
 use crate::runtime::{Handle, Who};
 use crate::tree::{self, Options};
@@ -87,12 +87,12 @@ impl Saved {
         }
         let (directory, own_run) = (history.map(Path::to_owned), run.to_owned());
         let search = move |_: &Path| {
-            let kinds = [FactKind::Saved, FactKind::StoppedByHand, FactKind::StartedByHand];
+            let kinds = [EventKind::Saved, EventKind::StoppedByHand, EventKind::StartedByHand];
             history_tail::last_of_paths(directory.as_deref(), &own_run, stops.clone(), &kinds)
         };
         // Without the history, every saved stop stays in effect.
         let last = hang::within(history.unwrap_or(run), SEARCH_TIMEOUT, search).unwrap_or_default();
-        let started = last.into_iter().filter(|fact| fact.is(FactKind::StartedByHand));
+        let started = last.into_iter().filter(|fact| fact.has_kind(EventKind::StartedByHand));
         self.ended = started.map(|fact| fact.path).collect();
         for path in &self.ended {
             self.update(|known| {

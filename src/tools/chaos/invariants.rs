@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use crate::os::Members;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::runtime::view::{Row, State};
 
 /// How long a mismatch must persist to count as a violation, in milliseconds.
@@ -74,8 +74,8 @@ impl InvariantChecker {
             return;
         }
         let (path, generation) = (&fact.path, fact.generation);
-        match fact.kind() {
-            FactKind::Started if fact.number("pid").is_some() => {
+        match fact.event_kind() {
+            EventKind::Started if fact.number("pid").is_some() => {
                 if let Some(before) =
                     self.running.insert(path.clone(), generation).filter(|g| *g != generation)
                 {
@@ -84,13 +84,13 @@ impl InvariantChecker {
                     ));
                 }
             }
-            FactKind::Adopted if self.running.contains_key(path) => {
+            EventKind::Adopted if self.running.contains_key(path) => {
                 self.running.insert(path.clone(), generation);
             }
-            FactKind::Ended | FactKind::StartFailed => {
+            EventKind::Ended | EventKind::StartFailed => {
                 self.running.retain(|other, running| other != path || *running != generation);
             }
-            FactKind::StartedByHand | FactKind::Released => self.down.retain(|down| !is_within(down, path)),
+            EventKind::StartedByHand | EventKind::Released => self.down.retain(|down| !is_within(down, path)),
             _ => {}
         }
     }

@@ -19,7 +19,7 @@ use crate::plan::external::External;
 use crate::plan::{Address, Plan, Probe, WorkerPlan};
 use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, parent, printable};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::{Line, history_tail};
 use crate::runtime::readiness::probed_address;
 use crate::runtime::view::{Row, State};
@@ -167,7 +167,7 @@ impl Diagnosis {
         let events = self.events();
         let path = &failures(&events).first()?.path;
         let tree = path.split('/').next().unwrap_or(path);
-        let end = events.iter().rfind(|fact| fact.is(FactKind::TreeEnded) && fact.path == tree)?;
+        let end = events.iter().rfind(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == tree)?;
         // With `--state DIR`, the history is in DIR/ID/history and the run state in DIR/ID/run.
         let own = self
             .places
@@ -313,30 +313,30 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
         events.iter().enumerate().filter(|(_, fact)| !supervisors.contains(fact.path.as_str()))
     {
         let known = last.get(fact.path.as_str()).and_then(|(_, failure)| *failure);
-        let has_failed = match fact.kind() {
-            FactKind::StartFailed => true,
+        let has_failed = match fact.event_kind() {
+            EventKind::StartFailed => true,
             // The event of a failed start says more than that of the exit that follows it.
-            FactKind::Ended if known.is_some_and(|known| known.generation == fact.generation) => false,
+            EventKind::Ended if known.is_some_and(|known| known.generation == fact.generation) => false,
             // A normal exit is a failure only if the supervisor treats it as one.
-            FactKind::Ended if !fact.flag("asked") && fact.word("reason") == Some("normal") => {
+            EventKind::Ended if !fact.flag("asked") && fact.word("reason") == Some("normal") => {
                 normal_exits.insert(&fact.path, fact);
                 false
             }
-            FactKind::Restart | FactKind::LimitExceeded | FactKind::Parked => {
+            EventKind::Restart | EventKind::LimitExceeded | EventKind::Parked => {
                 let is_explained = known.is_some_and(|known| known.generation == fact.generation);
                 let exit = normal_exits.remove(fact.path.as_str()).filter(|_| !is_explained);
                 fact = exit.unwrap_or(fact);
                 exit.is_some()
             }
-            FactKind::Ended => {
+            EventKind::Ended => {
                 !fact.flag("asked") || matches!(fact.word("reason"), Some("not_ready" | "sick"))
             }
             _ => false,
         };
         if has_failed {
             last.entry(&fact.path).or_insert((at, None)).1 = Some(fact);
-        } else if let (FactKind::Ready | FactKind::Done, Some(entry)) =
-            (fact.kind(), last.get_mut(fact.path.as_str()))
+        } else if let (EventKind::Ready | EventKind::Done, Some(entry)) =
+            (fact.event_kind(), last.get_mut(fact.path.as_str()))
         {
             entry.1 = None;
         }

@@ -39,7 +39,7 @@ use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::condition::{Condition, Report, Status};
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::runtime::groups::GIVEN_TOKEN;
 use crate::runtime::verdict::Proof;
 use crate::runtime::view::{Kind, State};
@@ -516,9 +516,9 @@ impl Agent {
         let mut known = offline::known_trees(None, false).into_iter();
         let all = known.find(|last| last.rows.iter().any(|row| row.path == self.id))?.all_events;
         let mut facts = all.iter().rev().take_while(|fact| fact.at >= begun);
-        let end = facts.find(|fact| fact.is(FactKind::TreeEnded) && fact.path == self.id)?;
+        let end = facts.find(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == self.id)?;
         let is_cause = |fact: &&FactLine| {
-            matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed | FactKind::Sick)
+            matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed | EventKind::Sick)
                 && !fact.flag("asked")
         };
         let cause = facts.filter(is_cause).find(|fact| fact.path != self.id);

@@ -16,7 +16,7 @@ use crate::control::resolve;
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::record::format;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::ui::style::{WIDTH, blanks, width, wrap};
 use crate::util::report::Failure;
 pub(crate) use fault::Fault;
@@ -209,7 +209,7 @@ impl Transcript<'_> {
 
 /// Returns whether an event is shown. `starting` events and OTP reports only repeat other events.
 fn is_shown(fact: &FactLine) -> bool {
-    !fact.is(FactKind::Starting) && !fact.is_report()
+    !fact.has_kind(EventKind::Starting) && !fact.is_report()
 }
 
 fn describe_state(state: State) -> &'static str {

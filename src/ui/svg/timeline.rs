@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{MARGIN, Picture, small_width, text_width};
 use crate::record::fact::FactLine;
 use crate::record::format::{clock_ms, day, leaf, span};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::why::{FIRST_STEPS, Why};
 use crate::ui::style::{width, wrap};
 
@@ -35,16 +35,16 @@ const STARTING: Phase = ("starting", "blue");
 /// Returns the phase that an event begins.
 fn phase(fact: &FactLine) -> Option<Phase> {
     let is_orderly = matches!(fact.word("reason"), Some("normal" | "shutdown"));
-    Some(match fact.kind() {
-        FactKind::Ready | FactKind::Adopted => UP,
-        FactKind::Done => ("done", "green"),
-        FactKind::Asked | FactKind::Stopping => STOPPING,
-        FactKind::Ended if is_orderly => STOPPED,
-        FactKind::Declined => STOPPED,
-        FactKind::Ended | FactKind::StartFailed => DOWN,
-        FactKind::Sick => ("unhealthy", "red"),
-        FactKind::Parked => ("parked", "red"),
-        FactKind::Starting | FactKind::Started => STARTING,
+    Some(match fact.event_kind() {
+        EventKind::Ready | EventKind::Adopted => UP,
+        EventKind::Done => ("done", "green"),
+        EventKind::Asked | EventKind::Stopping => STOPPING,
+        EventKind::Ended if is_orderly => STOPPED,
+        EventKind::Declined => STOPPED,
+        EventKind::Ended | EventKind::StartFailed => DOWN,
+        EventKind::Sick => ("unhealthy", "red"),
+        EventKind::Parked => ("parked", "red"),
+        EventKind::Starting | EventKind::Started => STARTING,
         _ => return None,
     })
 }
@@ -146,8 +146,8 @@ fn draw_bars(picture: &mut Picture, why: &Why, top: usize) -> usize {
         let first = why.facts.iter().find(|step| step.fact.path == *path && phase(&step.fact).is_some());
         let was_up = first.is_some_and(|step| {
             matches!(
-                step.fact.kind(),
-                FactKind::Ended | FactKind::Asked | FactKind::Stopping | FactKind::Sick
+                step.fact.event_kind(),
+                EventKind::Ended | EventKind::Asked | EventKind::Stopping | EventKind::Sick
             )
         });
         let ends = phases.iter().map(|(after, _)| x(*after)).chain([RIGHT]);

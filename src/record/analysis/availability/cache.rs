@@ -17,7 +17,7 @@ use super::timeline::{TimelineBuilder, Timelines};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::history_tail::{self, BLOCK_SIZE, Files, Mark};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::steady::steady;
 use crate::record::{Record, TIMEOUT, history, other_histories};
 use crate::util::sync::Locked;
@@ -61,7 +61,7 @@ fn read_timelines(record: &Record, trees: &[String], since: Option<u64>) -> Opti
         ControlFlow::Continue(())
     };
     let _ = history_tail::unwritten(&files, Some(&places.run), collect).ok()?;
-    if unwritten.iter().any(|fact| fact.is(FactKind::ClockSet)) {
+    if unwritten.iter().any(|fact| fact.has_kind(EventKind::ClockSet)) {
         return None;
     }
     let now = clock::wall();

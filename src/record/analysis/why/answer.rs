@@ -6,7 +6,7 @@ use super::{Chain, Present, list_names, was_killed};
 use crate::record::condition::Conditions;
 use crate::record::fact::FactLine;
 use crate::record::format::{clock, from_rfc3339, is_within, parent};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
 use crate::record::state::{Cause, ChildState, Moment};
 use crate::record::view::{Held, State};
@@ -81,24 +81,26 @@ fn describe_root(known: &Present<'_>, row: &ChildState, chain: &Chain<'_>) -> Op
 /// Describes a child that has been up since its first start.
 fn describe_calm(row: &ChildState, chain: &Chain<'_>) -> Option<String> {
     let path = &row.path;
-    let has = |kind: FactKind| chain.own_events().any(|fact| fact.kind() == kind);
+    let has = |kind: EventKind| chain.own_events().any(|fact| fact.event_kind() == kind);
     if row.state != State::Up
         || row.restarts > 0
-        || has(FactKind::Ended)
+        || has(EventKind::Ended)
         || !chain.restarted_children().is_empty()
     {
         return None;
     }
-    if has(FactKind::Adopted) {
+    if has(EventKind::Adopted) {
         return Some(format!(
             "{path} was already running when this daemon started and has not been restarted since"
         ));
     }
 
     let with = match chain.cause().filter(|cause| cause.meaning() == Meaning::Command(Command::Start)) {
-        _ if has(FactKind::StartedByApply) => " by an apply".to_owned(),
+        _ if has(EventKind::StartedByApply) => " by an apply".to_owned(),
         // The incident is a later one, such as a hold, and does not show how the path was started.
-        _ if ![FactKind::Starting, FactKind::Started, FactKind::Ready].into_iter().any(has) => String::new(),
+        _ if ![EventKind::Starting, EventKind::Started, EventKind::Ready].into_iter().any(has) => {
+            String::new()
+        }
         Some(start) => format!(" {}", start.by_whom()),
         None => path.split_once('/').map(|(tree, _)| format!(" with {tree}")).unwrap_or_default(),
     };
@@ -130,9 +132,10 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
     };
     let because = describe_cause(chain, cause).map(|because| format!(" {because}")).unwrap_or_default();
 
-    let has_daemonized = chain.own_events().any(|fact| fact.is(FactKind::BackgroundKilled));
+    let has_daemonized = chain.own_events().any(|fact| fact.has_kind(EventKind::BackgroundKilled));
     let background = if has_daemonized { "; its background processes were killed" } else { "" };
-    let core = chain.events.iter().rfind(|fact| fact.is(FactKind::CoreDump) && fact.path == cause.path);
+    let core =
+        chain.events.iter().rfind(|fact| fact.has_kind(EventKind::CoreDump) && fact.path == cause.path);
     let core = core.and_then(|fact| fact.word("file")).map(|file| format!("; core dumped to {file}"));
     format!("{path} {happened}{because}{background}{}", core.unwrap_or_default())
 }
@@ -201,16 +204,19 @@ pub(super) fn describe_hold(held: &Held, zone: i32) -> String {
 
 /// Returns the outcome of the incident for the path, such as `was restarted`.
 fn describe_outcome(chain: &Chain<'_>) -> String {
-    use FactKind::{
+    use EventKind::{
         Asked, AutoShutdown, BackgroundKilled, Backoff, Ended, Killed, LeftoversKilled, LimitExceeded,
         Restart, Sick, StartFailed,
     };
     let again = chain
         .own_events()
-        .any(|fact| matches!(fact.kind(), Ended | Asked | Killed | StartFailed | Backoff | Sick));
+        .any(|fact| matches!(fact.event_kind(), Ended | Asked | Killed | StartFailed | Backoff | Sick));
     // Skip events that only comment on another event or on leftover processes.
     let last = chain.own_events().rfind(|fact| {
-        !matches!(fact.kind(), Restart | LimitExceeded | AutoShutdown | BackgroundKilled | LeftoversKilled)
+        !matches!(
+            fact.event_kind(),
+            Restart | LimitExceeded | AutoShutdown | BackgroundKilled | LeftoversKilled
+        )
     });
     let Some(last) = last else {
         // The incident only involved children below the path.
@@ -219,23 +225,23 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
             names => format!("restarted {}", list_names(names)),
         };
     };
-    match last.kind() {
-        FactKind::Ready | FactKind::Started | FactKind::StartedByHand if again => "was restarted",
-        FactKind::Ready | FactKind::Started | FactKind::StartedByHand => "was started",
-        FactKind::Starting | FactKind::DraggedAlong => "is being started",
-        FactKind::Done => "completed",
-        FactKind::Declined => "declined to start",
-        FactKind::Ended if last.flag("asked") => "was stopped",
-        FactKind::Ended => "exited and is not restarted",
-        FactKind::Sick | FactKind::Asked | FactKind::Killed | FactKind::Stopping => "is being stopped",
-        FactKind::Stuck => "was killed but has not exited",
-        FactKind::StartFailed => "could not be started",
-        FactKind::Backoff => "is waiting to restart",
-        FactKind::Parked => "is parked",
-        FactKind::Held => "is held",
-        FactKind::Released => "was released",
-        FactKind::StoppedByHand => "was stopped",
-        FactKind::TreeEnded => "ended",
+    match last.event_kind() {
+        EventKind::Ready | EventKind::Started | EventKind::StartedByHand if again => "was restarted",
+        EventKind::Ready | EventKind::Started | EventKind::StartedByHand => "was started",
+        EventKind::Starting | EventKind::DraggedAlong => "is being started",
+        EventKind::Done => "completed",
+        EventKind::Declined => "declined to start",
+        EventKind::Ended if last.flag("asked") => "was stopped",
+        EventKind::Ended => "exited and is not restarted",
+        EventKind::Sick | EventKind::Asked | EventKind::Killed | EventKind::Stopping => "is being stopped",
+        EventKind::Stuck => "was killed but has not exited",
+        EventKind::StartFailed => "could not be started",
+        EventKind::Backoff => "is waiting to restart",
+        EventKind::Parked => "is parked",
+        EventKind::Held => "is held",
+        EventKind::Released => "was released",
+        EventKind::StoppedByHand => "was stopped",
+        EventKind::TreeEnded => "ended",
         _ if last.blames_dependency() => "exited",
         _ => return format!("last reported: {}", last.text),
     }
@@ -254,7 +260,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
 
     let itself = cause.path == chain.path;
     let subject = |fact: &FactLine| if fact.path == chain.path { "it".to_owned() } else { fact.path.clone() };
-    let is_over_limit = chain.own_events().any(|fact| fact.is(FactKind::LimitExceeded));
+    let is_over_limit = chain.own_events().any(|fact| fact.has_kind(EventKind::LimitExceeded));
     let limit = if is_over_limit { ", which exceeded its restart limit" } else { "" };
     let unresolved = chain.unresolved_start_failure();
 
@@ -289,7 +295,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
 
     match fate {
         Some(fate) => Some(format!("because {} {fate}{limit}", subject(cause))),
-        None if !itself && matches!(cause.kind(), FactKind::Starting | FactKind::Started) => {
+        None if !itself && matches!(cause.event_kind(), EventKind::Starting | EventKind::Started) => {
             Some(format!("with {}", cause.path))
         }
         None => None,
@@ -301,7 +307,7 @@ fn describe_fate(event: &FactLine) -> Option<String> {
     let exit = event.word("exit").unwrap_or("not known");
 
     Some(match (event.meaning(), event.word("error")) {
-        _ if event.is(FactKind::StartFailed) => format!("could not be started: {}", event.outcome()),
+        _ if event.has_kind(EventKind::StartFailed) => format!("could not be started: {}", event.outcome()),
         (Meaning::Failure(Failure::Unhealthy), _) => "failed its health check".to_owned(),
         (Meaning::Failure(Failure::TimedOut), _) => "was not ready in time".to_owned(),
         (Meaning::Failure(_) | Meaning::NormalExit | Meaning::Stopped, Some(error)) => {
@@ -314,7 +320,7 @@ fn describe_fate(event: &FactLine) -> Option<String> {
             None if event.number("exit_signal").is_some() => format!("was killed by {exit}"),
             None => format!("ended with {exit}"),
         },
-        (meaning, _) if meaning == Meaning::Stopped || event.is(FactKind::Stopping) => {
+        (meaning, _) if meaning == Meaning::Stopped || event.has_kind(EventKind::Stopping) => {
             "was stopped".to_owned()
         }
         _ => return None,

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, leaf, parent};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
 use crate::record::state::{ChildState, older};
 use crate::record::view::Row;
@@ -133,7 +133,7 @@ pub(in crate::record) fn explain_with(
 /// Returns the error and the way to fix it, if the path is a tree whose last start found it invalid.
 fn invalid_configuration(known: &Known<'_>) -> Option<(String, Option<String>)> {
     let mut own = known.facts.iter().filter(|fact| fact.path == known.path);
-    let last = own.rfind(|fact| fact.is(FactKind::Starting) || fact.is(FactKind::TreeEnded))?;
+    let last = own.rfind(|fact| fact.has_kind(EventKind::Starting) || fact.has_kind(EventKind::TreeEnded))?;
 
     match crate::record::condition::tree_failure(last)? {
         crate::record::state::Cause::InvalidConfiguration { detail } => {
@@ -157,7 +157,7 @@ pub(crate) struct Cause {
 pub(in crate::record) fn cause(known: &Known<'_>) -> Option<Cause> {
     let chain = Chain::find(known);
     let first = chain.cause()?;
-    let is_tree_start = first.is(FactKind::Starting) && parent(&first.path).is_none();
+    let is_tree_start = first.has_kind(EventKind::Starting) && parent(&first.path).is_none();
     Some(Cause { incident: first.incident, clause: answer::describe_cause(&chain, first), is_tree_start })
 }
 
@@ -244,17 +244,17 @@ impl<'a> Chain<'a> {
         let Some(cause) = self.cause() else { return Vec::new() };
         let step = |(at, fact): (usize, &&FactLine)| Step {
             after: fact.at.saturating_sub(cause.at),
-            who: match fact.kind() {
-                FactKind::Restart => parent(&fact.path).unwrap_or(&fact.path).to_owned(),
+            who: match fact.event_kind() {
+                EventKind::Restart => parent(&fact.path).unwrap_or(&fact.path).to_owned(),
                 _ => fact.path.clone(),
             },
-            text: match fact.kind() {
-                FactKind::Restart => crate::record::fact::restart_clause(fact, &self.describe_siblings(at)),
+            text: match fact.event_kind() {
+                EventKind::Restart => crate::record::fact::restart_clause(fact, &self.describe_siblings(at)),
                 // The preceding step shows that woodward did send the signal, as an injected fault.
-                FactKind::Ended if self.chaos.is_some() && std::ptr::eq(*fact, cause) => {
+                EventKind::Ended if self.chaos.is_some() && std::ptr::eq(*fact, cause) => {
                     "ended: SIGKILL".to_owned()
                 }
-                FactKind::TreeEnded if self.lease.is_some() => "tree ended: the lease was lost".to_owned(),
+                EventKind::TreeEnded if self.lease.is_some() => "tree ended: the lease was lost".to_owned(),
                 _ => fact.text.clone(),
             },
             fact: (**fact).clone(),
@@ -272,16 +272,21 @@ impl<'a> Chain<'a> {
     /// Returns whether an event concerns this path and is not covered better by another event.
     fn is_shown(&self, at: usize, fact: &FactLine) -> bool {
         let later = &self.events[at + 1..];
-        let followed_by = |kinds: &[FactKind]| {
-            later.iter().any(|next| next.path == fact.path && kinds.contains(&next.kind()))
+        let followed_by = |kinds: &[EventKind]| {
+            later.iter().any(|next| next.path == fact.path && kinds.contains(&next.event_kind()))
         };
-        let told_elsewhere = match fact.kind() {
-            FactKind::Starting => {
-                followed_by(&[FactKind::Started, FactKind::StartFailed, FactKind::Declined, FactKind::Done])
-            }
-            FactKind::Backoff => followed_by(&[FactKind::Started]),
+        let told_elsewhere = match fact.event_kind() {
+            EventKind::Starting => followed_by(&[
+                EventKind::Started,
+                EventKind::StartFailed,
+                EventKind::Declined,
+                EventKind::Done,
+            ]),
+            EventKind::Backoff => followed_by(&[EventKind::Started]),
             // The restart decision already names the siblings.
-            FactKind::DraggedAlong => self.events[..at].iter().any(|before| before.is(FactKind::Restart)),
+            EventKind::DraggedAlong => {
+                self.events[..at].iter().any(|before| before.has_kind(EventKind::Restart))
+            }
             _ => fact.is_report(),
         };
         let about = is_within(&fact.path, self.path)
@@ -292,10 +297,11 @@ impl<'a> Chain<'a> {
 
     /// Returns the names of the children below the path that were restarted, in order.
     fn restarted_children(&self) -> Vec<&'a str> {
-        if !self.events.iter().any(|fact| fact.is(FactKind::Restart)) {
+        if !self.events.iter().any(|fact| fact.has_kind(EventKind::Restart)) {
             return Vec::new();
         }
-        let started = self.events.iter().filter(|fact| fact.is(FactKind::Started) && fact.path != self.path);
+        let started =
+            self.events.iter().filter(|fact| fact.has_kind(EventKind::Started) && fact.path != self.path);
         let mut names: Vec<&str> = Vec::new();
         for fact in started.filter(|fact| is_within(&fact.path, self.path)) {
             let name = leaf(&fact.path);
@@ -309,9 +315,9 @@ impl<'a> Chain<'a> {
     /// Names the siblings that are restarted with the restart at index `at`, as in `also restarts logger`.
     fn describe_siblings(&self, at: usize) -> String {
         let restart = self.events[at];
-        let later = self.events[at + 1..].iter().take_while(|fact| !fact.is(FactKind::Restart));
+        let later = self.events[at + 1..].iter().take_while(|fact| !fact.has_kind(EventKind::Restart));
         let goes = |fact: &&&FactLine| {
-            fact.is(FactKind::DraggedAlong) && fact.word("with") == Some(restart.path.as_str())
+            fact.has_kind(EventKind::DraggedAlong) && fact.word("with") == Some(restart.path.as_str())
         };
         let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
         // List the queried child first.
@@ -333,7 +339,9 @@ impl<'a> Chain<'a> {
     fn unresolved_start_failure(&self) -> Option<&'a FactLine> {
         let cause = self.cause()?;
         let is_failed_start = |fact: &FactLine| match fact.meaning() {
-            Meaning::Failure(failure) => failure == Failure::TimedOut || fact.is(FactKind::StartFailed),
+            Meaning::Failure(failure) => {
+                failure == Failure::TimedOut || fact.has_kind(EventKind::StartFailed)
+            }
             _ => false,
         };
         let mut recovered = HashSet::new();
@@ -349,7 +357,7 @@ impl<'a> Chain<'a> {
 
     /// Returns the last output of the child that exited.
     fn last_lines(&self, lines: impl FnOnce(&str) -> Vec<Arc<Line>>) -> Vec<Line> {
-        let ends = |fact: &&&FactLine| matches!(fact.kind(), FactKind::Ended | FactKind::StartFailed);
+        let ends = |fact: &&&FactLine| matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed);
         // Use the start that still fails, else the cause if it is an exit, else the path's last exit.
         let Some(cause) = self.cause() else { return Vec::new() };
         let ended = match ends(&&cause) {
@@ -370,27 +378,28 @@ impl<'a> Chain<'a> {
 
 /// Returns whether an event adds evidence to an incident. It may be recorded after later incidents have begun.
 fn is_evidence(fact: &FactLine) -> bool {
-    fact.is(FactKind::CoreDump) || fact.is(FactKind::Evidence)
+    fact.has_kind(EventKind::CoreDump) || fact.has_kind(EventKind::Evidence)
 }
 
 /// If the tree `path` gave up and has not been started since, returns the failure below it that made it give up.
 fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
-    let last_run = || run.iter().rev().take_while(|fact| !(fact.path == path && fact.is(FactKind::Starting)));
-    let end = last_run().find(|fact| fact.path == path && fact.is(FactKind::TreeEnded))?;
+    let last_run =
+        || run.iter().rev().take_while(|fact| !(fact.path == path && fact.has_kind(EventKind::Starting)));
+    let end = last_run().find(|fact| fact.path == path && fact.has_kind(EventKind::TreeEnded))?;
     if end.meaning() != (Meaning::TreeEnd { is_failure: true }) || end.word("how") == Some("essential") {
         return None;
     }
 
-    let below = |kind: FactKind| {
-        last_run().find(|fact| fact.path != path && is_within(&fact.path, path) && fact.kind() == kind)
+    let below = |kind: EventKind| {
+        last_run().find(|fact| fact.path != path && is_within(&fact.path, path) && fact.event_kind() == kind)
     };
-    let failures = [below(FactKind::LimitExceeded), below(FactKind::StartFailed)];
+    let failures = [below(EventKind::LimitExceeded), below(EventKind::StartFailed)];
     failures.into_iter().flatten().max_by_key(|fact| fact.seq)
 }
 
 /// Returns whether the event is an exit that woodward has not asked for.
 fn is_own_exit(fact: &FactLine) -> bool {
-    fact.is(FactKind::Ended) && !fact.flag("asked")
+    fact.has_kind(EventKind::Ended) && !fact.flag("asked")
 }
 
 fn was_killed(exit: &FactLine) -> bool {
@@ -406,14 +415,14 @@ fn exit_under_hold<'a>(run: &'a [FactLine], path: &str, incident: u64) -> Option
 
     let is_change = |fact: &&FactLine| {
         let is_new_run = matches!(fact.meaning(), Meaning::Starting | Meaning::Command(Command::Stop));
-        is_within(&fact.path, path) && (is_new_run || fact.is(FactKind::Ended))
+        is_within(&fact.path, path) && (is_new_run || fact.has_kind(EventKind::Ended))
     };
     run[..first].iter().rfind(is_change).filter(|fact| is_own_exit(fact))
 }
 
 /// Returns the incidents in which a new daemon only took over running services.
 fn takeover_incidents(facts: &[FactLine]) -> HashSet<u64> {
-    let adopted = facts.iter().filter(|fact| fact.is(FactKind::Adopted)).map(|fact| fact.incident);
+    let adopted = facts.iter().filter(|fact| fact.has_kind(EventKind::Adopted)).map(|fact| fact.incident);
     let mut found: HashSet<u64> = adopted.collect();
     for fact in facts.iter().filter(|fact| !fact.is_routine()) {
         found.remove(&fact.incident);
@@ -461,12 +470,12 @@ fn lost_lease<'a>(run: &'a [FactLine], cause: &FactLine) -> Option<&'a FactLine>
     /// Different tasks record the two events, in either order and at most this many milliseconds apart.
     const NEAR: u64 = 5000;
     let (before, after) = run.split_at(run.iter().position(|fact| fact.seq == cause.seq)?);
-    let is_same_run = |fact: &&FactLine| fact.path != cause.path || !fact.is(FactKind::Starting);
+    let is_same_run = |fact: &&FactLine| fact.path != cause.path || !fact.has_kind(EventKind::Starting);
     let mut around = before.iter().rev().take_while(is_same_run).chain(after.iter().take_while(is_same_run));
-    let is_stop = parent(&cause.path).is_none() && cause.is(FactKind::Asked);
+    let is_stop = parent(&cause.path).is_none() && cause.has_kind(EventKind::Asked);
     around.find(|fact| {
         is_stop
-            && fact.is(FactKind::TermOver)
+            && fact.has_kind(EventKind::TermOver)
             && fact.path == cause.path
             && fact.at.abs_diff(cause.at) <= NEAR
     })

@@ -2,7 +2,7 @@
 
 use super::{Step, Why};
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 
 const WIDTH: usize = 80;
 /// The width of a timestamp such as `03:12:40.118`.
@@ -69,7 +69,9 @@ impl Why {
 
 /// Appends the output of a `before_kill` hook.
 fn write_evidence(out: &mut String, step: &Step) {
-    let Some(output) = step.fact.word("output").filter(|_| step.fact.is(FactKind::Evidence)) else { return };
+    let Some(output) = step.fact.word("output").filter(|_| step.fact.has_kind(EventKind::Evidence)) else {
+        return;
+    };
     if !output.is_empty() {
         wrap(out, "", 0, &format!("output of before_kill of {}:", leaf(&step.who)));
         output.lines().for_each(|line| out.push_str(&format!("      {}\n", printable(line))));

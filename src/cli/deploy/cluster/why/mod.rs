@@ -7,7 +7,7 @@ use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::steady::steady;
 use crate::ui::cluster::why_not_running;
 use crate::ui::style::{Style, WIDTH, blanks, width, wrap};
@@ -63,28 +63,28 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
         let own = fact.path == part.group
             && (fact.is_of_group()
                 || matches!(
-                    fact.kind(),
-                    FactKind::FailbackWaits
-                        | FactKind::TermOver
-                        | FactKind::LimitExceeded
-                        | FactKind::TreeEnded
+                    fact.event_kind(),
+                    EventKind::FailbackWaits
+                        | EventKind::TermOver
+                        | EventKind::LimitExceeded
+                        | EventKind::TreeEnded
                 ));
         let whole = fact.path.is_empty()
             && matches!(
-                fact.kind(),
-                FactKind::ClusterJoined
-                    | FactKind::NodeDead
-                    | FactKind::NodeBack
-                    | FactKind::NodeFenced
-                    | FactKind::StoreAway
-                    | FactKind::StoreBack
-                    | FactKind::StoreOlder
-                    | FactKind::Maintenance
+                fact.event_kind(),
+                EventKind::ClusterJoined
+                    | EventKind::NodeDead
+                    | EventKind::NodeBack
+                    | EventKind::NodeFenced
+                    | EventKind::StoreAway
+                    | EventKind::StoreBack
+                    | EventKind::StoreOlder
+                    | EventKind::Maintenance
             );
         own || whole
     };
     let facts: Vec<FactLine> = all.iter().filter(concerned).cloned().collect();
-    let is_move = |fact: &FactLine| fact.is(FactKind::GroupGiven) && fact.path == part.group;
+    let is_move = |fact: &FactLine| fact.has_kind(EventKind::GroupGiven) && fact.path == part.group;
     let begin = facts.iter().position(|fact| is_move(fact) && fact.number("epoch") == Some(part.epoch));
     // A node records a move only if it decided the move or took part in it.
     let Some(begin) = begin.or_else(|| facts.iter().rposition(is_move)) else {
