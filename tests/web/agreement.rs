@@ -234,7 +234,12 @@ fn assert_agreement(cases: &[&Case], timeout: Duration) {
     bed.settings(&format!("alert_command = \"{}\"\n", alert.display()));
 
     bed.write("service.sh", SERVICE);
-    cases.iter().for_each(|case| drop(bed.write(&format!("{}.there", case.0), "")));
+    for Case(name, ..) in cases {
+        // One case needs this file to be a device.
+        let link = bed.path().join(format!("{name}.there"));
+        std::os::unix::fs::symlink("/dev/null", link).expect("a link can be made");
+    }
+
     let supervisors: String = cases.iter().map(|case| case.supervisor()).collect();
     bed.write("tree.toml", &format!("id = \"t\"\norder = \"dependencies\"\n{supervisors}"));
     bed.run(&["tree.toml"]);

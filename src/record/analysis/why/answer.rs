@@ -1,14 +1,11 @@
 //! Composes the one-sentence answer of `woodward why`.
 
-use std::borrow::Cow;
-
 use super::{Chain, Present, list_names, was_killed};
-use crate::record::condition::Conditions;
 use crate::record::fact::FactLine;
 use crate::record::format::{clock, from_rfc3339, is_within, parent};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
-use crate::record::state::{Cause, ChildState, Moment};
+use crate::record::state::{Cause, ChildState};
 use crate::record::view::{Held, State};
 
 /// Returns what happened to the path and why, with full paths.
@@ -60,9 +57,7 @@ fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
 
 /// Names the root cause that `status` shows, if it is another child and the rest of the answer lacks it.
 fn describe_root(known: &Present<'_>, row: &ChildState, chain: &Chain<'_>) -> Option<String> {
-    let now = Moment { wall: known.now, ..Moment::now() };
-    let conditions = Conditions::compute(known.rows.iter().map(Cow::Borrowed), now);
-    let root = conditions.at(&row.path)?.root.as_deref().filter(|root| root.path != row.path)?;
+    let root = known.root_cause().filter(|root| root.path != row.path)?;
 
     let is_told = match row.state {
         State::Waiting => {
@@ -235,7 +230,7 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
         EventKind::Ended => "exited and is not restarted",
         EventKind::Sick | EventKind::Asked | EventKind::Killed | EventKind::Stopping => "is being stopped",
         EventKind::Stuck => "was killed but has not exited",
-        EventKind::StartFailed => "could not be started",
+        EventKind::StartFailed => "is down",
         EventKind::Backoff => "is waiting to restart",
         EventKind::Parked => "is parked",
         EventKind::Held => "is held",
@@ -267,7 +262,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     let fate = match cause.meaning() {
         Meaning::Command(command) => {
             let by = cause.by_whom();
-            let is_start = itself && matches!(command, Command::Start | Command::Restart);
+            let is_start = matches!(command, Command::Start | Command::Restart);
             let done = command.participle()?;
             return Some(match unresolved.filter(|failed| is_start && failed.path == chain.path) {
                 Some(failed) => {

@@ -17,17 +17,19 @@ mod answer;
 mod outlook;
 mod text;
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::record::Line;
+use crate::record::condition::Conditions;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, leaf, parent};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
-use crate::record::state::{ChildState, older};
+use crate::record::state::{ChildState, Moment, RootCause, older};
 use crate::record::view::Row;
 
 /// The number of output lines that are shown for the child that exited.
@@ -67,7 +69,7 @@ pub struct Why {
     pub left_out: usize,
     /// The current state.
     pub now: Option<String>,
-    /// What further crashes would lead to.
+    /// The command that brings a failed child back, or else what further crashes would lead to.
     pub next: Option<String>,
     /// The last output of the child that exited.
     pub lines: Vec<Line>,
@@ -104,7 +106,9 @@ pub(in crate::record) fn explain_with(
     lines: impl FnOnce(&str) -> Vec<Arc<Line>>,
 ) -> Why {
     let chain = Chain::find(known);
-    let present = &Present { path: known.path, rows: children, now: known.now, zone: known.zone };
+    let now = Moment { wall: known.now, ..Moment::now() };
+    let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), now);
+    let present = &Present { path: known.path, rows: children, conditions, now: known.now, zone: known.zone };
 
     let mut facts = chain.steps();
     let left_out = facts.len().saturating_sub(FIRST_STEPS + LAST_STEPS);
@@ -165,11 +169,16 @@ pub(in crate::record) fn cause(known: &Known<'_>) -> Option<Cause> {
 struct Present<'a> {
     path: &'a str,
     rows: &'a [ChildState],
+    conditions: Conditions,
     now: u64,
     zone: i32,
 }
 
 impl<'a> Present<'a> {
+    fn root_cause(&self) -> Option<&RootCause> {
+        self.conditions.at(self.path)?.root.as_deref()
+    }
+
     fn row(&self, path: &str) -> Option<&'a ChildState> {
         self.rows.iter().find(|row| row.path == path)
     }
@@ -345,14 +354,18 @@ impl<'a> Chain<'a> {
             _ => false,
         };
         let mut recovered = HashSet::new();
-        self.events.iter().rev().copied().find(|fact| {
+        let mut unresolved = self.events.iter().rev().copied().filter(|fact| {
             if matches!(fact.meaning(), Meaning::Ready | Meaning::Completed) {
                 recovered.insert(fact.path.clone());
             }
             is_failed_start(fact)
                 && (is_within(&fact.path, self.path) || fact.path == cause.path)
                 && !recovered.contains(&fact.path)
-        })
+        });
+
+        // One command can start several services that fail, and the path's own failure explains it best.
+        let last = unresolved.next()?;
+        std::iter::once(last).chain(unresolved).find(|fact| fact.path == self.path).or(Some(last))
     }
 
     /// Returns the last output of the child that exited.

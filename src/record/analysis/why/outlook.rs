@@ -6,7 +6,8 @@ use woodward_engine::spec::{Order, Strategy, restart_group};
 
 use super::answer::{describe_hold, nearest_hold, state_name};
 use super::{Chain, Present, list_names};
-use crate::record::format::{about, clock, from_rfc3339, leaf, parent, span};
+use crate::record::condition::Condition;
+use crate::record::format::{about, clock, from_rfc3339, is_within, leaf, parent, span};
 use crate::record::meaning::Meaning;
 use crate::record::state::ChildState;
 use crate::record::view::{Exhausted, Kind, Limit, State};
@@ -52,7 +53,7 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
 impl super::Why {
     /// Adds the worst of the open `problems` that concern the path to the `now` line.
     pub(crate) fn mention_problems(&mut self, problems: &[crate::record::problems::OpenProblem]) {
-        use crate::record::format::{is_within, stamp};
+        use crate::record::format::stamp;
 
         let mut own = problems.iter().filter(|problem| {
             let mut paths = [&problem.path, &problem.root].into_iter().chain(&problem.affected);
@@ -80,8 +81,30 @@ impl super::Why {
     }
 }
 
-/// Returns the `next` line: how many more crashes exceed the restart limit, and what happens then.
+/// Returns the `next` line.
 pub(super) fn next(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
+    let row = known.row(known.path)?;
+    let Some(path) = path_to_start(known, row) else { return forecast(known, chain) };
+
+    let repair = format!("fix the cause, then run woodward start {path}");
+    Some(match forecast(known, chain).filter(|_| row.job.is_some()) {
+        Some(schedule) => format!("{schedule}; to repeat the failed run, {repair}"),
+        None => repair,
+    })
+}
+
+/// Returns what an operator must start to bring a failed child back. Nothing starts below a failed supervisor.
+fn path_to_start<'a>(known: &Present<'a>, row: &ChildState) -> Option<&'a str> {
+    let has_failed = |row: &ChildState| known.conditions.get(row).condition == Condition::Failed;
+    let root = known.root_cause().filter(|_| has_failed(row))?;
+
+    // Supervisors precede their children, so the first match is the highest.
+    let highest = known.rows.iter().find(|other| is_within(&root.path, &other.path) && has_failed(other))?;
+    Some(&highest.row.path)
+}
+
+/// Returns when a job runs next, or how many more crashes exceed the restart limit and what happens then.
+fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     if row.schedule().is_some() {
         let due = from_rfc3339(row.next.as_deref()?)?;

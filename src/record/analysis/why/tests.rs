@@ -173,7 +173,7 @@ fn a_waiting_child_names_what_it_waits_for() {
     insta::assert_snapshot!(text, @r"
     acs/manager has not started: it is waiting for acs/cdb, which is parked
     now   waiting for 5s; waits for acs/cdb
-    next  after 4 crashes below acs within 5m, it gives up: the tree stops
+    next  fix the cause, then run woodward start acs/cdb
     ");
     rows[5].state = State::Starting;
     rows[6].waits_for = None;
@@ -205,6 +205,7 @@ fn a_parked_child_shows_its_next_retry() {
               +0  interface-repository   its own limit is exceeded: it is parked
               +0  interface-repository   parked, next retry in 15m
     now   parked for 12m; next start in 3m
+    next  fix the cause, then run woodward start acs/interface-repository
     last lines of interface-repository before it exited (woodward logs
     acs/interface-repository):
           03:12:40 cannot open ifr.db
