@@ -193,6 +193,16 @@ fn an_import_provides_all_scripts_and_updates_them() {
     }
 }
 
+#[test]
+fn each_instance_gets_its_own_id_but_an_existing_tree_keeps_its_id() {
+    let site = Site::new(&["a"]);
+    site.import(&["--instance", "3"], 0, &[]);
+    assert!(site.text("gas01").contains("= \"acs3\"\n"));
+
+    site.import(&["--instance", "4"], 0, &[]);
+    assert!(site.text("gas01").contains("= \"acs3\"\n"));
+}
+
 fn with_includes(root: &str, body: &str) -> String {
     format!("<{root} xmlns:xi='http://www.w3.org/2001/XInclude'>{body}</{root}>")
 }
@@ -328,7 +338,7 @@ fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
     let output =
         site.import(&[&hosts[..], &["--etcd"]].concat(), 0, &["  ~ containers/manager: health, ready\n"]);
     assert!(!output.contains("gas01/acs.toml"), "{output}");
-    assert!(site.text("dv01").contains("{ service = \"${name}/manager\" }"));
+    assert!(site.text("dv01").contains("{ service = \"${tree}/manager\" }"));
     ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
 }
 

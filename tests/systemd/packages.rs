@@ -269,6 +269,17 @@ fn an_array_of_antennas_is_one_package() {
 }
 
 #[test]
+fn a_package_of_the_acs_tree_has_its_name_and_the_modules_of_its_scripts() {
+    let directory = tempfile::tempdir().expect("a directory can be made");
+    let script = "\"$0\" units package --deb \"$1\" && dpkg --contents ./*.deb";
+    let mut command = Command::new("sh");
+    command.args(["-c", script]).arg(program()).arg(repository("supervisors/acs-real.toml"));
+
+    let listing = text(&command.current_dir(&directory).output().expect("sh starts"));
+    assert!(listing.contains("/woodward-tree-acs/acs-scripts/acs_calls.py"), "{listing}");
+}
+
+#[test]
 fn an_rpm_of_a_tree_requires_only_the_programs_that_packages_provide() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let tree = directory.path().join("site.toml");

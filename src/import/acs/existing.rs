@@ -39,6 +39,12 @@ fn checksum(text: &str) -> u64 {
     fnv1a(text.bytes())
 }
 
+/// Returns the ID of a tree that an import has written.
+pub(super) fn tree_id(text: &str) -> Option<String> {
+    let tree = text.parse::<Table>().ok().filter(|_| hand(text) != Hand::Foreign)?;
+    tree.get("id")?.as_str().map(str::to_owned)
+}
+
 /// Returns each container's port as an offset from the first container port, by container ID.
 pub(super) fn port_offsets(text: &str) -> BTreeMap<String, u32> {
     let Ok(tree) = text.parse::<Table>() else { return BTreeMap::new() };

@@ -95,8 +95,15 @@ pub fn import(input: &Input, options: &Options) -> Result<Import, Vec<Diagnostic
     if report.errors() > 0 {
         return Err(report.finish().1);
     }
+
+    // A tree that was imported before keeps its ID, under which its history and saved stops are stored.
+    let earlier = options.there.get(&placement.manager).and_then(|text| existing::tree_id(text));
+    let id = earlier.unwrap_or_else(|| match placement.instance {
+        0 => "acs".to_owned(),
+        instance => format!("acs{instance}"),
+    });
     let trees =
-        placement.hosts.keys().map(|host| (host.clone(), write::tree_file(&placement, host))).collect();
+        placement.hosts.keys().map(|host| (host.clone(), write::tree_file(&placement, &id, host))).collect();
     let summary = summary::render(&deployment, &placement);
     Ok(Import { trees, said: report.finish().1, summary })
 }

@@ -28,7 +28,7 @@ const EXTRA_CHANNEL_PORT_OFFSET: usize = 20;
 const DAEMON_PORT_VARIABLE: &str = "daemon    = 2970                        # the port of the container daemon, which is the same for all instances\n";
 
 /// Returns the tree file for one host.
-pub(super) fn tree_file(placement: &Placement, host: &str) -> String {
+pub(super) fn tree_file(placement: &Placement, id: &str, host: &str) -> String {
     let containers = placement.hosts.get(host).map(Vec::as_slice).unwrap_or_default();
     let main = host == placement.manager;
     let mut body = root_section(placement, host, main, containers);
@@ -36,6 +36,8 @@ pub(super) fn tree_file(placement: &Placement, host: &str) -> String {
         body += &services_section(placement);
     }
     body += &container_groups(placement, containers, main);
+    // Commands can find a tree by a literal ID even if its file is invalid.
+    let body = body.replacen("\"${name}\"", &quoted(id), 1);
     let body = body.trim_end().to_owned() + "\n";
     format!("{}{}{body}", header_comment(placement, host, main, containers), existing::marker_line(&body))
 }
@@ -98,7 +100,7 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
         if name == "here" && containers.iter().any(|container| container.on_demand) {
             text += DAEMON_PORT_VARIABLE;
         }
-        if main || !SERVICE_VARS.contains(&name) {
+        if name != "name" && (main || !SERVICE_VARS.contains(&name)) {
             text += &variable_line(placement, host, main, name, line);
             text.push('\n');
         }
@@ -271,7 +273,7 @@ fn unused_id(wanted: &str, containers: &[&PlacedContainer]) -> String {
 /// Returns the external child that stands for the manager on a host that runs only containers.
 fn external_manager_table(placement: &Placement, id: &str) -> String {
     let probe = if placement.etcd {
-        "ready  = { service = \"${name}/manager\" }    # needs the `etcd` setting on this host and on the manager's"
+        "ready  = { service = \"${tree}/manager\" }    # needs the `etcd` setting on this host and on the manager's"
             .to_owned()
     } else {
         let (manager, every) = (&placement.manager, show(placement.ping));

@@ -53,7 +53,10 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
     let source = args.asked.tree.clone();
     let name = match args.name.take() {
         Some(name) => name,
-        None => default_name(&crate::daemon::trees::literal_tree_id(&source).unwrap_or_default())?,
+        None => match crate::daemon::trees::literal_tree_id(&source) {
+            Some(id) => default_name(&id)?,
+            None => default_name(&args.asked.render()?.plan.tree.id)?,
+        },
     };
     let there = PathBuf::from("/usr/share").join(&name);
     if args.asked.dir.replace(there.clone()).is_some() {

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::daemon::trees::literal_tree_id;
 use crate::tools::systemd::systemctl::slices_of;
 use crate::tools::systemd::systemctl::{Manager, unit_patterns};
 use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
+use crate::tree::{self, head};
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::units::{Scope, manifest};
 use crate::util::report::{self, Code, Failure};
@@ -38,7 +38,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let scope = if args.user_scope { Scope::User } else { Scope::System };
     let manager = Manager::new(scope, args.root.as_deref());
     let dir = manager.unit_directory()?;
-    let id = literal_tree_id(&args.tree).unwrap_or_else(|| args.tree.to_string_lossy().into_owned());
+    let id = head::tree_id(&args.tree, &tree::Options::of_this_process())
+        .unwrap_or_else(|| args.tree.to_string_lossy().into_owned());
     let mut place = UnitDir::open_read_only(&dir)?;
     if place.manifest().trees.contains_key(&id) {
         // Lock and reread the manifest, which another command may change while this one waits.
