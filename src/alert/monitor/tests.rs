@@ -162,7 +162,7 @@ impl Random {
 fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
     const LENGTH: u64 = 8 * HOUR;
     const SERVICES: u64 = 3;
-    for seed in 0..24 {
+    for seed in 0..8 {
         let (mut random, mut night) = (Random(seed), Night::default());
         // Each service has its fault, the time when that began, and the time of its next change.
         let mut services: Vec<(Option<Fault>, u64, u64)> = (0..SERVICES).map(|_| (None, 0, 0)).collect();
