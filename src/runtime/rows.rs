@@ -63,6 +63,8 @@ impl Annotations {
         };
         let state = match state(row.state) {
             State::Stopped if kind == Kind::Task && has_completed(row) => State::Done,
+            // The engine keeps the child parked, but an operator has decided that it is no longer wanted.
+            State::Parked if row.stopped_by_hand && path.contains('/') => State::Stopped,
             state => state,
         };
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
@@ -159,7 +161,7 @@ impl Annotations {
             since: rfc3339(moment.to_wall(row.since)),
             reason,
             held,
-            next: row.next.map(|at| rfc3339(moment.to_wall(at))),
+            next: row.next.filter(|_| state != State::Stopped).map(|at| rfc3339(moment.to_wall(at))),
             exit: row.exit.map(exit),
             strategy: budget.and_then(|budget| budget.strategy).map(|s| strategy(s).to_owned()),
             order: budget.filter(|budget| budget.by_dependencies).map(|_| "dependencies".to_owned()),

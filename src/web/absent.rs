@@ -59,6 +59,8 @@ struct Tree {
     rows: Vec<ChildState>,
     /// The tree's `tree_ended` event, unless it has been started since.
     end: Option<FactLine>,
+    /// When the console first missed the tree, in milliseconds since 1970.
+    missed_at: Option<u64>,
 }
 
 impl std::fmt::Debug for AbsentTrees {
@@ -80,7 +82,9 @@ impl AbsentTrees {
     pub(super) fn note_running(&self, running: &[String]) {
         let mut memory = self.memory();
         for tree in running {
-            memory.trees.entry(tree.clone()).or_default().end = None;
+            let known = memory.trees.entry(tree.clone()).or_default();
+            known.end = None;
+            known.missed_at = None;
         }
     }
 
@@ -113,7 +117,11 @@ impl AbsentTrees {
         let recorded = self.read_history(running).await;
         let id = |report: &Report| report.rows.first().map(|root| root.path.clone()).unwrap_or_default();
         let mut trees: BTreeMap<String, Report> = BTreeMap::new();
-        let memory = self.memory();
+        let mut memory = self.memory();
+        for (id, tree) in &mut memory.trees {
+            tree.missed_at = (!running.contains(id)).then(|| tree.missed_at.unwrap_or_else(clock::wall));
+        }
+
         for (id, tree) in memory.trees.iter().filter(|(id, _)| !running.contains(id)) {
             let report = tree.report(id);
             // A failed tree that the history does not know has been forgotten.
@@ -137,7 +145,15 @@ impl AbsentTrees {
         }
 
         let mut all = Report::default();
-        trees.into_values().for_each(|tree| all.extend(tree));
+        for (id, mut report) in trees {
+            // The last event of a quiet tree can be days older than the death of its woodward.
+            let missed_at = memory.trees.get(&id).and_then(|tree| tree.missed_at);
+            let missed_at = missed_at.filter(|_| report.condition() == Condition::Unknown);
+            if let Some((root, at)) = report.rows.first_mut().zip(missed_at) {
+                root.since = rfc3339(at);
+            }
+            all.extend(report);
+        }
         all
     }
 

@@ -48,7 +48,8 @@ fn incidents(bed: &Bed, args: &[&str]) -> Vec<Value> {
 
 #[test]
 fn an_incident_has_its_cause_consequences_output_and_the_commands_that_ended_it() {
-    let mut bed = Bed::up(TREE);
+    // With the dependency, the second crash would be charged to the first.
+    let mut bed = Bed::up(&TREE.replace("after   = [\"pair\"]\n", ""));
     assert_eq!(incidents(&bed, &[]), [] as [Value; 0]);
     bed.client_ok(&["stop", "once"]);
     kill(bed.pid("t/pair/first"), libc::SIGKILL);

@@ -53,7 +53,7 @@ const AT_ONCE: &[Case] = &[
     Case("exited", "", &["SERVICE, FRAGILE"], "signal t/@/a USR2", Outage),
     Case("temporary", "", &[r#"SERVICE, restart = "temporary""#], "signal t/@/a USR1", Outage),
     Case("misconfigured", "", &[r#"SERVICE, limit = { intensity = 1, exhausted = "park" }"#], "touch broken; kill a", Outage),
-    Case("dependency", REST_FOR_ONE, &["SERVICE, FRAGILE", "USER"], "kill a", Outage),
+    Case("dependency", REST_FOR_ONE, &[r#"SERVICE, limit = { intensity = 1, exhausted = "park" }"#, "USER"], "touch broken; kill a", Outage),
     Case("blamed", "", &["SERVICE, FRAGILE", "USER"], "kill a; await a parked; signal t/@/b USR1", Outage),
     Case("gave-up", "intensity = 0\nexhausted = \"park\"", &["SERVICE", "SERVICE"], "kill a", Outage),
     Case("job", "", &[r#"JOB, command = "false""#], "start t/@/a", Outage),
