@@ -33,6 +33,7 @@ help:
 	@echo "Long runs"
 	@echo "  make operator-proof  random commands and crashes on random trees (SEED=1 COUNT=2000)"
 	@echo "  make deploy-proof    two random operators deploy at once, under crashes and upgrades (SEED=1 SEQUENCES=500)"
+	@echo "  make witness         judge random commands on trees that combine features (SEED=1 COUNT=300)"
 	@echo "  make import-proof    compare imported random files with supervisord and honcho (SEED=1 FILES=100; root)"
 	@echo "  make fuzz            fuzz the parsers (FOR=10m of CPU time each, ONLY=calendar; needs cargo-fuzz)"
 	@echo "  make engine-proof    simulate random faults in clusters, in virtual time (SEED=1 COUNT=2000)"
@@ -287,6 +288,11 @@ check: lint-rust
 COUNT ?= 2000
 operator-proof: quick
 	tests/operator/run $(QUICK) --seed $(SEED) --count $(COUNT)
+
+.PHONY: witness
+witness: COUNT = 300
+witness: quick
+	tests/operator/witness $(QUICK) --seed $(SEED) --count $(COUNT)
 
 SEQUENCES ?= 500
 deploy-proof: quick
