@@ -54,17 +54,16 @@ pub(super) async fn impact<H: DaemonApi>(
     let children = server.daemon.states_around(parent(&path).unwrap_or(&path));
     let together = siblings::restarted_together(plan.as_deref(), &path);
     let temporary = siblings::stopped_by_restart(plan.as_deref(), &path);
-    // A restart leaves held siblings alone.
-    let held: HashSet<&str> =
-        children.iter().filter(|row| row.held.is_some()).map(|row| &*row.path).collect();
-    let is_free = |sibling: &&String| !held.contains(sibling.as_str());
+    let restarted = siblings::without_held(&server.daemon, together.clone());
+    let stopped = siblings::without_held(&server.daemon, temporary);
+
     let stop = StopImpact {
         stops: running_below(&children, [&path]),
         stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
     };
     let restart = RestartImpact {
-        restarts: running_below(&children, together.iter().filter(is_free).chain([&path])),
-        stops: running_below(&children, temporary.iter().filter(is_free)),
+        restarts: running_below(&children, restarted.iter().chain([&path])),
+        stops: running_below(&children, &stopped),
         siblings: together,
     };
     Ok(json(StatusCode::OK, &Impact { path, stop, restart }))

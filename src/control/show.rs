@@ -104,7 +104,8 @@ pub(super) async fn show<H: DaemonApi>(
         return Ok(json(StatusCode::OK, &shown));
     }
     let plan = server.daemon.plan_of(&path);
-    shown.goes_along = siblings::restarted_together(plan.as_deref(), &path);
+    shown.goes_along =
+        siblings::without_held(&server.daemon, siblings::restarted_together(plan.as_deref(), &path));
     shown.stays_up = siblings::unaffected_dependents(plan.as_deref(), &path);
     let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), Moment::now());
     let rows: Vec<Status<'_>> = children

@@ -1,9 +1,15 @@
 //! Determines from the plan which siblings a manual restart or stop affects, so that this can be reported in
 //! advance.
 
+use std::collections::HashSet;
+use std::iter::successors;
+
 use woodward_engine::spec::{Children, Kind, Restart, Supervisor, after, dependents};
 
+use super::api::DaemonApi;
+use super::backend::Backend;
 use crate::plan::Plan;
+use crate::record::format::parent;
 
 /// Returns the full paths of the siblings that a crash of `path` also restarts, in start order. Temporary
 /// siblings are omitted, because they are only stopped.
@@ -15,6 +21,18 @@ pub(super) fn restarted_together(plan: Option<&Plan>, path: &str) -> Vec<String>
 #[cfg(feature = "full")]
 pub(super) fn stopped_by_restart(plan: Option<&Plan>, path: &str) -> Vec<String> {
     siblings(plan, path, true, Supervisor::restart_group)
+}
+
+/// Removes the siblings that a restart leaves alone, because they or a supervisor above them are held.
+pub(super) fn without_held<H: DaemonApi>(daemon: &Backend<H>, mut siblings: Vec<String>) -> Vec<String> {
+    let Some(supervisor) = siblings.first().and_then(|path| parent(path)) else { return siblings };
+    let children = daemon.states_around(supervisor);
+    let held: HashSet<&str> =
+        children.iter().filter(|row| row.held.is_some()).map(|row| &*row.path).collect();
+
+    siblings
+        .retain(|path| !successors(Some(path.as_str()), |path| parent(path)).any(|path| held.contains(path)));
+    siblings
 }
 
 /// Returns the full paths of the siblings that depend on `path` through `after`, directly or not. They keep

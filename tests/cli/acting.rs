@@ -47,6 +47,23 @@ fn restart_also_restarts_the_restart_group_unless_only_is_given() {
 }
 
 #[test]
+fn restart_does_not_name_the_held_siblings_that_it_leaves_alone() {
+    let bed = Bed::up(TREE);
+    let second = bed.generation("t/pair/second");
+
+    for held in ["t/pair/second", "t"] {
+        check(&bed, &["hold", held], 0, &[]);
+        let preview = check(&bed, &["restart", "first", "--dry-run"], 0, &["would restart t/pair/first"]);
+        let result = check(&bed, &["restart", "first"], 0, &["t/pair/first is up"]);
+
+        assert!(!preview.contains("second") && !result.contains("second"), "{preview}{result}");
+        assert_eq!(bed.generation("t/pair/second"), second);
+        check(&bed, &["release", held], 0, &[]);
+    }
+    bed.stop();
+}
+
+#[test]
 fn a_failed_start_shows_the_reason_and_the_last_output() {
     let tree = TREE.to_owned()
         + "[[child]]\nid = \"bad\"\nlimit = { intensity = 0, exhausted = \"park\" }\nready.file = \"never\"\n\

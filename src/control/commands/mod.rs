@@ -240,9 +240,10 @@ impl<H: DaemonApi> CommandTask<H> {
         let verb = command.name();
         let plan = self.daemon.plan_of(&self.path);
         let goes_along = match &command {
-            ChildCommand::Engine(_, Verb::Restart { only: false }) => {
-                siblings::restarted_together(plan.as_deref(), &self.path)
-            }
+            ChildCommand::Engine(_, Verb::Restart { only: false }) => siblings::without_held(
+                &self.daemon,
+                siblings::restarted_together(plan.as_deref(), &self.path),
+            ),
             _ => Vec::new(),
         };
         let stays_up = match &command {
