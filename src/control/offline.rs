@@ -171,6 +171,7 @@ fn read_not_running(
         .filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read(&kept, oldest)?, kept.run.as_deref())))
         .flatten()
         .filter(|last| last.rows.first().is_some_and(|root| !is_running(&root.path)))
+        .filter(|last| running.is_empty() || !last.is_invalid_in_running_daemon())
         .filter(|last| last.last_seen >= oldest);
     one_per_tree(trees)
 }
@@ -342,6 +343,12 @@ impl LastKnown {
             essential: false,
             last: Box::new(Cause::Ended { detail: fact.outcome().to_owned() }),
         }))
+    }
+
+    /// Returns whether the tree was invalid at the start of a woodward that is still running. That woodward
+    /// reports the tree itself, until the file is fixed or removed.
+    fn is_invalid_in_running_daemon(&self) -> bool {
+        self.has_keeper && matches!(self.cause_of_failure(), Some(Cause::InvalidConfiguration { .. }))
     }
 
     /// Returns whether the tree should be running: it gave up, or its woodward has died.

@@ -132,10 +132,12 @@ fn an_invalid_tree_does_not_keep_the_others_from_starting() {
     for tree in ["a", "shop-old", "wiki"] {
         assert_eq!(bed.row(tree)["condition"], "failed");
     }
-    for command in ["status", "why"] {
+    for command in ["status", "why", "incidents", "stop", "hold"] {
         let text = words(&bed, &[command, "wiki"]);
         assert!(text.contains("comand"), "{text}");
     }
+    let text = words(&bed, &["is-up", "--state", "state"]);
+    assert_eq!(text.matches("comand").count(), 1, "{text}");
     assert!(!bed.client(&["is-up"]).status.success());
 
     assert!(apply(&bed, &[], 0).contains("wiki still cannot start"));
@@ -144,6 +146,9 @@ fn an_invalid_tree_does_not_keep_the_others_from_starting() {
     apply(&bed, &[], 0);
     bed.wait_until_up();
     assert_eq!((bed.state("wiki/pages").as_str(), bed.pid("shop/db")), ("up", db));
+    bed.wait("the removed trees to be gone", |bed| {
+        bed.client(&["is-up", "--state", "state"]).status.success()
+    });
     bed.stop();
 }
 
@@ -157,7 +162,7 @@ fn a_boot_without_a_valid_tree_sends_an_alert_and_can_be_explained() {
     bed.run::<&str>(&[]);
     assert_eq!(bed.wait_for_exit().code(), Some(78), "{}", bed.output());
     assert!(bed.read("alerts").contains("raedy"), "{}", bed.output());
-    for command in ["status", "why"] {
+    for command in ["status", "why", "incidents"] {
         let text = words(&bed, &[command, "--state", "state"]);
         assert!(text.contains("raedy"), "{text}");
     }

@@ -265,8 +265,7 @@ impl<H: DaemonApi> CommandTask<H> {
             return self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
         }
 
-        if starts
-            && plan.is_none()
+        if plan.is_none()
             && let Some(problem) = refusal::of_invalid_tree(verb, &self.daemon.states_around(&self.path))
         {
             return self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;

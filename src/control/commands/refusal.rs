@@ -68,11 +68,12 @@ pub(super) fn of_job(verb: &str, path: &str, view: &View) -> Option<Problem> {
     )
 }
 
-/// Refuses to start a tree whose file could not be read at boot. `records` begins with its root.
+/// Refuses a command for a tree whose file could not be read at boot. `records` begins with its root.
 pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<Problem> {
     let root = records.first()?;
     let cause = root.cause().filter(|cause| matches!(cause, Cause::InvalidConfiguration { .. }))?;
-    Some(cannot(verb, &root.path, &cause.to_string()).hint(format!("woodward why {}", root.path)))
+    let why = format!("the tree is not loaded: {cause}");
+    Some(cannot(verb, &root.path, &why).hint(format!("woodward why {}", root.path)))
 }
 
 /// Returns an error if a hold further up keeps restarts suspended after a release.

@@ -145,7 +145,8 @@ impl Builder {
                 self.count_normal_exit(&fact);
                 self.escalation(&fact);
             }
-            Meaning::Complication | Meaning::TreeEnd { is_failure: true } => self.escalation(&fact),
+            Meaning::Complication => self.escalation(&fact),
+            Meaning::TreeEnd { is_failure: true } => self.tree_failed(&fact),
             Meaning::Blame { .. } => self.charge_to_dependency(&fact),
 
             // A shutdown has no event of its own.

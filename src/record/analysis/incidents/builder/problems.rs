@@ -6,12 +6,13 @@ use std::collections::HashSet;
 use std::ops::Bound;
 
 use super::{Builder, Kind, Outcome, QUIET_TIME};
-use crate::record::condition::CRASH_LOOP;
+use crate::record::condition::{CRASH_LOOP, tree_failure};
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
 use crate::record::meaning::Opened;
 use crate::record::problems::OpenProblem;
+use crate::record::state::Cause;
 
 impl Builder {
     pub(super) fn begin_impairment(&mut self, fact: &FactLine) {
@@ -39,6 +40,18 @@ impl Builder {
             let draft = &self.drafts[*number];
             !draft.is_merged && (draft.down > 0 || since.saturating_sub(draft.changed) <= QUIET_TIME)
         })
+    }
+
+    /// Handles the end of a failed tree. An invalid tree begins an incident here, because no service has
+    /// failed before, and a daemon without a valid tree exits before it records a problem.
+    pub(super) fn tree_failed(&mut self, end: &FactLine) {
+        if matches!(tree_failure(end), Some(Cause::InvalidConfiguration { .. })) {
+            let problem =
+                Opened { kind: end.kind.as_str(), root: &end.path, cause: &end.text, since: end.at };
+            self.open_problem(end, problem);
+        } else {
+            self.escalation(end);
+        }
     }
 
     /// Attaches a problem to the incident that has led to it, or begins an incident with it.
