@@ -317,7 +317,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
             // The probe command extends to a lone `;`.
             let rest: Vec<String> = argv[at - 1..].iter().take_while(|word| *word != ";").cloned().collect();
             at += rest.len();
-            keys.push((key, crate::tree::write::list(rest)));
+            keys.push((key, crate::tree::write::list(strip_variables(&rest))));
             continue;
         }
         let value = if key == "ready.status" || key == "health.status" { value } else { string(&value) };
