@@ -57,6 +57,17 @@ impl Slot {
     }
 }
 
+/// Kills the probes, hooks and `exec` commands of a generation. They are not part of the application, and an
+/// operator's shell would ignore the stop signal and delay the stop.
+fn kill_helpers(table: &Table, path: &str, generation: u64) {
+    for &slot in table.helpers.values() {
+        let place = &table.slots[slot as usize];
+        if place.generation == generation && *place.path == *path && place.stage == SlotState::Running {
+            woodward_keeper::kill(place.pid, libc::SIGKILL, true);
+        }
+    }
+}
+
 impl Client {
     /// Handles the keeper's report of a slot's state.
     pub(super) fn handle_slot_state(&self, slot: u32, generation: u64, state: State, pid: i32) {
@@ -273,6 +284,9 @@ impl Client {
         let stop = child.leftover_stop.take().filter(|_| !child.all_signalled);
         child.all_signalled |= stop.is_some();
         let kill = !child.all_signalled;
+        if stop.is_some() {
+            kill_helpers(&table, path, generation);
+        }
         drop(table);
 
         if let Some(stop) = stop {
