@@ -6,7 +6,8 @@ groups:
     rules:
       - alert: WoodwardProblem
         # The series has the label `severity`. It does not change when a failed service is retried.
-        expr: woodward_problem{silenced="false", kind!="unsupervised"}
+        # The range keeps a failed scrape from resolving the alert.
+        expr: max_over_time(woodward_problem{silenced="false", kind!="unsupervised"}[1m])
         annotations: &details
           summary: >-
             {{ with printf "woodward_problem_details{instance=%q, tree=%q, path=%q, kind=%q}"

@@ -22,6 +22,14 @@ tests:
           - exp_labels: { severity: warning, instance: h, tree: t, kind: history_lost, silenced: "false" }
             exp_annotations: { summary: The disk is full, description: woodward events }
 
+  - name: a failed scrape does not resolve the alert
+    interval: 30s
+    input_series:
+      - { series: 'woodward_problem{instance="h", path="t/a", kind="parked", silenced="false"}', values: "1 1 stale 1 stale" }
+    promql_expr_test:
+      - { expr: count(ALERTS), eval_time: 1m, exp_samples: [{ value: 1 }] }
+      - { expr: ALERTS, eval_time: 3m, exp_samples: [] }
+
   - name: a service that is down without being a problem fires nothing
     interval: 1m
     input_series:
