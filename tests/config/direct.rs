@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::support::bed::Bed;
+use crate::support::bed::{Bed, kill};
 
 /// Runs a command that needs no daemon. Returns its exit code and all its output.
 fn output_of(bed: &Bed, args: &[&str]) -> (i32, String) {
@@ -40,6 +40,23 @@ fn a_supervisord_conf_is_run_and_applied_without_an_import() {
     bed.client_ok(&["rollback"]);
     assert!(row(&bed, "q0").is_null() && row(&bed, "web")["pid"] == web);
     bed.stop();
+}
+
+#[test]
+fn a_new_start_of_supervisord_suggests_no_rollback() {
+    let mut bed = Bed::new();
+    bed.write("site.conf", "[program:web]\ncommand=sleep 1000\nstartsecs=0\n");
+
+    // The `supervisord` command passes these variables, with a new suffix at each start.
+    for suffix in ["childlog_suffix=_a", "childlog_suffix=_b"] {
+        bed.run(&["site.conf", "--var", "supervisord=site", "--var", suffix]);
+        bed.wait_until_up();
+        bed.wait("a live revision", |bed| bed.client_ok(&["revisions"]).contains("live"));
+        kill(bed.keeper_pid(), libc::SIGTERM);
+        assert!(bed.wait_for_exit().success(), "{}", bed.output());
+    }
+
+    assert!(!bed.output().contains("woodward rollback"), "{}", bed.output());
 }
 
 #[test]
