@@ -47,6 +47,22 @@ fn status_has_a_line_per_host_with_problems_first() {
 }
 
 #[test]
+fn status_lists_the_open_problems_of_each_host() {
+    let operator = Operator::new("antennas = [\"a\", \"b\"]");
+    let tree = "id = 't'\nchild = [{ id = 'web', command = 'sleep 1000', limit = { intensity = 0 } }]";
+    let _a = operator.host("a", tree);
+    let b = operator.host("b", tree);
+
+    b.client_ok(&["signal", "web", "KILL"]);
+    b.wait("the service to be parked", |b| b.state("t/web") == "parked");
+
+    operator.run(0, &["status", "-H", "antennas"]).shows("1 problem on b:");
+    let hosts = operator.run(0, &["status", "-H", "antennas", "--json"]).json();
+    assert_eq!(hosts[0]["open_problems"][0]["path"], "t/web");
+    assert_eq!(hosts[1]["open_problems"], serde_json::json!([]));
+}
+
+#[test]
 fn a_host_without_a_usable_woodward_gets_a_clear_message() {
     let operator = Operator::new("");
     let dir = |name: &str| {
