@@ -53,18 +53,6 @@ fn without_deleted_suffix(exe: &Path) -> PathBuf {
     OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path)).into()
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_replaced_executable_counts_as_the_same_program() {
-        for exe in ["/usr/bin/woodward", "/usr/bin/woodward (deleted)"] {
-            assert_eq!(without_deleted_suffix(Path::new(exe)), Path::new("/usr/bin/woodward"));
-        }
-    }
-}
-
 /// Makes a container start from scratch after it was killed with all its processes. In a shared PID namespace, its
 /// run state looks like that of a keeper that has crashed.
 pub(crate) fn forget_killed_container(places: &crate::control::places::Places, is_init: bool) {
@@ -79,5 +67,17 @@ pub(crate) fn forget_killed_container(places: &crate::control::places::Places, i
         && std::os::unix::net::UnixStream::connect(&places.socket).is_err()
     {
         woodward_keeper::forget_dead_run(&places.run);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replaced_executable_counts_as_the_same_program() {
+        for exe in ["/usr/bin/woodward", "/usr/bin/woodward (deleted)"] {
+            assert_eq!(without_deleted_suffix(Path::new(exe)), Path::new("/usr/bin/woodward"));
+        }
     }
 }

@@ -50,7 +50,6 @@ impl External {
 }
 
 /// Returns the path of the provider if `plan` is an external child that is followed through etcd.
-#[cfg(feature = "full")]
 pub(crate) fn provider(plan: &WorkerPlan) -> Option<String> {
     External::of(plan)?.provider
 }
