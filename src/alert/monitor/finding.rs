@@ -96,6 +96,8 @@ pub(crate) struct Survey {
     pub conditions: HashMap<String, Condition>,
     /// The failover groups whose trees this node has.
     pub groups: BTreeSet<String>,
+    /// The failover groups that have given up on this node.
+    pub given_up: Vec<String>,
     /// Whether nothing is known about the cluster, because this node has not looked yet or is leaving.
     pub is_cluster_unknown: bool,
 }

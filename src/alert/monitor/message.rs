@@ -46,6 +46,9 @@ fn headline(item: &Item) -> (String, String) {
 
     let kind = &problem.label.kind;
     let (what, kind) = match (condition, &fault.cluster) {
+        _ if problem.has_group_given_up => {
+            ("has left this node, because its group gave up", "stopped_by_hand")
+        }
         (Some(Condition::Stopped), _) => ("was stopped", "stopped_by_hand"),
         (Some(_), Some(details)) => return (details.recovery.clone(), details.recovery_kind.clone()),
         _ if fault.path.is_empty() => {
@@ -202,8 +205,15 @@ fn body(listed: &[&Item], context: &Context<'_>) -> (Vec<Row>, Vec<Value>) {
 
         rows.push(("What", headline(item).0));
         rows.extend(more);
-        let advice =
-            if is_resolved(item) { "No action is needed.".to_owned() } else { advice(&item.problem.fault) };
+        let advice = if !is_resolved(item) {
+            advice(&item.problem.fault)
+        } else if item.problem.has_group_given_up {
+            "Run `woodward cluster status` to check that another node runs the group.".to_owned()
+        } else if listed.iter().any(|other| other.problem.phase == Phase::Active) {
+            "Other problems are still open. Run: woodward status".to_owned()
+        } else {
+            "No action is needed.".to_owned()
+        };
         rows.push(("Do", advice));
     }
 

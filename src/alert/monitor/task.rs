@@ -245,6 +245,7 @@ impl Task {
                 .iter()
                 .any(|fault| fault.path == *group && fault.kind == EventKind::TreeEnded.name())
             {
+                survey.given_up.push(group.clone());
                 survey.faults.retain(|fault| !is_within(&fault.path, group));
                 let within = survey.conditions.iter_mut().filter(|(path, _)| is_within(path, group));
                 within.for_each(|(_, condition)| *condition = Condition::Stopped);

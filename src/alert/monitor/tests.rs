@@ -38,6 +38,7 @@ struct Night {
     seq: u64,
     /// The paths that are down on purpose.
     stopped: Vec<&'static str>,
+    given_up: Vec<String>,
     is_down: bool,
     /// The channel rejects the messages of this kind.
     rejected: &'static str,
@@ -58,6 +59,7 @@ impl Night {
             .conditions
             .extend(self.state.tracker.problems.keys().map(|path| (path.clone(), Condition::Healthy)));
         survey.conditions.extend(self.stopped.iter().map(|path| (path.to_string(), Condition::Stopped)));
+        survey.given_up.clone_from(&self.given_up);
         if self.seq > 0 {
             self.reader.complete(&mut survey, false);
         }
@@ -411,6 +413,23 @@ fn each_alert_has_its_own_advice_and_its_end_is_repeated_for_five_minutes() {
     assert!(night.alerts().all(|alert| alert.description.contains(&format!("woodward why {}", alert.path))));
     assert_eq!(night.alerts().filter(|alert| alert.path == "t/a" && alert.course == Course::Over).count(), 6);
     assert!(night.ledger().is_idle());
+}
+
+#[test]
+fn the_end_of_a_problem_gives_no_all_clear_during_an_outage() {
+    let mut night = Night::default();
+    night.pass(MINUTE, &[parked("g/a"), parked("t/b")]);
+    night.pass(MINUTE, &[parked("g/a")]);
+    assert_eq!(night.sent[1].to_json()["do"], "Other problems are still open. Run: woodward status");
+
+    night.stopped.push("g/a");
+    night.given_up.push("g".to_owned());
+    night.pass(2 * SECOND, &[]);
+    assert_eq!(night.list()[0].summary, "g/a is stopped");
+
+    night.pass(MINUTE, &[]);
+    assert_eq!(night.subjects()[2], "g/a has left this node, because its group gave up");
+    assert!(night.sent[2].text().contains("woodward cluster status"));
 }
 
 #[test]

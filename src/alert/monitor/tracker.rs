@@ -95,6 +95,12 @@ pub(super) struct Problem {
     /// Whether this is a single event, such as a failover. It counts as resolved from the start.
     #[serde(default)]
     pub is_event: bool,
+    /// The latest condition of the service without the fault.
+    #[serde(default)]
+    condition: Option<Condition>,
+    /// Whether the fault is gone only because the service's failover group gave up on this node.
+    #[serde(default)]
+    pub has_group_given_up: bool,
 }
 
 impl Problem {
@@ -113,6 +119,8 @@ impl Problem {
             was_calm: false,
             is_repaired: false,
             is_event: false,
+            condition: None,
+            has_group_given_up: false,
         }
     }
 
@@ -130,7 +138,11 @@ impl Problem {
             Phase::Recovering if self.fault.path.is_empty() => {
                 format!("Recovering from: {}", self.fault.summary())
             }
-            Phase::Recovering => format!("{} is recovering", self.fault.path),
+            Phase::Recovering => match self.condition {
+                Some(Condition::Starting) => format!("{} is not up yet", self.fault.path),
+                Some(Condition::Stopped) => format!("{} is stopped", self.fault.path),
+                _ => format!("{} is recovering", self.fault.path),
+            },
             _ => self.fault.summary(),
         }
     }
@@ -176,6 +188,7 @@ impl Problem {
             return;
         }
 
+        self.condition = condition;
         let is_covered = is_covered || condition == Some(Condition::Failed);
         self.phase = if is_covered { Phase::Covered } else { Phase::Recovering };
         let is_calm = match condition {
@@ -414,6 +427,7 @@ impl Tracker {
             if is_gone && !is_last {
                 let is_covered =
                     affected.contains(key) || problem.label.kind == CRASH_LOOP && explained.contains(key);
+                problem.has_group_given_up = survey.given_up.iter().any(|group| is_within(key, group));
                 problem.miss(now, survey.condition_after(&problem.fault), is_covered);
             }
         }
