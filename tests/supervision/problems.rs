@@ -116,6 +116,9 @@ fn a_silence_needs_a_known_path_and_a_limited_time() {
         assert!(String::from_utf8_lossy(&output.stderr).contains(text), "{output:?}");
     }
 
+    bed.client_ok(&["silence", "db", "--for", "1h"]);
+    assert!(bed.client_ok(&["silence", "db", "--end"]).contains("woodward silence --all --end"));
+
     assert!(bed.client_ok(&["silence", "--all", "--end"]).contains("the silence has ended"));
     assert_eq!(bed.client_ok(&["silence", "db", "--end"]), "t/db: not silenced\n");
     bed.stop();

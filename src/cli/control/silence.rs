@@ -108,6 +108,16 @@ fn change(args: &Args, client: &Client, endpoint: &Endpoint, path: &str) -> Resu
         report::print(&format!("{}: {state}\n", name(&silence.path)));
     }
 
+    if args.end {
+        let remaining = client.problems(endpoint).unwrap_or_default().silences;
+        for wider in remaining.iter().filter(|wider| is_within(path, &wider.path)) {
+            let wider = if wider.path.is_empty() { "--all" } else { &wider.path };
+            report::print(&format!(
+                "A wider silence still applies. To end it, run: woodward silence {wider} --end\n"
+            ));
+        }
+    }
+
     if let Some(nodes) = nodes_of(client, endpoint, path) {
         report::print(&format!("Each node has its own silences. To reach all of them, add -H {nodes}.\n"));
     }
