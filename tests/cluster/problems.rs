@@ -82,6 +82,28 @@ fn a_quiet_night_sends_nothing() {
 }
 
 #[test]
+fn start_waits_for_the_cluster_to_place_a_group() {
+    let etcd = Etcd::with_members(1);
+    let [n0, _n1] = pair(&etcd);
+
+    n0.client_ok(&["stop", "g"]);
+    assert!(n0.client_ok(&["start", "g"]).contains("g is up"));
+    assert_eq!(status(&n0)["groups"][0]["phase"], "active");
+
+    n0.client_ok(&["cluster", "stop", "g"]);
+    n0.client_ok(&["cluster", "drain", "n0"]);
+    for _ in 0..2 {
+        assert!(n0.client_ok(&["start", "g"]).contains("g is up on n1"));
+    }
+
+    n0.client_ok(&["cluster", "stop", "g"]);
+    n0.client_ok(&["cluster", "drain", "n1"]);
+    let refused = n0.client(&["start", "g"]);
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("no node is able to run it"), "{refused:?}");
+}
+
+#[test]
 fn a_lost_run_a_failover_and_a_group_without_a_node_are_announced_once() {
     let etcd = Etcd::with_members(1);
     let [n0, n1] = pair(&etcd);

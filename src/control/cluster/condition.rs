@@ -132,6 +132,21 @@ pub(crate) fn is_stopped(part: &Part) -> bool {
     part.node.is_none() && part.why.starts_with("stopped")
 }
 
+/// Returns why no node other than its owner can run a group, or `None` if one can.
+pub(crate) fn why_nowhere_to_go(sheet: &Sheet, part: &Part) -> Option<String> {
+    let is_other = |node: &str| part.node.as_deref() != Some(node);
+    // A node without the group's tree does not know its candidates, only which nodes have the tree.
+    if part.candidates.is_empty() {
+        let mut able = sheet.nodes.iter().filter(|node| node.state == Seen::Alive && node.drained.is_none());
+        let exists = able.any(|node| is_other(&node.name) && node.trees.contains(&part.group));
+        return (!exists).then(|| "no other node that has its tree is available".to_owned());
+    }
+    let others = part.candidates.iter().filter(|one| is_other(&one.node));
+    let reasons = others.map(|one| Some(format!("{}: {}", one.node, one.why_not.first()?)));
+    let reasons = reasons.collect::<Option<Vec<String>>>()?;
+    Some(if reasons.is_empty() { "`nodes` lists no other node".to_owned() } else { reasons.join("; ") })
+}
+
 fn assess(sheet: &Sheet, part: &Part, published: Option<Verdict>) -> Verdict {
     let Some(name) = &part.node else {
         return match () {

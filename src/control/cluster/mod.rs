@@ -29,7 +29,7 @@ use condition::ClusterReport;
 use sheet::{Foretold, Sheet};
 
 /// How long to wait for a command to be stored. It may still take effect after the timeout.
-const TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The commands of `POST /v1/cluster/{verb}`.
 const COMMANDS: &str =

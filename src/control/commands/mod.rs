@@ -2,6 +2,8 @@
 //! events are streamed to the client, and the outcome comes last. If the client disconnects, the work
 //! continues, unless it is still waiting for a busy service.
 
+#[cfg(feature = "full")]
+mod group;
 mod outcome;
 mod refusal;
 mod reload;
@@ -127,6 +129,8 @@ pub(super) async fn handle_command<H: DaemonApi>(
     mut params: Params,
 ) -> Result<Response, Problem> {
     let daemon = server.daemon;
+    #[cfg(feature = "full")]
+    let cluster = server.cluster;
     let command = ChildCommand::parse(&verb, &mut params, &daemon)?;
     let asked = params.required("path")?;
     let now = matches!(command.name(), "stop" | "restart") && params.flag("now")?;
@@ -137,6 +141,15 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let (sender, response) = follow::json_lines_response();
     spawn(async move {
         let task = CommandTask { daemon, path, sender };
+        #[cfg(feature = "full")]
+        if let Some(cluster) = cluster
+            && wait
+            && matches!(command, ChildCommand::Engine(_, Verb::Start))
+            && task.is_inactive_group()
+        {
+            return task.start_group(cluster).await;
+        }
+
         task.serve_when_idle(command, who, wait, now).await;
     });
     Ok(response)

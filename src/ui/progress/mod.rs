@@ -29,6 +29,8 @@ pub(crate) struct ProgressPrinter {
     pids: HashMap<String, u64>,
     /// The outcomes received, with `None` for success. An apply has one outcome per tree.
     outcomes: Vec<Option<Problem>>,
+    /// The result for a failover group that is up on another node, which the local row does not show.
+    remote_state: Option<String>,
 }
 
 impl ProgressPrinter {
@@ -44,6 +46,7 @@ impl ProgressPrinter {
             in_progress,
             pids,
             outcomes,
+            remote_state: None,
         }
     }
 
@@ -60,6 +63,10 @@ impl ProgressPrinter {
                 }
             }
             Step::Forecast(_) => String::new(),
+            Step::Fact(fact) if fact.flag("remote") => {
+                self.remote_state = Some(printable(&fact.text).into_owned());
+                String::new()
+            }
             Step::Fact(fact) => self.format_event(fact),
             Step::Outcome { path, row, problem, lines } => {
                 let mut out = self.close_line();
@@ -187,6 +194,9 @@ impl ProgressPrinter {
         // The row was read before the signal could have had an effect, so it may already be out of date.
         if self.verb == "signal" && problem.is_none() {
             return String::new();
+        }
+        if let Some(state) = &self.remote_state {
+            return format!("{path} {state}\n");
         }
         let Some(row) = row else { return format!("{path} is gone\n") };
         let zone = clock::zone(now);

@@ -10,7 +10,8 @@ use woodward_engine::Time;
 
 use super::{Connection, as_json};
 use crate::control::client::Client;
-use crate::control::cluster::sheet::{Part, Seen, Sheet};
+use crate::control::cluster::condition::why_nowhere_to_go;
+use crate::control::cluster::sheet::{Part, Sheet};
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::record::format::about;
@@ -259,21 +260,6 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
     let code = print_result(&mut member, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })
-}
-
-/// Returns why no node other than its owner can run a group, or `None` if one can.
-pub(super) fn why_nowhere_to_go(sheet: &Sheet, part: &Part) -> Option<String> {
-    let is_other = |node: &str| part.node.as_deref() != Some(node);
-    // A node without the group's tree does not know its candidates, only which nodes have the tree.
-    if part.candidates.is_empty() {
-        let mut able = sheet.nodes.iter().filter(|node| node.state == Seen::Alive && node.drained.is_none());
-        let exists = able.any(|node| is_other(&node.name) && node.trees.contains(&part.group));
-        return (!exists).then(|| "no other node that has its tree is available".to_owned());
-    }
-    let others = part.candidates.iter().filter(|one| is_other(&one.node));
-    let reasons = others.map(|one| Some(format!("{}: {}", one.node, one.why_not.first()?)));
-    let reasons = reasons.collect::<Option<Vec<String>>>()?;
-    Some(if reasons.is_empty() { "`nodes` lists no other node".to_owned() } else { reasons.join("; ") })
 }
 
 /// Fails if Pacemaker has lost a node and not fenced it. It then stops resources but starts none.

@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::Connection;
 use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
-    print_result, refuse_while_unfenced, submit, timed_out, why_nowhere_to_go,
+    print_result, refuse_while_unfenced, submit, timed_out,
 };
-use crate::control::cluster::condition::is_stopped;
+use crate::control::cluster::condition::{is_stopped, why_nowhere_to_go};
 use crate::control::cluster::sheet::{Part, Wish};
 use crate::os::clock;
 use crate::util::report::{Code, Failure};

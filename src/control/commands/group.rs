@@ -1,0 +1,123 @@
+//! `start` for a failover group that does not run on this node. The cluster chooses a node, so the result is in
+//! the cluster status and not in this node's rows.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use woodward_engine::cluster::{Name, Request};
+
+use super::{CommandTask, refusal};
+use crate::cluster::Handle;
+use crate::control::api::DaemonApi;
+use crate::control::cluster::TIMEOUT;
+use crate::control::cluster::condition::{is_stopped, why_nowhere_to_go};
+use crate::control::cluster::sheet::{Seen, Sheet};
+use crate::control::message::{Problem, Step};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::record::kinds::EventKind;
+use crate::runtime::view::State;
+use crate::util::report::Code;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl<H: DaemonApi> CommandTask<H> {
+    /// Returns whether the path is a failover group that has run on this node, and no longer does.
+    pub(super) fn is_inactive_group(&self) -> bool {
+        !self.path.contains('/')
+            && self.is_stopped_here()
+            && self.daemon.plan_of(&self.path).is_some_and(|plan| plan.failover.is_some())
+    }
+
+    /// Starts the group, and sends the outcome once it is up on some node or has no node left.
+    pub(super) async fn start_group(self, cluster: Handle) {
+        self.send(&Step::Plan { path: self.path.clone(), goes_along: Vec::new(), stays_up: Vec::new() })
+            .await;
+
+        let result = match self.request_placement(&cluster).await {
+            Ok(epoch) => tokio::select! {
+                result = self.wait_for_placement(&cluster, epoch) => result,
+                () = self.sender.closed() => return,
+            },
+            Err(problem) => Err(problem),
+        };
+
+        let problem = result.err().map(|problem| problem.hint(format!("woodward cluster why {}", self.path)));
+        self.daemon.caught_up().await;
+        self.send(&self.outcome(&self.path, problem, Vec::new())).await;
+    }
+
+    /// Stores the request in the cluster state, and returns the group's epoch before it.
+    async fn request_placement(&self, cluster: &Handle) -> Result<u64, Problem> {
+        // After a stop, this node owns the group until its hooks have run. An earlier request would be lost.
+        let epoch = loop {
+            let sheet = self.cluster_status(cluster).await?;
+            let part = sheet.group(&self.path);
+            let is_owner = part.is_some_and(|part| part.node.as_ref() == Some(&sheet.node));
+            if !is_owner || !self.is_stopped_here() {
+                break part.map_or(0, |part| part.epoch);
+            }
+            sleep(POLL_INTERVAL).await;
+        };
+
+        let request = Request::Start { group: Name::from(self.path.as_str()) };
+        match timeout(TIMEOUT, cluster.request(request)).await {
+            Ok(Ok(())) => Ok(epoch),
+            Ok(Err(why)) => {
+                // The cluster refuses to start a group that has a node, but `start` may be repeated.
+                let sheet = self.cluster_status(cluster).await?;
+                let is_placed =
+                    sheet.group(&self.path).is_some_and(|part| part.node.is_some() && part.wish.is_none());
+
+                if is_placed { Ok(epoch) } else { Err(refusal::cannot("start", &self.path, &why)) }
+            }
+            Err(_) => Err(self.not_yet("etcd does not respond; the request may still take effect")),
+        }
+    }
+
+    async fn wait_for_placement(&self, cluster: &Handle, epoch_before: u64) -> Result<(), Problem> {
+        let cannot = |why: &str| refusal::cannot("start", &self.path, why);
+
+        loop {
+            let sheet = self.cluster_status(cluster).await?;
+            let part = sheet.group(&self.path).ok_or_else(|| cannot("the cluster has no such group"))?;
+            let is_active = part.phase.as_deref() == Some("active");
+            let is_new = part.epoch > epoch_before;
+
+            match &part.node {
+                Some(node) if is_active && *node == sheet.node => return Ok(()),
+                Some(node) if is_active && sheet.node(node).is_some_and(|it| it.state == Seen::Alive) => {
+                    let text = format!("is up on {node}");
+                    let event =
+                        FactLine::note(clock::wall(), 0, &self.path, 0, EventKind::GroupActive.name(), text);
+                    self.send(&Step::Fact(event.with("remote", true))).await;
+                    return Ok(());
+                }
+                None if is_new && is_stopped(part) => return Err(cannot(&part.why)),
+                _ => {}
+            }
+
+            // The request first leaves the group without a node. That is final only if no node can take it.
+            if let Some(why) = why_nowhere_to_go(&sheet, part).filter(|_| is_new && part.node.is_none()) {
+                return Err(cannot(&format!("no node is able to run it: {why}")));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the current cluster status. Without a lease, this node cannot know that it is current.
+    async fn cluster_status(&self, cluster: &Handle) -> Result<Sheet, Problem> {
+        cluster.refresh().await;
+        let sheet = Sheet::of(&cluster.view(), "", Vec::new(), clock::lasting(), clock::wall());
+
+        if sheet.term.is_some() { Ok(sheet) } else { Err(self.not_yet("this node has no lease from etcd")) }
+    }
+
+    fn is_stopped_here(&self) -> bool {
+        self.daemon.view_around(&self.path).row(&self.path).is_some_and(|row| row.state == State::Stopped)
+    }
+
+    fn not_yet(&self, why: &str) -> Problem {
+        Problem::with_code(Code::TryAgain, format!("cannot start {} yet: {why}", self.path))
+    }
+}
