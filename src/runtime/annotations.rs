@@ -245,6 +245,12 @@ impl Annotations {
         }
     }
 
+    /// Ends the outage of `path`, and begins a new one if `since` is given.
+    pub(super) fn reset_outage(&mut self, path: &str, since: Option<Time>) {
+        self.get_or_insert(path).outage = since.map(|since| Box::new(Outage::new(since)));
+        self.changed.push(path.into());
+    }
+
     /// Passes a failure of `path` up, so that a supervisor that gives up can name the service that caused it.
     fn pass_failure_up(&mut self, path: &str, fact: &Fact, cause: &Cause) {
         let gives_up = match fact.what {

@@ -32,6 +32,9 @@ pub(crate) struct Offer {
     /// A clause that explains the state, such as `because it was killed`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    /// Whether the service is stopping or down because an operator has stopped it or a supervisor above it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub planned: bool,
 }
 
 /// The state of a provider.

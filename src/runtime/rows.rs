@@ -26,6 +26,8 @@ pub(super) struct RuntimeDetails {
     pub(super) dropped: u64,
     /// Why the provider or device of an external child cannot be observed.
     pub(super) unobserved: Option<Box<str>>,
+    /// Whether an operator has stopped the provider of an external child.
+    pub(super) provider_stopped: bool,
     /// Why the last attempt of the readiness probe failed.
     pub(super) probe_failure: Option<String>,
 }
@@ -142,6 +144,7 @@ impl Annotations {
             (State::Starting, Some(Some(device))) => {
                 running.probe_failure.map(|_| Cause::DeviceMissing { device: hide(&path, device) })
             }
+            (State::Starting, Some(None)) if running.provider_stopped => Some(Cause::ExternalStopped),
             (State::Starting, Some(None)) => Some(Cause::ExternalDown),
             (State::Up, Some(_)) => {
                 running.unobserved.map(|why| Cause::ExternalUnknown { detail: why.into() })

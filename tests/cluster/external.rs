@@ -191,6 +191,42 @@ fn a_planned_stop_waits_for_dependents_and_names_silent_hosts() {
 }
 
 #[test]
+fn an_outage_is_planned_only_while_the_provider_reports_an_operators_stop() {
+    let mut etcd = Etcd::with_members(1);
+    let central = host(&etcd, "gas01", &format!("{CENTRAL}limit = {{ intensity = 0 }}\n"));
+    let antenna = host(&etcd, "dv01", ANTENNA);
+    let mut containers = new_containers(&antenna, 0);
+
+    let wait_for_root = |kind: &str, planned: bool| {
+        let root = serde_json::json!({"path": "dv/manager", "cause": {"kind": kind}, "planned": planned});
+        antenna.wait(kind, |bed| bed.row("dv/containers")["root_cause"] == root);
+    };
+    let interruptions = || {
+        let report = antenna.client_ok(&["availability", "--json"]);
+        serde_json::from_str::<Value>(&report).expect("JSON")[0]["rows"][0]["interruptions"].clone()
+    };
+
+    for path in ["acs/manager", "acs"] {
+        central.client_ok(&["stop", path]);
+        wait_for_root("external_stopped", true);
+        assert_eq!(antenna.row("dv/containers")["condition"], "stopped");
+
+        central.client_ok(&["start", path]);
+        containers = new_containers(&antenna, containers);
+    }
+    assert_eq!(interruptions(), 0);
+
+    kill(central.pid("acs/manager"), libc::SIGKILL);
+    wait_for_root("external_down", false);
+    antenna.wait("the crash to be counted", |_| interruptions() == 1);
+
+    central.client_ok(&["stop", "acs/manager"]);
+    wait_for_root("external_stopped", true);
+    etcd.kill(0);
+    wait_for_root("external_down", false);
+}
+
+#[test]
 fn a_provider_whose_host_has_died_does_not_stay_ready() {
     let etcd = Etcd::with_members(1);
     let (mut central, antenna) = (host(&etcd, "gas01", CENTRAL), host(&etcd, "dv01", ANTENNA));

@@ -93,6 +93,7 @@ impl EventReader {
                 notes.is_excused = true;
                 notes.useless_since = None;
             }
+            (EventKind::Ended, _) if event.is_planned_exit() => self.notes(path).is_remote = true,
             (EventKind::Ended, notes) if is_orderly(event) => {
                 notes.into_iter().for_each(|it| it.useless_since = None)
             }

@@ -21,6 +21,8 @@ pub(crate) struct Link {
     pub cause: Option<String>,
     /// For an `ended` event: why the provider no longer counts as up, and the node on which it last ran.
     pub change: Option<(Change, String)>,
+    /// For an `ended` event: whether an operator has stopped the provider.
+    pub planned: bool,
 }
 
 /// The reason why an external child no longer counts as up.
@@ -59,6 +61,9 @@ impl Link {
         if let Some(cause) = &self.cause {
             put("provider_cause", cause.as_str().into());
         }
+        if self.planned {
+            put("planned", true.into());
+        }
         if let Some((change, previous)) = &self.change {
             put("provider_change", change.name().into());
             put("previous_node", previous.as_str().into());
@@ -74,6 +79,7 @@ impl Link {
             incident: line.number("provider_incident").unwrap_or(0),
             cause: line.word("provider_cause").map(str::to_owned),
             change: change.zip(line.word("previous_node").map(str::to_owned)),
+            planned: line.flag("planned"),
         })
     }
 

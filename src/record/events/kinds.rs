@@ -336,6 +336,9 @@ kinds! {
     ProviderLost "provider_lost" Warning
         "The state of a service on another host is unknown"
         "This host cannot reach etcd, or the remote service's host has stopped reporting. Local services that depend on the remote service keep running, unless `lost_timeout` is set. Check etcd, the network and the remote host.";
+    ProviderStopped "provider_stopped" Notice
+        "An operator has stopped a service on another host"
+        "Local services that depend on the remote service wait for it. That is not a problem for as long as the remote host reports the stop.";
     Ready "ready" Info
         "A service is ready"
         "It has finished starting. Services that were waiting for it can now start.";

@@ -64,6 +64,8 @@ pub(crate) enum Meaning<'a> {
     /// The child passes its health check again.
     Restored,
     Command(Command),
+    /// An external child waits for a provider that an operator has stopped.
+    ProviderStopped,
     /// A configuration has taken effect. [`Meaning::Changed`] follows for each child that it affects.
     Applied,
     Changed(ByApply),
@@ -181,6 +183,7 @@ impl Failure {
     pub(crate) fn summarize(self, event: &FactLine) -> String {
         let exit = event.word("exit").unwrap_or("not known");
         let text = match self {
+            Failure::Exit if event.is_planned_exit() => "an operator has stopped the external service",
             Failure::Exit if event.flag("external") => {
                 event.word("device_change").unwrap_or("the external service went down")
             }
@@ -242,6 +245,7 @@ impl FactLine {
             EventKind::ExecStarted => Meaning::Command(Command::Exec),
             EventKind::ConsoleInput => Meaning::Command(Command::Input),
             EventKind::Silenced => Meaning::Command(Command::Silence),
+            EventKind::ProviderStopped => Meaning::ProviderStopped,
 
             EventKind::Applied => Meaning::Applied,
             EventKind::StartedByApply => Meaning::Changed(ByApply::Started),
@@ -291,6 +295,12 @@ impl FactLine {
             || self.number("exit_code") == Some(0)
             || self.word("exit") == Some("normal");
         !is_orderly || self.word("cause").is_some()
+    }
+
+    /// Returns whether an external child has exited because an operator has stopped its provider. Its
+    /// supervisor handles that as a failure, but the downtime is planned.
+    pub(crate) fn is_planned_exit(&self) -> bool {
+        self.has_kind(EventKind::Ended) && self.flag("planned")
     }
 
     /// Returns whether the event shows that its child is a scheduled job.

@@ -118,6 +118,8 @@ pub(crate) enum Cause {
     },
     /// An external child waits for the service that it stands for.
     ExternalDown,
+    /// An external child waits for a provider that an operator has stopped.
+    ExternalStopped,
     /// An external child is still taken to be up, but its provider or device cannot be observed.
     ExternalUnknown {
         detail: String,

@@ -102,6 +102,11 @@ enum Assessment<'a> {
     Unknown(String),
 }
 
+/// Returns the offer that counts, with its node. A stop on one node does not excuse a failure on another.
+fn newest(offers: &BTreeMap<String, Offer>) -> Option<(&String, &Offer)> {
+    offers.iter().max_by_key(|(_, offer)| (offer.epoch, offer.state == OfferState::Ready, !offer.planned))
+}
+
 /// Returns a ready offer with its node, or the reason why there is none.
 fn find_ready(offers: &Offers) -> Result<(&str, &Offer), String> {
     let offers = match offers {
@@ -109,10 +114,10 @@ fn find_ready(offers: &Offers) -> Result<(&str, &Offer), String> {
         Offers::Lost(why) => return Err(why.clone()),
         Offers::Known(offers) => offers,
     };
-    let newest = offers.iter().max_by_key(|(_, offer)| (offer.epoch, offer.state == OfferState::Ready));
-    match newest {
+    match newest(offers) {
         Some((node, offer)) if offer.state == OfferState::Ready => Ok((node, offer)),
         Some((node, offer)) if offer.state == OfferState::Stopping => Err(format!("stopping on {node}")),
+        Some((node, offer)) if offer.planned => Err(format!("stopped on {node}")),
         Some((node, _)) => Err(format!("not ready on {node}")),
         None => Err("no host provides it".to_owned()),
     }
@@ -268,6 +273,8 @@ impl Dispatcher {
 
     fn await_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower) {
         follower.lost_since = None;
+        self.follow_planned_stop(worker, follower);
+
         let found = match self.directory.providers.get(&follower.provider) {
             Some(offers) if !self.directory.is_unavailable => find_ready(offers),
             _ => Err(WITHOUT_ETCD.to_owned()),
@@ -282,6 +289,35 @@ impl Dispatcher {
             Err(why) if worker.readiness_failure().as_ref() == Some(&why) => {}
             Err(why) => worker.mark_not_ready(&why),
         }
+    }
+
+    /// Notes whether an offer currently says that an operator has stopped the provider of a waiting child.
+    fn follow_planned_stop(&mut self, worker: &WorkerState, follower: &Follower) {
+        let stop = match self.directory.providers.get(&follower.provider) {
+            _ if self.directory.is_unavailable => None,
+            Some(Offers::Known(offers)) => newest(offers).filter(|(_, offer)| offer.planned),
+            // A new daemon keeps what its predecessor knew until etcd answers or fails.
+            Some(Offers::Pending) => return,
+            Some(Offers::Lost(_)) | None => None,
+        };
+        let is_stopped = stop.is_some();
+
+        let Some(live) = self.live.get_mut(&worker.generation) else { return };
+        if std::mem::replace(&mut live.details_mut().notified.provider_stopped, is_stopped) == is_stopped {
+            return;
+        }
+
+        let path = &worker.child.path;
+        if let Some((node, _)) = stop {
+            let text = format!("an operator has stopped {} on {node}", follower.provider);
+            let event = FactLine::note(clock::wall(), 0, path, worker.generation.0, "provider_stopped", text);
+            self.record
+                .fact(event.with("provider", &*follower.provider).with("provider_node", node.as_str()));
+        }
+
+        // The outage counts from the end of the stop, or else the provider's start would raise an alert.
+        self.annotations.reset_outage(path, (!is_stopped).then(clock::now));
+        self.notification_changed(worker.generation);
     }
 
     fn watch_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower, used: ProviderLife) {
@@ -391,5 +427,7 @@ impl Dispatcher {
 
 fn link(follower: &Follower, node: &str, offer: &Offer, change: Option<(Change, String)>) -> Link {
     let (provider, node) = (follower.provider.clone(), node.to_owned());
-    Link { provider, node, incident: offer.incident, cause: offer.cause.clone(), change }
+    let planned = offer.planned && matches!(change, Some((Change::Stopped | Change::Down, _)));
+
+    Link { provider, node, incident: offer.incident, cause: offer.cause.clone(), change, planned }
 }

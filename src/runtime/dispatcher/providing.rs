@@ -124,6 +124,9 @@ impl Dispatcher {
         let mut paths = std::mem::take(&mut self.directory.providing.paths);
         for (path, provided) in &mut paths {
             self.refresh_offer(path, provided);
+            if let Some(offer) = &mut provided.offer {
+                offer.planned = offer.state != OfferState::Ready && self.is_stop_planned(path);
+            }
             self.check_wait(path, provided);
         }
         paths.retain(|_, provided| !provided.claims.is_empty());
@@ -161,6 +164,17 @@ impl Dispatcher {
             }
             _ => down,
         });
+    }
+
+    /// Returns whether an operator has stopped `path` or a supervisor above it. A node cannot tell that for a
+    /// failover group that it does not run.
+    fn is_stop_planned(&self, path: &str) -> bool {
+        let is_stopped = std::iter::successors(Some(path), |path| parent(path))
+            .filter_map(|path| self.engine.row(self.engine.find(path)?))
+            .filter(|row| matches!(row.state, State::Stopping | State::Stopped | State::Parked))
+            .any(|row| row.stopped_by_hand && !row.manual);
+
+        is_stopped && !self.is_inactive_group(root(path))
     }
 
     /// Returns `false` if `path` is in a failover group whose virtual IP addresses are still missing. They are added when

@@ -247,6 +247,9 @@ impl Dispatcher {
                     pid: live.and_then(|live| live.worker.pid()),
                     status: live.and_then(|live| live.notified()?.text()),
                     unobserved: live.and_then(|live| live.notified()?.unobserved.clone()),
+                    provider_stopped: live
+                        .and_then(LiveGeneration::notified)
+                        .is_some_and(|it| it.provider_stopped),
                     probe_failure: live.and_then(|live| live.worker.readiness_failure()),
                     health: live.and_then(LiveGeneration::health_record).cloned(),
                     dropped: children

@@ -136,6 +136,9 @@ pub(in crate::runtime) struct NotifiedState {
     /// For an external child, the life of its provider that this generation stands for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) provider: Option<ProviderLife>,
+    /// For an external child that waits, whether an operator has stopped its provider.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(in crate::runtime) provider_stopped: bool,
     /// For an external child, the appearance of its device that this generation stands for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) device: Option<String>,
@@ -187,6 +190,7 @@ impl NotifiedState {
             || texts.iter().any(|text| text.is_some())
             || self.watchdog.is_some()
             || self.provider.is_some()
+            || self.provider_stopped
     }
 
     /// Returns the text for the service's status row.

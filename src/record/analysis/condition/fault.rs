@@ -216,6 +216,7 @@ impl Forest<'_> {
 
         match child.state {
             State::Done => None,
+            State::Starting if child.cause() == Some(&Cause::ExternalStopped) => None,
             State::Up => failing.filter(|_| age < STEADY_AFTER && !is_supervisor),
             // Nothing explains these states, but a change of a neighbour shows that an operation makes progress.
             State::Starting | State::Stopping if is_supervisor => Some(age.min(node.quiet_for)),

@@ -189,6 +189,10 @@ impl<'a> Forest<'a> {
                 .or_else(|| lost_provider(row))
                 .or_else(|| self.frequent_restarts(at))
                 .unwrap_or_else(|| RUNNING.clone()),
+            State::Starting if row.cause() == Some(&Cause::ExternalStopped) => {
+                let provider = row.waits_for.as_deref().unwrap_or_default();
+                Verdict::new(Stopped, sentence("An operator has stopped its provider", provider))
+            }
             State::Starting => {
                 let trouble = missing_device(row).or_else(|| self.frequent_restarts(at));
                 trouble.unwrap_or_else(|| match &row.waits_for {

@@ -113,7 +113,12 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
     };
 
     let happened = match known.row(path).filter(|row| row.state == State::Starting) {
-        Some(row) if matches!(row.cause(), Some(Cause::ExternalDown | Cause::DeviceMissing { .. })) => {
+        Some(row)
+            if matches!(
+                row.cause(),
+                Some(Cause::ExternalDown | Cause::ExternalStopped | Cause::DeviceMissing { .. })
+            ) =>
+        {
             if !matches!(cause.meaning(), Meaning::Failure(_) | Meaning::NormalExit) {
                 return format!(
                     "{path} is waiting for {}",

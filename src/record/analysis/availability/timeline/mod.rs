@@ -246,6 +246,7 @@ impl TimelineBuilder {
             Meaning::ProblemClosed { .. } => {
                 self.forget_unstarted_followers(fact.word("root").unwrap_or(&fact.path))
             }
+            Meaning::ProviderStopped => self.mark_planned(&fact.path, &new_cause(&fact.path, &fact.text)),
             meaning if fact.incident != 0 || meaning == Meaning::Evicted => self.on_change(fact, meaning),
             _ => {}
         }
@@ -431,6 +432,9 @@ impl TimelineBuilder {
             // An unhealthy service keeps running under a hold.
             Some(_) if fact.has_kind(EventKind::Sick) => {}
             Some(hold) => self.set(&fact.path, Condition::Planned, hold),
+            None if fact.is_planned_exit() => {
+                self.set(&fact.path, Condition::Planned, new_cause(&fact.path, &failure.summarize(fact)));
+            }
             None => self.mark_down(&fact.path, new_cause(&fact.path, &failure.summarize(fact))),
         }
     }
@@ -569,6 +573,9 @@ fn describe_request(command: Command, fact: &FactLine) -> String {
 fn describe_origin(first: &FactLine, meaning: Meaning<'_>) -> (Condition, String) {
     let is_stop = matches!(first.event_kind(), EventKind::Asked | EventKind::Stopping);
     let planned = match meaning {
+        Meaning::Failure(failure) if first.is_planned_exit() => {
+            return (Condition::Planned, failure.summarize(first));
+        }
         Meaning::Failure(failure) => return (Condition::Down, failure.summarize(first)),
         Meaning::NormalExit => return (Condition::Down, Failure::Exit.summarize(first)),
         Meaning::ChildNotStarted | Meaning::GaveUp | Meaning::Restart => {

@@ -171,6 +171,7 @@ impl Builder {
             Meaning::StopRequest { .. }
             | Meaning::ChildNotStarted
             | Meaning::WithSibling
+            | Meaning::ProviderStopped
             | Meaning::AutoShutdown => {}
         }
     }
@@ -302,7 +303,8 @@ impl Builder {
 
         if !is_counted {
             let is_held = with_ancestors(&fact.path).any(|path| self.held.contains(path));
-            incident.planned = is_held && (incident.planned || incident.failures == 1);
+            let is_planned = is_held || fact.is_planned_exit();
+            incident.planned = is_planned && (incident.planned || incident.failures == 1);
 
             // The first failure need not be the one that keeps the service down.
             let is_news = if incident.path == fact.path {
