@@ -220,7 +220,7 @@ fn an_outage_is_planned_only_while_the_provider_reports_an_operators_stop() {
     wait_for_root("external_down", false);
     antenna.wait("the crash to be counted", |_| interruptions() == 1);
 
-    central.client_ok(&["stop", "acs/manager"]);
+    central.client_ok(&["stop", "--save", "-m", "repair", "acs/manager"]);
     wait_for_root("external_stopped", true);
     etcd.kill(0);
     wait_for_root("external_down", false);

@@ -15,6 +15,7 @@ use super::external::printable;
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent, span};
+use crate::record::state::Cause;
 use crate::runtime::directory::{Claim, Offer, OfferState, split_claim_key};
 use crate::runtime::groups::root;
 
@@ -169,10 +170,17 @@ impl Dispatcher {
     /// Returns whether an operator has stopped `path` or a supervisor above it. A node cannot tell that for a
     /// failover group that it does not run.
     fn is_stop_planned(&self, path: &str) -> bool {
-        let is_stopped = std::iter::successors(Some(path), |path| parent(path))
-            .filter_map(|path| self.engine.row(self.engine.find(path)?))
-            .filter(|row| matches!(row.state, State::Stopping | State::Stopped | State::Parked))
-            .any(|row| row.stopped_by_hand && !row.manual);
+        let is_stopped = std::iter::successors(Some(path), |path| parent(path)).any(|path| {
+            let Some(row) = self.engine.find(path).and_then(|id| self.engine.row(id)) else { return false };
+            let is_down = matches!(row.state, State::Stopping | State::Stopped | State::Parked);
+
+            // The engine also marks a child with `autostart = false` as stopped before its first start.
+            let is_requested = || {
+                self.saved.has_stop(path)
+                    || matches!(self.annotations.cause(path), Some(Cause::Stopped { .. }))
+            };
+            is_down && row.stopped_by_hand && (!row.manual || is_requested())
+        });
 
         is_stopped && !self.is_inactive_group(root(path))
     }

@@ -215,6 +215,11 @@ impl Saved {
         !known.local.is_empty() || !known.shared.is_empty()
     }
 
+    /// Returns whether the stop of `path` is saved.
+    pub(super) fn has_stop(&self, path: &str) -> bool {
+        self.known.load().stop(path).is_some()
+    }
+
     /// Returns the paths whose stop is saved.
     pub(super) fn stops(&self) -> BTreeSet<String> {
         let known = self.known.load();
