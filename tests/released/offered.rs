@@ -215,6 +215,25 @@ fn collect_keys(
 
 // The meaning of tree files.
 
+/// Moves the CORBA operations of the probes to the end of a plan, in their order. They are private fields,
+/// whose names and places differ between releases.
+fn operations_last(plan: &str) -> String {
+    let mut rest = Vec::new();
+    let mut operations = Vec::new();
+
+    let mut lines = plan.lines();
+    while let Some(line) = lines.next() {
+        match line.split_once(": ") {
+            Some(("operation" | "ready_operation" | "health_operation", value)) => {
+                operations.extend(if value == "None," { Some(value) } else { lines.next() });
+            }
+            _ => rest.push(line),
+        }
+    }
+
+    [rest, operations].concat().join("\n")
+}
+
 #[test]
 fn released_tree_files_still_produce_the_same_plan() {
     let options = || Options {
@@ -255,7 +274,9 @@ fn released_tree_files_still_produce_the_same_plan() {
             if recording().is_some() {
                 assert!(!plan.starts_with("refused"), "{}: {plan}", file.display());
                 write(&meant, &plan);
-            } else if let Some(lost) = first_missing_line(&read(&meant), &plan) {
+            } else if let Some(lost) =
+                first_missing_line(&operations_last(&read(&meant)), &operations_last(&plan))
+            {
                 broken.push(format!("{}: {lost}", file.display()));
             }
         }
