@@ -270,6 +270,9 @@ impl TimelineBuilder {
             }
             Meaning::Completed => self.mark_up(path, true),
             Meaning::Failure(failure) => self.on_failure(fact, failure),
+            Meaning::NormalExit if fact.is_planned_exit() => {
+                self.set(path, Condition::Planned, new_cause(path, &Failure::Exit.summarize(fact)));
+            }
             Meaning::NormalExit => self.on_normal_exit(fact),
             Meaning::StopRequest { .. } | Meaning::Stopped => self.on_requested_stop(path, &origin),
             Meaning::Restart => {
@@ -432,9 +435,6 @@ impl TimelineBuilder {
             // An unhealthy service keeps running under a hold.
             Some(_) if fact.has_kind(EventKind::Sick) => {}
             Some(hold) => self.set(&fact.path, Condition::Planned, hold),
-            None if fact.is_planned_exit() => {
-                self.set(&fact.path, Condition::Planned, new_cause(&fact.path, &failure.summarize(fact)));
-            }
             None => self.mark_down(&fact.path, new_cause(&fact.path, &failure.summarize(fact))),
         }
     }
@@ -573,8 +573,8 @@ fn describe_request(command: Command, fact: &FactLine) -> String {
 fn describe_origin(first: &FactLine, meaning: Meaning<'_>) -> (Condition, String) {
     let is_stop = matches!(first.event_kind(), EventKind::Asked | EventKind::Stopping);
     let planned = match meaning {
-        Meaning::Failure(failure) if first.is_planned_exit() => {
-            return (Condition::Planned, failure.summarize(first));
+        Meaning::NormalExit if first.is_planned_exit() => {
+            return (Condition::Planned, Failure::Exit.summarize(first));
         }
         Meaning::Failure(failure) => return (Condition::Down, failure.summarize(first)),
         Meaning::NormalExit => return (Condition::Down, Failure::Exit.summarize(first)),
