@@ -358,7 +358,13 @@ fn show_last_known(
         Some(asked) => {
             let Ok((last, path)) = offline::locate(&known, asked) else { return Err(unknown) };
             let report = last.report().subtree(&path);
-            if args.json { json(&report)? } else { draw_last_known(args, last, &report, false) }
+            if args.json {
+                json(&report)?
+            } else {
+                let mut pages = vec![draw_last_known(args, last, &report, false)];
+                pages.extend(draw_problems(args, &last.problems()));
+                pages.join("\n")
+            }
         }
         None if args.json => json(&merged(known.iter().map(LastKnown::report)))?,
         None => summarize_last_known(args, &known, clock::wall()),
