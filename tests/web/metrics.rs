@@ -160,8 +160,9 @@ fn prometheus_counts_restarts_and_alerts_on_a_parked_service() {
     let prometheus = Prometheus::start(bed, &console);
     let up = || prometheus.value("sum(woodward_child_up{tree=\"acs\"})");
     bed.wait("the first scrape", |_| up() == Some(14.0));
-    acs.restarted_by_kill_of("acs/naming");
+    // In the other order, the exit of the channel would be charged to the naming service.
     acs.restarted_by_kill_of("acs/logging/channel");
+    acs.restarted_by_kill_of("acs/naming");
     // Retrying cannot fix this exit code, so the container is parked at once.
     let parked = "acs/containers/ScheduleContainer";
     acs.ctl(&["fault", "ScheduleContainer", "exit", "43"]).expect("it takes a fault");
