@@ -112,6 +112,14 @@ class Object:
             raise Raised(f"{what}: {reply.string()}")
         return reply
 
+    def is_listening(self) -> bool:
+        """Makes no call, and so does not wait for a server that is frozen."""
+        try:
+            with socket.create_connection((self.host, self.port), TIMEOUT):
+                return True
+        except OSError:
+            return False
+
     def responds(self, operation: str = "_non_existent") -> bool:
         try:
             self.call(operation)

@@ -145,7 +145,8 @@ def supervised() -> list[Container]:
     """Returns the containers that the tree is running."""
     found = []
     for record in sorted(instance_directory().glob("containers/*/record.json")):
-        with suppress(FileNotFoundError):
+        # A power cut can leave a record without its contents. The container's next start replaces it.
+        with suppress(FileNotFoundError, ValueError):
             found.append(Container.load(record.parent.name))
     return found
 
