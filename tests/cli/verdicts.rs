@@ -299,3 +299,26 @@ async fn the_library_does_not_wait_for_a_stopped_child() {
     assert_eq!(running.status().row("t/web").map(|row| row.state), Some(State::Up));
     running.stop().await.expect("the tree stops");
 }
+
+/// The workers of the old release keep crashing while the apply waits for `app` to stop.
+#[test]
+fn crashes_of_the_old_release_do_not_fail_a_good_apply() {
+    let bed = Bed::up(
+        r#"
+id = "t"
+order = "dependencies"
+vars.release = "1"
+defaults.limit = { intensity = 1000 }
+defaults.ready.log = "ready"
+[[child]]
+id = "app"
+command = ["sh", "-c", "trap 'touch bad${release}; sleep 2; exit' TERM; echo ready; while :; do sleep 0.1; done"]
+[[child]]
+id = "worker${n}"
+each.n = 2
+command = ["sh", "-c", "echo ready; sleep 0.2; until test -e bad${release}; do sleep 0.1; done; exit 1"]
+"#,
+    );
+
+    check(&bed, &["apply", "--var", "release=2"], 0, &["t is up"]);
+}

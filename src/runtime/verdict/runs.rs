@@ -31,6 +31,12 @@ impl Runs {
         let entered = Time(now.monotonic.0.saturating_sub(age));
         if let Some(history) = self.0.get_mut(child.path.as_str()) {
             history.note_exit(child, entered);
+
+            // The old release can crash until its turn comes, which says nothing about the new one.
+            if matches!(child.cause().map(Cause::innermost), Some(Cause::Applied { .. })) {
+                history.short_runs = 0;
+                history.has_long_run = false;
+            }
         }
 
         let has_to_prove = child.state == State::Up
