@@ -104,7 +104,8 @@ impl Tester {
     pub(crate) async fn run(&self, operator: &str) -> Vec<TestResult> {
         let notification = Notification::test(&self.node, operator, clock::wall());
         let start = |(transport, _): &(Transport, Health)| {
-            let (transport, notification) = (transport.clone(), notification.clone());
+            let transport = transport.clone();
+            let notification = notification.clone();
             spawn(async move { transport.send(&notification, &mut Vec::new()).await })
         };
         let attempts: Vec<_> = self.transports.iter().map(start).collect();

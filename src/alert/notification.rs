@@ -60,7 +60,8 @@ pub(crate) struct Notification {
 impl Notification {
     /// Returns the message of `woodward test-alert`.
     pub(super) fn test(node: &str, operator: &str, at: u64) -> Notification {
-        let (kind, summary) = ("test".to_owned(), format!("{operator} is testing the alerts of {node}"));
+        let kind = "test".to_owned();
+        let summary = format!("{operator} is testing the alerts of {node}");
         let rows = vec![
             ("What", summary.clone()),
             ("Do", "No action is needed.".to_owned()),

@@ -54,7 +54,8 @@ impl Server {
     /// Parses the setting `smtp`, and checks that the addresses in `settings` are fit for a mail server.
     pub(super) fn new(url: &str, settings: &Settings) -> Result<Server, String> {
         let address = Address::parse(url, ["smtp", "smtps"])?;
-        let (mut policy, mut password) = (None, address.password.clone().map(Password::Given));
+        let mut policy = None;
+        let mut password = address.password.clone().map(Password::Given);
         for (name, value) in address.url.query_pairs() {
             match &*name {
                 "tls" => policy = Some(value),
@@ -234,9 +235,10 @@ pub(super) async fn send(
     match later {
         None if !reached.is_empty() => {
             let accepted = format!("accepted for {}", reached.join(", "));
-            Ok(match rejected.is_empty() {
-                true => Receipt::Accepted(accepted),
-                false => Receipt::Partial(format!("{accepted}, but not for {}", rejected.join("; "))),
+            Ok(if rejected.is_empty() {
+                Receipt::Accepted(accepted)
+            } else {
+                Receipt::Partial(format!("{accepted}, but not for {}", rejected.join("; ")))
             })
         }
         later => Err(DeliveryError::Refused(later.unwrap_or_else(|| refusal.to_string()))),

@@ -55,7 +55,8 @@ impl Listeners {
         if listeners.is_empty() {
             return;
         }
-        let (runtime, mut finished) = (tokio::runtime::Handle::current(), self.finished.subscribe());
+        let runtime = tokio::runtime::Handle::current();
+        let mut finished = self.finished.subscribe();
         let run = move || {
             loop {
                 for event in recorded {

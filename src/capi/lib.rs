@@ -114,7 +114,8 @@ impl Host {
         let builder = lock(&self.builder).take().ok_or("cannot start the tree: it was already started")?;
         self.control_state.send_replace(ControlState::Pending);
         let since = woodward::os::clock::wall();
-        let (steering, listeners) = (self.control_state.clone(), self.listeners.clone());
+        let steering = self.control_state.clone();
+        let listeners = self.listeners.clone();
         let builder = builder.steered_by(move |control| {
             listeners.start(&control, since);
             steering.send_replace(ControlState::Available(control));

@@ -316,7 +316,8 @@ fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
 /// arguments need not be UTF-8.
 fn leading_commands(words: impl Iterator<Item = OsString>) -> String {
     let program = definition();
-    let (mut at, mut verbs) = (&program, String::new());
+    let mut at = &program;
+    let mut verbs = String::new();
     for word in words {
         let Some(verb) = at.find_subcommand(&word) else { break };
         verbs.push_str(&format!("{} ", verb.get_name()));

@@ -281,8 +281,8 @@ fn parse_revisions(args: Arguments) -> Result<inspect::revisions::Args, Failure>
             .hint("woodward revisions [TREE [NUMBER]]")
     };
     let mut operands = line.paths().into_iter();
-    let (tree, number) =
-        (operands.next(), operands.next().map(|text| text.parse().map_err(|_| usage())).transpose()?);
+    let tree = operands.next();
+    let number = operands.next().map(|text| text.parse().map_err(|_| usage())).transpose()?;
     match operands.next() {
         Some(_) => Err(usage()),
         None => Ok(inspect::revisions::Args {

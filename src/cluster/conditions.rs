@@ -48,7 +48,8 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
 impl Handle {
     /// Returns the verdict for a group whose address clients cannot reach, because its node has no link.
     pub(crate) fn link_trouble(&self, group: &str) -> Option<Verdict> {
-        let (view, group) = (self.view(), Name::from(group));
+        let view = self.view();
+        let group = Name::from(group);
         let node = view.register.owner(&group)?.1.node.as_ref()?;
         let device = view.register.lost_link(&group, node)?;
         let reason = format!("Its address is unreachable: {device} has no link on {node}.");

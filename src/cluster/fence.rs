@@ -173,7 +173,8 @@ impl Options {
     async fn read(file: Option<&Path>, node: &str, within: Duration) -> Result<Options, String> {
         let Some(file) = file else { return Ok(Options::parse("", node)) };
         let cannot = |why: String| format!("cannot read its options in {}: {why}", file.display());
-        let (path, (tell, told)) = (file.to_owned(), oneshot::channel());
+        let path = file.to_owned();
+        let (tell, told) = oneshot::channel();
         let reads = std::thread::Builder::new().spawn(move || drop(tell.send(std::fs::read_to_string(path))));
         reads.map_err(|error| cannot(error.to_string()))?;
         let read = timeout(within, told).await.map_err(|_| cannot("timed out".to_owned()))?;

@@ -66,12 +66,14 @@ impl JobClaims {
 
 impl Claims for JobClaims {
     fn last(&self, path: &str) -> Pending<Option<i64>> {
-        let (this, path) = (self.clone(), path.to_owned());
+        let this = self.clone();
+        let path = path.to_owned();
         Box::pin(async move { Ok(this.read(&path).await?.0.map(|claim| claim.due)) })
     }
 
     fn claim(&self, path: &str, due: i64) -> Pending<bool> {
-        let (this, path) = (self.clone(), path.to_owned());
+        let this = self.clone();
+        let path = path.to_owned();
         Box::pin(async move { this.try_claim(&path, due).await })
     }
 }

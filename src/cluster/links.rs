@@ -15,7 +15,8 @@ impl Links {
     /// Checks the interfaces of all groups. Returns an event to record for each change.
     pub(super) fn check<'f>(&mut self, failovers: impl Iterator<Item = &'f Failover>) -> Vec<(Name, String)> {
         let mut checked: BTreeMap<&str, Option<bool>> = BTreeMap::new();
-        let (mut lost, mut events) = (BTreeSet::new(), Vec::new());
+        let mut lost = BTreeSet::new();
+        let mut events = Vec::new();
         for failover in failovers {
             let devices: BTreeSet<&str> = failover.addresses.iter().map(|one| one.device.as_str()).collect();
             for device in devices {

@@ -97,7 +97,8 @@ impl AgentChecks {
         let mut round = Round::default();
         loop {
             sleep(FIRST_CHECK).await;
-            let (nodes, agents) = (self.live_peers(), self.agents());
+            let nodes = self.live_peers();
+            let agents = self.agents();
             if !round.is_due(clock::now(), &nodes, &agents) {
                 continue;
             }
@@ -127,7 +128,8 @@ impl AgentChecks {
 
     /// Returns the other nodes that send heartbeats and belong to a group with fence agents.
     fn live_peers(&self) -> Vec<Name> {
-        let (plans, view) = (self.dispatcher.plan_headers(), self.view.load());
+        let plans = self.dispatcher.plan_headers();
+        let view = self.view.load();
         let listed = failovers(&plans).filter(|failover| !failover.agents.is_empty());
         let mut nodes: Vec<Name> = listed.flat_map(|failover| failover.group.nodes.iter().cloned()).collect();
         nodes.sort();
@@ -148,7 +150,9 @@ impl AgentChecks {
         let mut asked = Vec::new();
         for (at, level) in fence::levels(node, &agents).into_iter().enumerate() {
             for agent in level {
-                let (os, agent, node) = (self.os.clone(), agent.clone(), node.to_owned());
+                let os = self.os.clone();
+                let agent = agent.clone();
+                let node = node.to_owned();
                 asked.push(spawn(async move {
                     let answer = fence::is_on(&os, &node, &agent, TIMEOUT).await;
                     let on = answer.as_ref().ok().copied();

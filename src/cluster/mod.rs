@@ -184,7 +184,10 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
     let (news_sender, news) = unbounded_channel();
     let groups = Groups::new(node, news_sender, going_on);
     groups.keep_hooks_in(run);
-    let (node, os, run, plans) = (node.clone(), os.clone(), run.to_owned(), plans.to_vec());
+    let node = node.clone();
+    let os = os.clone();
+    let run = run.to_owned();
+    let plans = plans.to_vec();
     let settings = Name::default();
     Ok(Prepared {
         node,
@@ -267,7 +270,9 @@ impl Prepared {
         let (requests, asked) = unbounded_channel();
         let members = store.clone();
         let observed = dispatcher.clone();
-        let (os, checks_dispatcher, checks_record) = (self.os.clone(), dispatcher.clone(), record.clone());
+        let os = self.os.clone();
+        let checks_dispatcher = dispatcher.clone();
+        let checks_record = record.clone();
         let (refreshes, wanted) = unbounded_channel();
         let (task, view) = task::Task::new(self, dispatcher, record, store, mail);
         let looks = looks::AgentChecks::new(os, checks_dispatcher, checks_record, node.clone(), view.clone());

@@ -73,7 +73,8 @@ impl Network {
         fresh: bool,
     ) -> Result<Network, NetError> {
         let root = any.and_then(|any| any.directory().parent()).unwrap_or(Path::new("/")).to_owned();
-        let (run, deadline) = (run.to_owned(), AtomicU64::new(0));
+        let run = run.to_owned();
+        let deadline = AtomicU64::new(0);
         let network = Network(Arc::new(Shared { run, root, lease, deadline, groups: Mutex::default() }));
         let gate = groups.iter().any(|group| group.gate);
         let addresses: Vec<_> = groups.iter().flat_map(|group| group.addresses.clone()).collect();
@@ -219,7 +220,8 @@ impl Network {
     }
 
     fn restore_all(&self, groups: &mut Groups) -> Vec<(Name, String)> {
-        let (mut survey, mut events) = (None, Vec::new());
+        let mut survey = None;
+        let mut events = Vec::new();
         for (name, group) in groups {
             let Some(term) = group.term.filter(|_| !self.lease_left().is_zero()) else { continue };
             let mut renewals = group.presence.hidden();

@@ -218,7 +218,8 @@ impl GroupRunner {
 
     /// Reads the group's saved stops and variables. Returns `false` if the start was canceled.
     async fn load_saved(&mut self) -> Result<bool, String> {
-        let (dispatcher, group) = (self.context.dispatcher.clone(), self.group.clone());
+        let dispatcher = self.context.dispatcher.clone();
+        let group = self.group.clone();
         let mut loading = Box::pin(dispatcher.load_saved(&group));
         loop {
             tokio::select! {
@@ -241,9 +242,12 @@ impl GroupRunner {
 
     /// Clears the group's failure on this node as soon as its network interfaces are up.
     fn forgive_when_link_is_up(&mut self, directory: &TreeGroup, failover: &Failover) {
-        let (network, events) = (self.context.network.clone(), self.context.events.clone());
-        let (group, node) = (self.group.clone(), self.context.node.clone());
-        let (directory, failover) = (directory.clone(), failover.clone());
+        let network = self.context.network.clone();
+        let events = self.context.events.clone();
+        let group = self.group.clone();
+        let node = self.context.node.clone();
+        let directory = directory.clone();
+        let failover = failover.clone();
         let waits = spawn(async move {
             // The channel closes when the daemon exits.
             while !events.is_closed() {
@@ -355,7 +359,8 @@ impl GroupRunner {
 
     /// Runs the `after_stop` hooks that an expired lease has prevented. No process of the group may be left.
     async fn run_late_hooks(&mut self) {
-        let (means, group) = (self.context.clone(), self.group.clone());
+        let means = self.context.clone();
+        let group = self.group.clone();
         let hooks = async {
             let _busy = means.late_hooks_lock.read().await;
             super::late_hooks::run(&means, &group).await;

@@ -37,7 +37,8 @@ pub(super) struct StateWatch {
 
 impl StateWatch {
     pub(super) fn new(store: Arc<dyn Store>) -> StateWatch {
-        let (served, waiting) = (Vec::new(), Vec::new());
+        let served = Vec::new();
+        let waiting = Vec::new();
         StateWatch {
             store,
             changes: None,

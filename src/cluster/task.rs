@@ -150,7 +150,8 @@ impl Task {
         };
         let (event_sender, event_receiver) = unbounded_channel();
         let (snapshot_sender, snapshot_receiver) = unbounded_channel();
-        let (keeper, lease_events) = (os.keeper(), lease.events());
+        let keeper = os.keeper();
+        let lease_events = lease.events();
         let late_hooks_lock = Arc::new(RwLock::new(()));
         let runner_context = RunnerContext {
             late_hooks_lock: late_hooks_lock.clone(),
@@ -402,7 +403,8 @@ impl Task {
         let plans = self.dispatcher.plan_headers();
         let own = failovers(&plans).find(|failover| failover.group.name == group);
         let probe: Vec<Vec<String>> = own.and_then(|failover| failover.probe.clone()).into_iter().collect();
-        let (os, name) = (self.os.clone(), format!("+probe-{group}"));
+        let os = self.os.clone();
+        let name = format!("+probe-{group}");
         self.spawn_event(async move {
             let result = command::run_all(&os, &name, &probe, PROBE_TIMEOUT).await.map_err(|(_, why)| why);
             Event::Probed { group, result }
@@ -415,7 +417,8 @@ impl Task {
         let own = failovers(&plans).find(|failover| failover.group.name == group);
         let commands = own.map(|failover| failover.before_move.clone()).unwrap_or_default();
         let why = self.cluster.preparing_for(&group).cloned();
-        let (handles, (sender, wanted)) = ((self.dispatcher.clone(), self.os.clone()), oneshot::channel());
+        let handles = (self.dispatcher.clone(), self.os.clone());
+        let (sender, wanted) = oneshot::channel();
         self.handovers.insert(group.clone(), sender);
         self.spawn_event(async move {
             let result = match why {
@@ -436,7 +439,9 @@ impl Task {
                 agents.push(agent.clone());
             }
         }
-        let (os, heard, record) = (self.os.clone(), self.event_sender.clone(), self.record.clone());
+        let os = self.os.clone();
+        let heard = self.event_sender.clone();
+        let record = self.record.clone();
         self.jobs.spawn(async move {
             let cut = fence::power_off(&os, &node, &agents).await;
             let result = cut.as_ref().map(drop).map_err(String::clone);
@@ -470,7 +475,9 @@ impl Task {
         if std::mem::replace(&mut self.read_in_progress, true) {
             return;
         }
-        let (store, read, record) = (self.store.clone(), self.snapshot_sender.clone(), self.record.clone());
+        let store = self.store.clone();
+        let read = self.snapshot_sender.clone();
+        let record = self.record.clone();
         let mut refused = None;
         self.jobs.spawn(async move {
             loop {

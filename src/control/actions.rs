@@ -124,7 +124,9 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
     });
 
     let offer = |row: &ChildState| {
-        let (path, is_job, is_supervisor) = (&row.path, plan_of(row).is_job, row.kind == Kind::Supervisor);
+        let path = &row.path;
+        let is_job = plan_of(row).is_job;
+        let is_supervisor = row.kind == Kind::Supervisor;
         let mut supervisors = ancestors(path).filter_map(|path| by_path.get(path));
         let is_supervised = supervisors.clone().all(|above| is_running(above));
         // A held supervisor starts no children.

@@ -32,9 +32,12 @@ pub(super) async fn apply<H: DaemonApi>(
         Some(PathBuf::from(text)).filter(|file| file.is_absolute())
     })?;
     let vars = params.take_prefixed("var");
-    let (rollback, save, undo) = (params.flag("rollback")?, params.flag("save")?, params.flag("undo")?);
+    let rollback = params.flag("rollback")?;
+    let save = params.flag("save")?;
+    let undo = params.flag("undo")?;
     let unset: Vec<String> = params.take_prefixed("unset").into_iter().map(|(name, _)| name).collect();
-    let (tree, remove) = (params.take("tree"), params.take("remove"));
+    let tree = params.take("tree");
+    let remove = params.take("remove");
     let rollout = take_rollout(&mut params)?;
     let (mut terms, wait) = parse_terms(&peer, params)?;
     (terms.rollback, terms.rollout) = (rollback, rollout);
@@ -53,7 +56,8 @@ pub(super) async fn apply<H: DaemonApi>(
         }
         (false, None) if !unset.is_empty() && vars.is_empty() && !save && !rollback => {
             // The saved values must be removed even if the client disconnects.
-            let (runtime, own) = (daemon.handle()?, terms.clone());
+            let runtime = daemon.handle()?;
+            let own = terms.clone();
             let unsetting = spawn(async move { runtime.unset_variables(file.as_deref(), &unset, own).await });
             let following = unsetting.await.unwrap_or(Err(Refused::Closed)).map_err(refused)?;
             return respond(daemon, following, terms, wait).await;

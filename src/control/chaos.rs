@@ -31,7 +31,8 @@ pub(super) async fn inject<H: DaemonApi>(
     let names = Kind::ALL.map(Kind::name).join(", ");
     let kind = params.parsed("fault", &names, Kind::named)?;
     let mut number = |name: &str| params.parsed(name, "a number", |text| text.parse::<u64>().ok());
-    let (time, pick) = (number("time")?.unwrap_or(0), number("pick")?.unwrap_or(0));
+    let time = number("time")?.unwrap_or(0);
+    let pick = number("pick")?.unwrap_or(0);
     let origin = (number("seed")?.unwrap_or(0), number("n")?.unwrap_or(0));
     params.finish()?;
     let kind = kind

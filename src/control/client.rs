@@ -278,7 +278,9 @@ impl Client {
         let streaming = async {
             let (sender, mut receiver) = mpsc::channel(64);
             for (endpoint, uri) in questions {
-                let (sender, method, socket) = (sender.clone(), method.clone(), endpoint.socket.clone());
+                let sender = sender.clone();
+                let method = method.clone();
+                let socket = endpoint.socket.clone();
                 spawn(async move {
                     if let Err(miss) = stream(method, &socket, &uri, &sender).await {
                         // The receiver is dropped after the first error, so this send may fail.
@@ -322,7 +324,8 @@ impl Answers {
     /// Keeps the endpoints whose result in `told` is a success, and adds the errors to `silent`. Fails if no
     /// endpoint is left.
     pub fn without_silent<T>(&self, told: Vec<Result<T, Problem>>) -> Result<Answers, Problem> {
-        let (mut endpoints, mut silent) = (Vec::new(), Vec::from_iter(self.silent.clone()));
+        let mut endpoints = Vec::new();
+        let mut silent = Vec::from_iter(self.silent.clone());
         for (endpoint, answer) in self.endpoints.iter().zip(told) {
             match answer {
                 Ok(_) => endpoints.push(endpoint.clone()),
@@ -348,7 +351,8 @@ pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem
 /// Queries these daemons again, because one may have hung since it was found. Returns those that respond, and
 /// the error for the others.
 pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
-    let (mut there, mut away) = (Vec::new(), Vec::new());
+    let mut there = Vec::new();
+    let mut away = Vec::new();
     for (socket, answer) in identify_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await {
         match answer {
             Ok((endpoint, _)) => there.push(endpoint),
@@ -645,7 +649,8 @@ async fn forward_lines(
 }
 
 async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError> {
-    let (mut body, mut bytes) = (response.into_body(), Vec::new());
+    let mut body = response.into_body();
+    let mut bytes = Vec::new();
     while let Some(data) = transport::next_chunk(&mut body).await? {
         bytes.extend_from_slice(&data);
     }

@@ -191,7 +191,8 @@ pub fn read_events(kept: &Kept) -> Option<Vec<FactLine>> {
 /// Like [`read_events`], but goes back only to the first daemon of the last boot in which a tree was started. If the
 /// last event is older than `oldest`, only that event is read.
 fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
-    let (mut is_last, mut has_start) = (true, false);
+    let mut is_last = true;
+    let mut has_start = false;
     let mut is_first = |fact: &FactLine| {
         has_start |= fact.has_kind(EventKind::Starting) && !fact.path.contains('/');
         std::mem::take(&mut is_last) && fact.at < oldest

@@ -62,11 +62,10 @@ impl Params {
     ) -> Result<Vec<String>, Problem> {
         let Some(at) = self.0.iter().position(|(n, _)| n == name) else { return Ok(Vec::new()) };
         let (_, value) = self.0.remove(at);
-        match value.split(',').all(is_valid) {
-            true => Ok(value.split(',').map(str::to_owned).collect()),
-            false => {
-                Err(Problem::with_code(Code::Usage, format!("cannot read {name}={value}: expected {wanted}")))
-            }
+        if value.split(',').all(is_valid) {
+            Ok(value.split(',').map(str::to_owned).collect())
+        } else {
+            Err(Problem::with_code(Code::Usage, format!("cannot read {name}={value}: expected {wanted}")))
         }
     }
 

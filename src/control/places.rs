@@ -524,7 +524,8 @@ mod tests {
     #[test]
     fn the_users_runtime_directory_is_searched_without_a_session() {
         let dir = tempfile::tempdir().unwrap();
-        let (own, stranger) = (geteuid().as_raw(), 4711);
+        let own = geteuid().as_raw();
+        let stranger = 4711;
         let both = [PathBuf::from("/run/user/4711/woodward"), PathBuf::from(SYSTEM)];
         assert_eq!(extra_search_dirs(stranger, None), both);
         assert_eq!(extra_search_dirs(stranger, Some(dir.path())), both);

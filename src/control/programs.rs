@@ -15,7 +15,8 @@ pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let (tree, from_file) = (params.take("tree"), params.flag("from_file")?);
+    let tree = params.take("tree");
+    let from_file = params.flag("from_file")?;
     params.finish()?;
     let runtime = server.daemon.handle()?;
     let listings = run_blocking(move || runtime.programs(tree.as_deref(), from_file)).await;
@@ -28,7 +29,9 @@ pub(super) async fn change<H: DaemonApi>(
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let (tree, action, group) = (params.required("tree")?, params.required("action")?, params.take("group"));
+    let tree = params.required("tree")?;
+    let action = params.required("action")?;
+    let group = params.take("group");
     let who = peer.requester(&mut params);
     params.finish()?;
     let runtime = server.daemon.handle()?;

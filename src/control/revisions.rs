@@ -60,8 +60,8 @@ pub(super) async fn list<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let (name, number) =
-        (params.take("tree"), params.parsed("number", "a number", |text| text.parse().ok())?);
+    let name = params.take("tree");
+    let number = params.parsed("number", "a number", |text| text.parse().ok())?;
     let with_removed = params.flag("removed")?;
     params.finish()?;
     let runtime = server.daemon.handle()?;
@@ -93,8 +93,8 @@ pub(super) async fn roll_back<H: DaemonApi>(
     ConnectInfo(peer): ConnectInfo<Peer>,
     mut params: Params,
 ) -> Result<Response, Problem> {
-    let (name, to) =
-        (params.take("tree"), params.parsed("to", "the number of a revision", |text| text.parse().ok())?);
+    let name = params.take("tree");
+    let to = params.parsed("to", "the number of a revision", |text| text.parse().ok())?;
     let rollout = take_rollout(&mut params)?;
     let keeps_environment = params.parsed("environment", "current or stored", |text| match text {
         "current" => Some(true),
@@ -119,10 +119,12 @@ pub(super) fn take_rollout(params: &mut Params) -> Result<Option<String>, Proble
 pub(super) fn parse_terms(peer: &Peer, mut params: Params) -> Result<(Terms, bool), Problem> {
     let is_digest =
         |text: &str| text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let (dry, wait) = (params.flag("dry_run")?, !params.flag("no_wait")?);
+    let dry = params.flag("dry_run")?;
+    let wait = !params.flag("no_wait")?;
     let timeout = params.parsed("timeout", "a duration such as 30s", |text| duration(text).ok())?;
     let expect = params.take_list("expect", "a digest of 16 hexadecimal digits from a dry run", is_digest)?;
-    let (now, who) = (params.flag("now")?, peer.requester(&mut params));
+    let now = params.flag("now")?;
+    let who = peer.requester(&mut params);
     params.finish()?;
     Ok((Terms { who, dry, expect, timeout, now, is_attended: wait, ..Terms::default() }, wait))
 }

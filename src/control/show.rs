@@ -43,7 +43,8 @@ pub(super) async fn show<H: DaemonApi>(
     let children = server.daemon.states_around(&path);
     let own = children.iter().find(|child| child.path == path);
     let running = own.and_then(|row| Some((row.generation, row.pid?)));
-    let (daemon, of) = (server.daemon.clone(), path.clone());
+    let daemon = server.daemon.clone();
+    let of = path.clone();
     // Reading the memory usage can block, because the kernel may walk the whole address space or wait for a
     // change to it.
     let memory =
@@ -75,7 +76,8 @@ pub(super) async fn show<H: DaemonApi>(
     let worker = planned.as_ref().and_then(|planned| planned.worker);
     if let Some(busy) = worker.and_then(|worker| worker.busy.as_ref()) {
         let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
-        let (probe, max) = (crate::record::fact::probe(&busy.probe), crate::record::format::span(busy.max));
+        let probe = crate::record::fact::probe(&busy.probe);
+        let max = crate::record::format::span(busy.max);
         shown.settings.push(("busy".to_owned(), format!("{}, at most {max}", hide(secrets, &probe))));
     }
     if let Some(hook) = worker.and_then(|worker| worker.before_kill.as_ref()) {
@@ -89,9 +91,10 @@ pub(super) async fn show<H: DaemonApi>(
             describe_outdated(&mut shown, runtime.outdated_command(row.generation));
         }
         let tree = path.clone();
-        let variables = match path.contains('/') {
-            true => Vec::new(),
-            false => run_blocking(move || runtime.running_variables(&tree)).await,
+        let variables = if path.contains('/') {
+            Vec::new()
+        } else {
+            run_blocking(move || runtime.running_variables(&tree)).await
         };
         shown.settings.extend(variables.into_iter().map(|text| ("variable".to_owned(), text)));
     }

@@ -103,7 +103,8 @@ pub fn query_each<Q, T>(
     what: &str,
     ask: impl Fn(Q) -> Result<T, Problem>,
 ) -> Result<Vec<T>, Problem> {
-    let (mut all, mut away) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut away = Vec::new();
     for question in questions {
         match ask(question) {
             Ok(answer) => all.push(answer),

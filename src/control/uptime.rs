@@ -70,7 +70,8 @@ async fn read_timelines<H: DaemonApi>(
     {
         return Ok(found);
     }
-    let (facts, now) = (steady(daemon.history().await), clock::wall());
+    let facts = steady(daemon.history().await);
+    let now = clock::wall();
     let build = move || (timeline::build(&facts, now, true), now);
     spawn_blocking(build).await.map_err(cannot_compute)
 }

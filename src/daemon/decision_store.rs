@@ -9,12 +9,14 @@ pub(super) struct DecisionStore(pub(super) Arc<Etcd>);
 
 impl SharedStore for DecisionStore {
     fn list(&self, group: &str) -> Pending<Vec<(String, Vec<u8>)>> {
-        let (etcd, group) = (self.0.clone(), group.to_owned());
+        let etcd = self.0.clone();
+        let group = group.to_owned();
         Box::pin(async move { etcd.read_decisions(&group).await.map_err(|error| error.to_string()) })
     }
 
     fn write(&self, group: &str, changes: Vec<(String, Option<String>)>) -> Pending<()> {
-        let (etcd, group) = (self.0.clone(), group.to_owned());
+        let etcd = self.0.clone();
+        let group = group.to_owned();
         Box::pin(
             async move { etcd.write_decisions(&group, &changes).await.map_err(|error| error.to_string()) },
         )

@@ -83,10 +83,11 @@ pub(super) fn prepare(
 ) -> Result<Option<Directory>, Failure> {
     let mut workers = plans.iter().flat_map(|plan| &plan.workers);
     let dependent = workers.find(|worker| external::provider(worker).is_some()).filter(|_| is_first_start);
-    let opened = match settings.etcd.0.is_empty() {
-        true => Err(Failure::new(Code::Config, "the `etcd` setting is empty")
-            .hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml")),
-        false => member::open_directory(settings, plans),
+    let opened = if settings.etcd.0.is_empty() {
+        Err(Failure::new(Code::Config, "the `etcd` setting is empty")
+            .hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml"))
+    } else {
+        member::open_directory(settings, plans)
     };
     match (opened, dependent) {
         (Ok((etcd, node)), _) => {
@@ -151,7 +152,9 @@ struct Writer {
 
 impl Writer {
     async fn run(mut self, mut changes: watch::Receiver<Wanted>, mut finished: oneshot::Receiver<()>) {
-        let (mut delay, mut has_failed, mut is_last) = (FIRST_RETRY_DELAY, false, false);
+        let mut delay = FIRST_RETRY_DELAY;
+        let mut has_failed = false;
+        let mut is_last = false;
         let mut rewrite_at = None;
         loop {
             let wanted = changes.borrow_and_update().clone();
@@ -203,7 +206,8 @@ impl Writer {
         });
         for topic in &wanted.topics {
             self.watches.entry(topic.clone()).or_insert_with(|| {
-                let (directory, dispatcher) = (self.directory.clone(), self.dispatcher.clone());
+                let directory = self.directory.clone();
+                let dispatcher = self.dispatcher.clone();
                 spawn(follow(directory, topic.clone(), dispatcher, self.rewrite.clone())).abort_handle()
             });
         }
@@ -214,12 +218,14 @@ impl Writer {
         let directory = self.directory.clone();
         let Directory { etcd, root, node, .. } = &*directory;
         let expiry = self.current_expiry(wanted).await?;
-        let (mut writes, mut values) = (Vec::new(), BTreeMap::new());
+        let mut writes = Vec::new();
+        let mut values = BTreeMap::new();
         let is_written = |key: &String, value: &String| {
             self.written.get(key).is_some_and(|old| old.as_ref() == Some(value))
         };
         for (path, offer) in &wanted.offers {
-            let (key, value) = (format!("{root}{}", offer_key(path, node)), to_json(offer));
+            let key = format!("{root}{}", offer_key(path, node));
+            let value = to_json(offer);
             if !is_written(&key, &value) {
                 let value = to_json(&self.explain(path, offer));
                 writes.push(KeyWrite::Put { key: key.clone(), value, expiry: expiry.clone() });
@@ -227,7 +233,8 @@ impl Writer {
             values.insert(key, Some(value));
         }
         for ((provider, child), claim) in &wanted.claims {
-            let (key, value) = (format!("{root}{}", claim_key(provider, node, child)), to_json(claim));
+            let key = format!("{root}{}", claim_key(provider, node, child));
+            let value = to_json(claim);
             if !is_written(&key, &value) {
                 writes.push(KeyWrite::Put { key: key.clone(), value: value.clone(), expiry: None });
             }
@@ -244,7 +251,8 @@ impl Writer {
 
     /// Returns the expiry for the offers after granting or renewing it, or `None` if there are no offers.
     async fn current_expiry(&mut self, wanted: &Wanted) -> Result<Option<Expiry>, StoreError> {
-        let (current, next) = (self.expiry.take(), Instant::now() + RENEWAL_INTERVAL);
+        let current = self.expiry.take();
+        let next = Instant::now() + RENEWAL_INTERVAL;
         self.expiry = match current {
             _ if wanted.offers.is_empty() => None,
             Some((expiry, at)) if Instant::now() < at => Some((expiry, at)),
@@ -289,7 +297,8 @@ impl Writer {
 /// Passes the keys of a topic to the dispatcher, for as long as the task runs.
 async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rewrite: Arc<Notify>) {
     let prefix = format!("{}{}", directory.root, topic.prefix());
-    let (mut delay, mut was_lost) = (FIRST_RETRY_DELAY, false);
+    let mut delay = FIRST_RETRY_DELAY;
+    let mut was_lost = false;
     loop {
         let began = Instant::now();
         let report = |event| {

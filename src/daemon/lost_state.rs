@@ -46,7 +46,8 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
             && (has_same_history || daemon.run.starts_with("/run/user"));
         let has_same_state = is_same(Some(&daemon.run), Some(&places.run)) && shares(daemon.pid, "mnt");
         if (has_same_state || in_any_session && is_in_session) && !os::ends_within(daemon.keeper, DYING) {
-            let (pid, run) = (daemon.keeper, daemon.run.display());
+            let pid = daemon.keeper;
+            let run = daemon.run.display();
             let message = format!("cannot {what}: another woodward is already running in {run} (pid {pid})");
             return Err(Failure::new(Code::TryAgain, message).hint(format!(
                 "if woodward status does not find it, run `kill {pid}`, which stops its services in order"
@@ -63,7 +64,8 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     if found.is_empty() {
         return Ok(());
     }
-    let (run, count) = (places.run.display(), found.len());
+    let run = places.run.display();
+    let count = found.len();
     woodward_keeper::restore_table(&places.run, &found).map_err(|error| {
         Failure::new(
             Code::TryAgain,

@@ -179,12 +179,13 @@ fn etcd_user(settings: &Settings) -> Result<Option<etcd::User>, Failure> {
         return Ok(None);
     }
     let file = &settings.etcd_password_file;
-    let text = match file.as_os_str().is_empty() {
-        true => String::new(),
-        false => settings::file::text(file).map_err(|error| {
+    let text = if file.as_os_str().is_empty() {
+        String::new()
+    } else {
+        settings::file::text(file).map_err(|error| {
             let message = format!("cannot log in to etcd: {}: {error}", file.display());
             Failure::new(Code::Config, message).hint("check the setting `etcd_password_file`")
-        })?,
+        })?
     };
     let password = text.lines().next().unwrap_or_default().to_owned();
     Ok(Some(etcd::User { name: settings.etcd_user.clone(), password }))

@@ -178,7 +178,8 @@ async fn supervise(
         trees::pinned_directory(&plans).inspect(|warning| print_stderr(warning));
     }
     let checked = check_settings(&args, read, is_successor)?;
-    let (settings, group) = (checked.settings, checked.group);
+    let settings = checked.settings;
+    let group = checked.group;
     if !running {
         trees::check_strict_groups(&plans, &settings)?;
     }
@@ -192,7 +193,8 @@ async fn supervise(
     if !is_successor {
         record.log_activity(Level::Info, &format!("supervisord started with pid {}", os.keeper()));
     }
-    let (file, is_confined) = (args.run.join("notify"), !settings.runtime_directory.as_os_str().is_empty());
+    let file = args.run.join("notify");
+    let is_confined = !settings.runtime_directory.as_os_str().is_empty();
     let notify = NotifyServer::open_confined(os, &file, is_confined, report_unauthorized(record.clone()));
     let notify = notify.map_err(|e| cannot("listen for sd_notify", e))?;
 

@@ -92,13 +92,12 @@ pub(crate) fn read<'t>(
 /// Refuses a `strict` group on a host that does not offer what it asks for, and says which failure would split it.
 pub(crate) fn check_strict_groups(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
     let splits: Vec<String> = plans.iter().flat_map(|plan| split_brain_risks(plan, settings)).collect();
-    match splits.is_empty() {
-        true => Ok(()),
-        false => {
-            let message = format!("cannot run: {}; nothing was started", splits.join("\ncannot run: "));
-            Err(Failure::new(Code::Config, message)
+    if splits.is_empty() {
+        Ok(())
+    } else {
+        let message = format!("cannot run: {}; nothing was started", splits.join("\ncannot run: "));
+        Err(Failure::new(Code::Config, message)
                 .hint("fix the settings (run woodward settings to see them), or remove policy = \"strict\" from the tree file"))
-        }
     }
 }
 
@@ -145,7 +144,8 @@ pub(crate) fn through_links(file: &Path) -> PathBuf {
 
 /// Returns `$PWD` if it names the current directory through a symbolic link.
 fn linked_directory() -> Option<PathBuf> {
-    let (logical, physical) = (PathBuf::from(std::env::var_os("PWD")?), std::env::current_dir().ok()?);
+    let logical = PathBuf::from(std::env::var_os("PWD")?);
+    let physical = std::env::current_dir().ok()?;
     let is_link = logical.is_absolute() && !has_parent_component(&logical) && logical != physical;
     (is_link && logical.canonicalize().ok()? == physical).then_some(logical)
 }
@@ -163,7 +163,8 @@ pub(crate) fn pinned_directory(plans: &[Plan]) -> Option<String> {
             && w.unit.is_none()
             && w.container.is_none()
     })?;
-    let (link, target) = (linked_directory()?, std::env::current_dir().ok()?);
+    let link = linked_directory()?;
+    let target = std::env::current_dir().ok()?;
     Some(format!(
         "warning: {} keeps {} as its working directory even if the symlink {} is changed\nhint: set working_directory = \"${{dir}}\" to follow the symlink",
         worker.path,
@@ -180,12 +181,11 @@ pub(crate) fn installed_tree_files(trees: &Path) -> Result<Vec<PathBuf>, Failure
         }
         files => files.unwrap_or_default(),
     };
-    match files.is_empty() {
-        false => Ok(files),
-        true => {
-            let message = format!("cannot run: no tree file given, and none in {}", trees.display());
-            Err(Failure::usage(message).hint("name a tree file: woodward run FILE"))
-        }
+    if files.is_empty() {
+        let message = format!("cannot run: no tree file given, and none in {}", trees.display());
+        Err(Failure::usage(message).hint("name a tree file: woodward run FILE"))
+    } else {
+        Ok(files)
     }
 }
 

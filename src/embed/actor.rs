@@ -112,9 +112,11 @@ where
     A: Actor,
     C: Fn(&Context) -> (A, A::Arguments) + Send + Sync + 'static,
 {
-    let (handle, create) = (handle.clone(), Arc::new(create));
+    let handle = handle.clone();
+    let create = Arc::new(create);
     move |task| {
-        let (handle, create) = (handle.clone(), create.clone());
+        let handle = handle.clone();
+        let create = create.clone();
         Box::pin(async move { run(&task, &handle, &*create).await })
     }
 }

@@ -341,10 +341,11 @@ impl Control {
         };
         self.wait_until_idle("remove", path, Operation::Remove, false).await?;
         self.request("remove", path, above, Verb::TerminateChild(id.into())).await?;
-        match id.contains('#') {
+        if id.contains('#') {
             // An instance is removed automatically when it is terminated.
-            true => Ok(()),
-            false => self.request("remove", path, above, Verb::DeleteChild(id.into())).await,
+            Ok(())
+        } else {
+            self.request("remove", path, above, Verb::DeleteChild(id.into())).await
         }
     }
 

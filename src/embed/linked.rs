@@ -54,7 +54,8 @@ impl Links {
 
 /// Returns the actors that are linked to `actor`, directly or through others.
 fn linked_to(actor: &ActorCell) -> HashMap<ActorId, ActorCell> {
-    let (mut found, mut pending) = (HashMap::new(), actor.get_children());
+    let mut found = HashMap::new();
+    let mut pending = actor.get_children();
     while let Some(linked) = pending.pop() {
         if found.insert(linked.get_id(), linked.clone()).is_none() {
             pending.extend(linked.get_children());

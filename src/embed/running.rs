@@ -236,10 +236,13 @@ impl Hosted {
             Err(KeeperError::StateInUse) => return Err(StartError::Taken(state.clone())),
             Err(KeeperError::CannotExecute(error)) => return Err(io_error("start the keeper")(error)),
         };
-        let os = Os::connect(keeper.channel, state).await.map_err(|error| match options.outlives {
-            // A keeper serves only one program at a time.
-            true => StartError::Taken(state.clone()),
-            false => io_error("reach the keeper")(error),
+        let os = Os::connect(keeper.channel, state).await.map_err(|error| {
+            if options.outlives {
+                // A keeper serves only one program at a time.
+                StartError::Taken(state.clone())
+            } else {
+                io_error("reach the keeper")(error)
+            }
         })?;
         let record_places =
             Places { console: options.console, ..Places::new(state.clone(), options.history) };
@@ -259,13 +262,12 @@ impl Hosted {
             }
             None => None,
         };
-        let (applied, fingerprints) = match options.outlives {
-            true => {
-                let (applied, kept) =
-                    fingerprints::compare(state, &plan).map_err(io_error("save the run state"))?;
-                (applied, Some(kept))
-            }
-            false => Default::default(),
+        let (applied, fingerprints) = if options.outlives {
+            let (applied, kept) =
+                fingerprints::compare(state, &plan).map_err(io_error("save the run state"))?;
+            (applied, Some(kept))
+        } else {
+            Default::default()
         };
         let kernel_config = KernelConfig {
             faults: Faults::new(false, os.clone(), record.clone(), None),

@@ -39,7 +39,8 @@ fn crashes_once(id: &str, crash: impl Fn() -> Outcome + Send + Sync + 'static) -
     let starts = AtomicU32::new(0);
     let crash = Arc::new(crash);
     Task::new(id, move |task: Context| {
-        let (first, crash) = (starts.fetch_add(1, Ordering::SeqCst) == 0, crash.clone());
+        let first = starts.fetch_add(1, Ordering::SeqCst) == 0;
+        let crash = crash.clone();
         async move {
             if first {
                 return crash();

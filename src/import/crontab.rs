@@ -60,7 +60,8 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
     totals.add_children(numbered.clone().count()).map_err(too_much)?;
     let lines: Vec<Line> = numbered.map(|(n, line)| split_line(format!("{shown}:{}", n + 1), line)).collect();
 
-    let (mut out, mut wrong) = (Imported::default(), Vec::new());
+    let mut out = Imported::default();
+    let mut wrong = Vec::new();
     let owner = if let Owner::Unknown = owner { guess_owner(asked, &lines, &mut out) } else { owner };
     let name = asked.id.clone().or_else(|| Some(asked.file.file_stem()?.to_string_lossy().into_owned()));
     let mut root = Node { id: id(&name.unwrap_or_else(|| "cron".to_owned())), ..Node::default() };
@@ -130,7 +131,8 @@ fn split_line(place: String, line: &str) -> Line<'_> {
         return Line::Variable { place, name, value: unquote(value.trim()) };
     }
     // In cronie, a leading `-` only keeps the job out of syslog.
-    let (mut fields, mut rest) = (Vec::new(), line.strip_prefix('-').unwrap_or(line));
+    let mut fields = Vec::new();
+    let mut rest = line.strip_prefix('-').unwrap_or(line);
     for _ in 0..count_time_fields(rest) {
         let (field, after) = first_word(rest);
         fields.push(field);
@@ -252,10 +254,11 @@ fn convert(
     }
     let shell = variables.get("SHELL").copied().unwrap_or("/bin/sh");
     let script = if input.is_some() { WITH_INPUT } else { WITHOUT_INPUT };
-    let script = match command.contains(">(") && !starts_background_process(&command) {
+    let script = if command.contains(">(") && !starts_background_process(&command) {
         // A shell does not wait for a process substitution. All processes inherit descriptor 9, and `$(...)` waits until it is closed.
-        true => Some(format!("{{ unused=$({{ {script}; }} 9>&1 >&8 8>&-); }} 8>&1")),
-        false => input.is_some().then(|| script.to_owned()),
+        Some(format!("{{ unused=$({{ {script}; }} 9>&1 >&8 8>&-); }} 8>&1"))
+    } else {
+        input.is_some().then(|| script.to_owned())
     };
     node.set(
         "command",

@@ -22,9 +22,10 @@ fn convert(request: &Request<'_>) -> Option<Result<Converted, Vec<String>>> {
         Format::Supervisord => Some(supervisord::direct::convert(asked, request.vars)),
         Format::Procfile => {
             Some(procfile::import(&asked, &procfile::Foreman::default()).and_then(|imported| {
-                match imported.left.is_empty() {
-                    true => Ok(Converted { text: imported.text, warnings: Vec::new() }),
-                    false => Err(imported.left.iter().map(ToString::to_string).collect()),
+                if imported.left.is_empty() {
+                    Ok(Converted { text: imported.text, warnings: Vec::new() })
+                } else {
+                    Err(imported.left.iter().map(ToString::to_string).collect())
                 }
             }))
         }

@@ -25,7 +25,8 @@ pub fn read_after(
     earlier: &BTreeMap<String, String>,
 ) -> Result<Vec<Variable>, String> {
     let mut all: Vec<Variable> = Vec::new();
-    let (mut known, mut expanded) = (earlier.clone(), 0);
+    let mut known = earlier.clone();
+    let mut expanded = 0;
     known.extend(environment.clone());
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {

@@ -20,7 +20,8 @@ pub fn expand_percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>)
         let bad = || "a single % is not allowed: use %% for a percent sign".to_owned();
         let (name, after) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')).ok_or_else(bad)?;
         let end = after.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(bad)?;
-        let (format, kind) = (&after[..end], &after[end..=end]);
+        let format = &after[..end];
+        let kind = &after[end..=end];
         let value = value(name).ok_or_else(|| format!("cannot expand %({name})s: unknown name"))?;
         VALUE_SIZE.check(width(format).unwrap_or(0))?;
         out.push_str(

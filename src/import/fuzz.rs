@@ -28,7 +28,8 @@ pub(crate) fn environment_file(data: &[u8]) {
 /// Checks that a `supervisord.conf` yields either errors or valid TOML.
 pub(crate) fn ini(data: &[u8]) {
     let Ok(text) = text::decode(data) else { return };
-    let (mut sections, mut errors) = (Vec::new(), Vec::new());
+    let mut sections = Vec::new();
+    let mut errors = Vec::new();
     ini::read("s.conf", 0, &text, &mut sections, &mut errors);
     for (key, entry) in sections.iter().flat_map(|section| &section.keys) {
         assert_eq!((key.trim(), entry.value.trim_end()), (&**key, &*entry.value));

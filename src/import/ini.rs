@@ -36,7 +36,8 @@ pub struct IniValue {
 
 /// Parses a file, adding its contents to `sections` and its syntax errors to `errors`.
 pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, errors: &mut Vec<String>) {
-    let (mut section, mut key) = (None, None::<String>);
+    let mut section = None;
+    let mut key = None::<String>;
     let mut indent = 0;
     let mut positions: BTreeMap<String, usize> =
         sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect();
@@ -126,7 +127,8 @@ mod tests {
 
     #[test]
     fn sections_are_parsed_like_in_configparser() {
-        let (mut sections, mut wrong) = (Vec::new(), Vec::new());
+        let mut sections = Vec::new();
+        let mut wrong = Vec::new();
         let text = "; a comment\n[program:a]\nCommand = x --y=1;2 ; not this\nenvironment=A=1,\n   B=2\n# nor this\n\n  , C=3\n\
                     autostart: no\nnonsense\n[program:b]\n[program:a]\ncommand=z\n";
         read("s.conf", 0, text, &mut sections, &mut wrong);

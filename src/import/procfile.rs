@@ -36,7 +36,8 @@ pub struct Foreman {
 pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>> {
     let shown = asked.file.display().to_string();
     let text = super::text::read(&asked.file).map_err(|why| vec![why])?;
-    let (mut out, mut wrong) = (Imported::default(), Vec::new());
+    let mut out = Imported::default();
+    let mut wrong = Vec::new();
     let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
     let types = parse_types(&text, &shown, &mut out)?;
     if types.is_empty() {
@@ -176,9 +177,10 @@ fn import_env_files(
     wrong: &mut Vec<String>,
 ) -> BTreeMap<String, String> {
     let beside = asked.directory().join(".env");
-    let files = match foreman.env.is_empty() {
-        true => Some(beside).filter(|file| file.is_file()).into_iter().collect(),
-        false => foreman.env.clone(),
+    let files = if foreman.env.is_empty() {
+        Some(beside).filter(|file| file.is_file()).into_iter().collect()
+    } else {
+        foreman.env.clone()
     };
     let mut all = BTreeMap::new();
     let mut plain = true;
@@ -232,7 +234,8 @@ fn import_env_files(
 /// Parses a formation and returns the number of processes of each type.
 fn parse_formation(text: &str, types: &[(String, &str)]) -> Result<BTreeMap<String, u32>, String> {
     let text = if text.trim().is_empty() { "all=1" } else { text };
-    let (mut counts, mut all) = (BTreeMap::new(), 0);
+    let mut counts = BTreeMap::new();
+    let mut all = 0;
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let count = pair
             .split_once('=')

@@ -194,10 +194,7 @@ impl Keeper {
             };
             self.table.adopt(slot, state);
             self.reap(slot);
-            match self.table.get(slot).is_some_and(|entry| entry.is_alive()) {
-                true => alive += 1,
-                false => ended += 1,
-            }
+            if self.table.get(slot).is_some_and(|entry| entry.is_alive()) { alive += 1 } else { ended += 1 }
         }
         // Nothing waits for the adopted helpers other than hooks any more, so kill them now. Their children can
         // only be found while they are alive.

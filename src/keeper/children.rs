@@ -142,7 +142,8 @@ impl Keeper {
     /// Reaps the process in this slot if it has exited. Returns false if it has not.
     pub fn reap(&mut self, slot: u32) -> bool {
         let Some(entry) = self.table.get(slot) else { return false };
-        let (state, pid) = (entry.state(), entry.pid);
+        let state = entry.state();
+        let pid = entry.pid;
         let Some(pidfd) = entry.pidfd.as_ref().map(AsRawFd::as_raw_fd) else { return false };
         if let EntryState::Starting { slot: starter_slot } = state {
             match self.take_start_outcome(starter_slot) {

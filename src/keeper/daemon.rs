@@ -185,7 +185,9 @@ impl Keeper {
 
     pub fn reap_daemon(&mut self, now: u64) {
         let DaemonState::Alive { pid, pidfd, starting, .. } = &self.daemon.state else { return };
-        let (pid, pidfd, starting) = (*pid, pidfd.as_raw_fd(), *starting);
+        let pid = *pid;
+        let pidfd = pidfd.as_raw_fd();
+        let starting = *starting;
         if let Some(slot) = starting {
             match self.take_start_outcome(slot) {
                 Some(outcome @ Err(_)) => return self.handle_daemon_start(outcome, now),

@@ -235,7 +235,8 @@ impl LogPipes {
 impl LogPipe {
     /// Returns false if the output has to stay in the pipe until a daemon reads it.
     fn drain(&self, null: RawFd) -> bool {
-        let (fifo, segment) = (self.fifo.as_raw_fd(), self.segment.as_raw_fd());
+        let fifo = self.fifo.as_raw_fd();
+        let segment = self.segment.as_raw_fd();
         let status = file_status(segment);
         let end = (status.st_size as u64).max(DATA);
         let consumed = u64::from_le(read_word(segment, CONSUMED)).clamp(DATA, end);

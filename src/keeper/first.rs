@@ -142,7 +142,9 @@ pub(crate) fn ignored_at_exec() -> u64 {
 /// Sets this thread's signal mask, including the signals that libc reserves, and returns the previous mask.
 pub(crate) fn set_mask(mask: u64) -> u64 {
     let mut before = 0u64;
-    let (how, new, old) = (libc::SIG_SETMASK as usize, &raw const mask as usize, &raw mut before as usize);
+    let how = libc::SIG_SETMASK as usize;
+    let new = &raw const mask as usize;
+    let old = &raw mut before as usize;
     // SAFETY: reads `mask`, writes `before`.
     unsafe { sys::raw(libc::SYS_rt_sigprocmask, [how, new, old, 8, 0]) };
     before

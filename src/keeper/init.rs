@@ -162,8 +162,9 @@ fn program_name(command: &Command) -> String {
 
 impl Init {
     fn new(command: Command, pid: i32, terminal: Terminal) -> Init {
-        let (state, descendants, segments) =
-            (State::Running, Descendants::default(), ReadOnlySegments::find());
+        let state = State::Running;
+        let descendants = Descendants::default();
+        let segments = ReadOnlySegments::find();
         Init { command, pid, state, descendants, terminal, next_kill: 0, segments }
     }
 
@@ -438,8 +439,11 @@ mod tests {
         let mut status = 0;
         // SAFETY: the forked processes only make system calls and then exit.
         unsafe {
-            let (mut master, mut fd) = (0, 0);
-            let (name, settings, size) = (std::ptr::null_mut(), std::ptr::null(), std::ptr::null());
+            let mut master = 0;
+            let mut fd = 0;
+            let name = std::ptr::null_mut();
+            let settings = std::ptr::null();
+            let size = std::ptr::null();
             assert_eq!(libc::openpty(&mut master, &mut fd, name, settings, size), 0);
             let session = libc::fork();
             if session == 0 {

@@ -304,7 +304,8 @@ impl Keeper {
     }
 
     fn new(starter: Starter, slots: usize) -> std::io::Result<Keeper> {
-        let (epoll, logs) = (Epoll::new()?, LogPipes::new()?);
+        let epoll = Epoll::new()?;
+        let logs = LogPipes::new()?;
         epoll.add(logs.fd(), libc::EPOLLIN, LOGS_EVENT)?;
         let daemon = Daemon {
             image: Vec::new(),
@@ -415,7 +416,8 @@ impl Keeper {
             HOST_EVENT => self.check_host(),
             STATE_EVENT => self.schedule_state_check(now),
             _ => {
-                let (slot, generation) = (data as u32, data >> 32 & 0x0fff_ffff);
+                let slot = data as u32;
+                let generation = data >> 32 & 0x0fff_ffff;
                 if self
                     .table
                     .get(slot)

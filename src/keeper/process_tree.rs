@@ -193,7 +193,8 @@ mod tests {
         let script = "exec sh -c \"$0\" \"$0\"";
         let mut child =
             Command::new("sh").args(["-c", script, script]).env(name, value).spawn().expect("a shell");
-        let (pid, marks) = (child.id() as i32, [mark.into_bytes()]);
+        let pid = child.id() as i32;
+        let marks = [mark.into_bytes()];
         let is_found = |_: &usize| process_tree_among([pid].into_iter(), &[], &marks) == [pid];
         let found = (0..1000).filter(is_found).count();
         child.kill().and_then(|()| child.wait()).expect("reaped");
@@ -217,7 +218,8 @@ mod tests {
         });
         let [asked, other] = both.each_ref().map(|child| child.id() as i32);
         let marks = [mark.into_bytes()];
-        let (all, one) = (process_tree(&[], &marks), process_tree_among([asked].into_iter(), &[], &marks));
+        let all = process_tree(&[], &marks);
+        let one = process_tree_among([asked].into_iter(), &[], &marks);
         both.iter_mut().for_each(|child| child.kill().and_then(|()| child.wait()).map(drop).expect("reaped"));
         assert!(all.contains(&asked) && all.contains(&other), "{asked} {other} of {all:?}");
         assert_eq!(one, [asked]);

@@ -227,7 +227,8 @@ pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)
         logs: Vec::new(),
         lease: lease::LeaseHandover::default(),
     };
-    let (mut lock, mut pipe) = (None, None);
+    let mut lock = None;
+    let mut pipe = None;
     for (tag, value, bytes) in items.iter() {
         // SAFETY: the previous binary left the descriptor open, and the file lists it only once.
         let fd = || unsafe { OwnedFd::from_raw_fd(value as RawFd) };

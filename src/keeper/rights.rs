@@ -51,13 +51,16 @@ pub fn mounting() -> Mounting {
 /// it.
 fn may_mount(namespaces: i32) -> bool {
     let flags = (namespaces | libc::CLONE_NEWNS) as usize;
-    let (none, root) = (c"none".as_ptr() as usize, c"/".as_ptr() as usize);
+    let none = c"none".as_ptr() as usize;
+    let root = c"/".as_ptr() as usize;
     let slave = (libc::MS_REC | libc::MS_SLAVE) as usize;
     // SAFETY: the call takes no arguments.
     let own = unsafe { libc::geteuid() };
     // Root needs CAP_SETFCAP to write this mapping.
-    let (map, text) = (c"/proc/self/uid_map".as_ptr() as usize, format!("{own} {own} 1"));
-    let (at, length) = (text.as_ptr() as usize, text.len());
+    let map = c"/proc/self/uid_map".as_ptr() as usize;
+    let text = format!("{own} {own} 1");
+    let at = text.as_ptr() as usize;
+    let length = text.len();
     // The child sends no SIGCHLD, so this program's other waits do not see it. SAFETY: the child is a copy of
     // this process that only makes raw system calls and exits.
     unsafe {

@@ -113,7 +113,9 @@ impl Record {
         let length = entry.name.len().min(NAME);
         name[..length].copy_from_slice(&entry.name[..length]);
         let ProcessIdentity { pid, inode, born } = entry.identity;
-        let (generation, order, length) = (entry.generation, entry.start_order, length as u8);
+        let generation = entry.generation;
+        let order = entry.start_order;
+        let length = length as u8;
         let unused = [0; 5];
         let mut record = Record {
             sequence,
@@ -255,7 +257,8 @@ impl TableFile {
     fn reserve_space(&mut self, at: usize) -> bool {
         let places = (at + 1).next_multiple_of(CHUNK).min(MAX_INDEXES);
         let pages = pages_of(self.reserved..places, crate::memory::page_size());
-        let (from, length) = (pages.start, pages.len());
+        let from = pages.start;
+        let length = pages.len();
         // SAFETY: the call takes no pointers.
         let result =
             unsafe { libc::fallocate(self.file.as_raw_fd(), 0, from as libc::off_t, length as libc::off_t) };

@@ -208,7 +208,8 @@ impl Starter {
             .iter()
             .position(|s| s.since.is_none())
             .ok_or(Failure { step: Step::Prepare, errno: libc::EAGAIN })?;
-        let (null, hush) = (self.null.as_raw_fd(), self.open_stdin.as_raw_fd());
+        let null = self.null.as_raw_fd();
+        let hush = self.open_stdin.as_raw_fd();
         let slot = &mut self.slots[at];
         slot.used = 0;
         let mut job = load_job(slot, start)?;
@@ -358,7 +359,8 @@ impl Slot {
         // SAFETY: the same as in `clone3`.
         unsafe {
             let stack = self.base.add(GUARD + STACK) as usize;
-            let (pidfd, alive) = (std::ptr::from_mut(pidfd) as usize, &raw const (*job).alive as usize);
+            let pidfd = std::ptr::from_mut(pidfd) as usize;
+            let alive = &raw const (*job).alive as usize;
             #[cfg(target_arch = "x86_64")]
             let args = [flags as usize, stack, pidfd, alive, 0];
             #[cfg(target_arch = "aarch64")]
@@ -389,7 +391,9 @@ fn load_job(slot: &mut Slot, start: &StartRequest) -> Result<Job, Failure> {
         }
     };
     let image = ValidImage::new(&buffer[..length]).ok_or(failure(libc::EBADMSG))?;
-    let (head, limits, groups) = (image.head, image.limits_at(), image.groups_at());
+    let head = image.head;
+    let limits = image.limits_at();
+    let groups = image.groups_at();
     if head.flags & crate::image::BOUND != 0 && !start.has_lease {
         return Err(NO_LEASE);
     }

@@ -127,7 +127,9 @@ pub fn restore_table(state: &Path, processes: &[Noted]) -> std::io::Result<()> {
             Some(pidfd) => ProcessIdentity::for_found(*pid, &pidfd, &stat),
             None => ProcessIdentity { pid: *pid, inode: 0, born: [stat.started * sys::tick_nanos(); 2] },
         };
-        let (name, generation, start_order) = (name.as_bytes().to_vec(), *generation, u64::from(slot) + 1);
+        let name = name.as_bytes().to_vec();
+        let generation = *generation;
+        let start_order = u64::from(slot) + 1;
         table.write(
             record_index(slot),
             &SavedEntry { name, generation, stage: Stage::Alive, identity, start_order },

@@ -219,7 +219,9 @@ impl Epoll {
             tv_nsec: libc::c_long::from(t.subsec_nanos() as i32),
         });
         let spec_at = spec.as_ref().map_or(std::ptr::null(), std::ptr::from_ref);
-        let (fd, at, length) = (self.fd(), events.as_mut_ptr(), events.len() as libc::c_int);
+        let fd = self.fd();
+        let at = events.as_mut_ptr();
+        let length = events.len() as libc::c_int;
         // SAFETY: writes at most `length` events.
         let mut n = unsafe {
             libc::syscall(

@@ -109,7 +109,8 @@ impl ProcessEntry {
 
     /// Returns the entry in the form that is saved for the next keeper.
     fn to_saved(&self, stage: Stage) -> SavedEntry {
-        let (name, generation) = (self.name().to_vec(), self.generation);
+        let name = self.name().to_vec();
+        let generation = self.generation;
         SavedEntry { name, generation, stage, identity: self.identity, start_order: self.start_order }
     }
 

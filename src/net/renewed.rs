@@ -144,7 +144,8 @@ impl<T: Send + Sync + 'static> Reloadable<T> {
         if self.files.is_empty() {
             return None;
         }
-        let (this, alone) = (self.clone(), self.reading.clone().lock_owned().await);
+        let this = self.clone();
+        let alone = self.reading.clone().lock_owned().await;
         let done = spawn_blocking(move || {
             let _alone = alone;
             what(&this)
@@ -199,9 +200,10 @@ mod tests {
     fn read_pair(files: &[PathBuf]) -> Result<String, String> {
         let texts: Result<Vec<String>, _> = files.iter().map(fs::read_to_string).collect();
         let texts = texts.map_err(|error| format!("cannot read them: {error}"))?;
-        match texts[0].ends_with('.') && texts.iter().all(|text| *text == texts[0]) {
-            true => Ok(texts[0].clone()),
-            false => Err("cannot use them: they do not belong together".to_owned()),
+        if texts[0].ends_with('.') && texts.iter().all(|text| *text == texts[0]) {
+            Ok(texts[0].clone())
+        } else {
+            Err("cannot use them: they do not belong together".to_owned())
         }
     }
 

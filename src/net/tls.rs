@@ -313,11 +313,10 @@ pub(crate) mod real {
     pub(crate) fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
         let text = read(file)?;
         PrivateKeyDer::from_pem_slice(&text).map_err(|error| {
-            match String::from_utf8_lossy(&text).contains("ENCRYPTED") {
-                true => {
-                    unusable(file, "the key is encrypted; remove its password with `openssl pkey -in FILE`")
-                }
-                false => pem_error(file, error),
+            if String::from_utf8_lossy(&text).contains("ENCRYPTED") {
+                unusable(file, "the key is encrypted; remove its password with `openssl pkey -in FILE`")
+            } else {
+                pem_error(file, error)
             }
         })
     }

@@ -39,7 +39,9 @@ pub fn wall() -> u64 {
 /// clock is set.
 pub fn ahead() -> i64 {
     loop {
-        let (before, wall, after) = (lasting(), wall(), lasting());
+        let before = lasting();
+        let wall = wall();
+        let after = lasting();
         // Retry if this thread was paused between the readings. The pause would look like a clock change.
         if after.since(before) < MAX_READ_TIME {
             return wall.cast_signed() - before.0.cast_signed();

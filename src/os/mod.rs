@@ -521,7 +521,8 @@ pub fn channel() -> std::io::Result<OwnedFd> {
     let flags = unsafe { libc::fcntl(woodward_keeper::CHANNEL, libc::F_GETFD) };
     // SAFETY: writes to `kind`.
     let kind = unsafe {
-        let (mut kind, mut size) = (0i32, size_of::<i32>() as libc::socklen_t);
+        let mut kind = 0i32;
+        let mut size = size_of::<i32>() as libc::socklen_t;
         let at = (&raw mut kind).cast();
         libc::getsockopt(woodward_keeper::CHANNEL, libc::SOL_SOCKET, libc::SO_TYPE, at, &mut size);
         kind

@@ -797,7 +797,8 @@ async fn without_cgroups_the_process_group_is_killed() {
 
 #[tokio::test]
 async fn an_exiting_keeper_thread_spares_services_of_another_keeper() {
-    let (ending, other) = (bed_without_cgroups().await, bed_without_cgroups().await);
+    let ending = bed_without_cgroups().await;
+    let other = bed_without_cgroups().await;
     let mut own = ending.launch(program("t/a", &["sleep", "1000"]), 1);
     let mut others = other.launch(program("t/a", &["sleep", "1000"]), 1);
     let keeper = thread_that_started(own.started().await);

@@ -150,7 +150,8 @@ mod etc_files {
     pub(super) fn groups(text: &str) -> impl Iterator<Item = (&str, u32, &str)> {
         text.lines().filter_map(|line| {
             let mut fields = line.split(':');
-            let (name, gid) = (fields.next()?, fields.nth(1)?.parse().ok()?);
+            let name = fields.next()?;
+            let gid = fields.nth(1)?.parse().ok()?;
             Some((name, gid, fields.next().unwrap_or_default()))
         })
     }

@@ -34,7 +34,9 @@ pub fn split(command: &str) -> Result<Vec<Argument>, NeedsShell> {
 /// Splits a text in which only whitespace, quotes and backslashes are special, as Python's `shlex.split` does. Returns `None` if
 /// the text ends within quotes or after a backslash.
 pub(crate) fn split_plain(text: &str) -> Option<Vec<String>> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
         if quote.is_none() && matches!(c, ' ' | '\t' | '\r' | '\n') {

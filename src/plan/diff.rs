@@ -324,9 +324,10 @@ impl ChangeList {
             LIMITS.iter().filter(|limit| old.resources.text(limit.key) != new.resources.text(limit.key))
         {
             let mut containers = old.container.iter().chain(&new.container);
-            let effect = match containers.any(|container| container.engine.enforces(limit.controller)) {
-                true => Effect::Restart,
-                false => limit_change_effect(&old.resources, &new.resources),
+            let effect = if containers.any(|container| container.engine.enforces(limit.controller)) {
+                Effect::Restart
+            } else {
+                limit_change_effect(&old.resources, &new.resources)
             };
             self.push(true, limit.key, effect);
         }

@@ -30,7 +30,8 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     let mut workers = BTreeMap::new();
     collect_workers(&tree.root, &mut workers);
     let mut engine = Engine::new();
-    let (mut now, mut outcome) = (Time(0), Outcome::default());
+    let mut now = Time(0);
+    let mut outcome = Outcome::default();
     let add = Verb::AddTree(Box::new(tree.clone()));
     let mut events = VecDeque::from([Event::Request { id: ReqId(0), path: tree.id.clone(), verb: add }]);
     for _ in 0..MAX_STEPS {

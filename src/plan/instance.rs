@@ -39,7 +39,8 @@ pub fn instantiate(template: &WorkerPlan, args: &[(String, String)]) -> Result<W
 /// Returns the names of the arguments that a template uses.
 #[cfg(feature = "full")]
 pub(crate) fn argument_names(template: &WorkerPlan) -> BTreeSet<String> {
-    let (mut used, mut missing) = (BTreeSet::new(), BTreeSet::new());
+    let mut used = BTreeSet::new();
+    let mut missing = BTreeSet::new();
     for_each_string(&mut template.clone(), &mut |text| {
         drop(substitute_arguments(text, &[], &mut used, &mut missing))
     });
@@ -93,7 +94,8 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
         Arc::make_mut(&mut plan.environment).iter_mut().for_each(|(_, value)| fill(value));
     }
     plan.working_directory.iter_mut().chain(&mut plan.directories).for_each(|dir| path(dir, fill));
-    let (identity, log_file) = (&mut plan.identity, &mut plan.log_file);
+    let identity = &mut plan.identity;
+    let log_file = &mut plan.log_file;
     let users = [&mut identity.user, &mut identity.group, &mut log_file.user, &mut log_file.group];
     users.into_iter().flatten().chain(&mut identity.supplementary_groups).for_each(&mut *fill);
     if let Output::File { file, .. } = &mut plan.output {

@@ -139,9 +139,8 @@ impl ConfiguredProbe<'_> {
     /// Describes the options for `status`, as in ` (header Authorization; CA file /ca.pem)`. The values of
     /// secret headers are left out.
     pub(crate) fn describe_options(&self) -> String {
-        let headers = self.http.headers.iter().map(|(name, value)| match is_secret_header(name) {
-            true => format!("header {name}"),
-            false => format!("header {name}: {value}"),
+        let headers = self.http.headers.iter().map(|(name, value)| {
+            if is_secret_header(name) { format!("header {name}") } else { format!("header {name}: {value}") }
         });
         let ca_file = self.http.ca_file.iter().map(|file| format!("CA file {}", file.display()));
         let unverified = self.http.skip_verify.then(|| "certificate not verified".to_owned());

@@ -16,7 +16,8 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
     }
     let mut graph = Graph::default();
     for plan in plans {
-        let (start, ready) = (graph.add(Vec::new()), graph.add(Vec::new()));
+        let start = graph.add(Vec::new());
+        let ready = graph.add(Vec::new());
         let has_addresses = plan.failover.as_ref().is_some_and(|group| !group.addresses.is_empty());
         let tree = TreeContext { plan, offered_with: has_addresses.then_some(ready) };
         graph.offer(&tree, &plan.tree.id, ready);
@@ -146,9 +147,11 @@ impl Graph {
     /// Describes the cycles. Every blocked step needs another blocked step, so following them always leads into one.
     fn cycles(&self) -> Vec<String> {
         let blocked = self.blocked();
-        let (mut seen, mut found) = (vec![false; blocked.len()], Vec::new());
+        let mut seen = vec![false; blocked.len()];
+        let mut found = Vec::new();
         for first in (0..blocked.len()).filter(|&step| blocked[step]) {
-            let (mut trail, mut step) = (Vec::new(), first);
+            let mut trail = Vec::new();
+            let mut step = first;
             while !std::mem::replace(&mut seen[step], true) {
                 trail.push(step);
                 step = self.needs[step].iter().copied().find(|&need| blocked[need]).unwrap_or(step);

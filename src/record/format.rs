@@ -35,7 +35,8 @@ pub fn day(at: u64, zone: i32) -> String {
 
 /// Returns an RFC 3339 timestamp with a UTC offset, such as `2026-11-21T03:12:40.118+01:00`.
 pub fn stamp(at: u64, zone: i32) -> String {
-    let (sign, minutes) = (if zone < 0 { '-' } else { '+' }, zone.unsigned_abs() / 60);
+    let sign = if zone < 0 { '-' } else { '+' };
+    let minutes = zone.unsigned_abs() / 60;
     format!("{}T{}{sign}{:02}:{:02}", day(at, zone), clock_ms(at, zone), minutes / 60, minutes % 60)
 }
 
@@ -127,7 +128,9 @@ mod tests {
     #[test]
     fn every_printed_timestamp_can_be_parsed() {
         use crate::util::values::moments::moment;
-        let (at, now, zone) = (1_795_224_000_123, 1_795_230_800_000, -3600 * 4);
+        let at = 1_795_224_000_123;
+        let now = 1_795_230_800_000;
+        let zone = -3600 * 4;
         let whole = format!("{} {}", day(at, zone), clock_ms(at, zone));
         for text in [rfc3339(at), clock_ms(at, zone), whole] {
             assert_eq!(moment(&text, now, |_| zone), Ok(at), "{text}");

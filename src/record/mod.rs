@@ -398,12 +398,11 @@ impl Record {
         let inner = &self.0;
         let source =
             inner.get_or_open_source(worker, path, worker.separate_errors.then_some(StreamName::Stdout))?;
-        let errors = match worker.separate_errors {
-            true => {
-                let own = worker.with_error_output();
-                inner.get_or_open_source(own.as_ref().unwrap_or(worker), path, Some(StreamName::Stderr))?
-            }
-            false => None,
+        let errors = if worker.separate_errors {
+            let own = worker.with_error_output();
+            inner.get_or_open_source(own.as_ref().unwrap_or(worker), path, Some(StreamName::Stderr))?
+        } else {
+            None
         };
         Ok(Stream { source, errors, logger: inner.logger.clone() })
     }
@@ -450,7 +449,8 @@ impl Record {
     /// Returns the last `n` lines of the children at or below `paths`, oldest first.
     pub fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>> {
         let streams = self.0.streams.locked();
-        let (mut lines, mut since) = (Vec::new(), 0);
+        let mut lines = Vec::new();
+        let mut since = 0;
         let keep_last = |lines: &mut Vec<(output::ring::ReadTime, Line)>| {
             // Sort by monotonic time first, because the wall clock may have been set back.
             lines.sort_by_key(|(read, line)| (*read, line.at));
@@ -659,9 +659,10 @@ impl Inner {
             }
             _ => return,
         };
-        match has_failed {
-            true => self.storage_problems.locked().insert(subject.to_owned(), line.text.clone()),
-            false => self.storage_problems.locked().remove(subject),
+        if has_failed {
+            self.storage_problems.locked().insert(subject.to_owned(), line.text.clone());
+        } else {
+            self.storage_problems.locked().remove(subject);
         };
     }
 

@@ -301,7 +301,9 @@ impl Applied {
     /// Returns the options for reading tree files from disk, with this run's environment, host name and
     /// runtime overrides.
     pub fn options(&self) -> Options {
-        let (environment, host, at) = (self.environment.clone(), self.host.clone(), self.at.clone());
+        let environment = self.environment.clone();
+        let host = self.host.clone();
+        let at = self.at.clone();
         let files = Files::default().with(layers(&self.set));
         Options { environment, host, init: self.init, at, files, ..Options::default() }
     }
@@ -316,7 +318,8 @@ impl Applied {
     /// Returns the override layer in effect for a tree file, whether it is in memory or on disk. It is empty
     /// if there is none.
     pub(super) fn override_layer(&self, file: &Path) -> String {
-        let (seen, layer) = (Files::as_seen(self.seen.clone()), set::layer_of(file));
+        let seen = Files::as_seen(self.seen.clone());
+        let layer = set::layer_of(file);
         let is_it = |path: PathBuf| std::path::absolute(path).is_ok_and(|path| path == layer);
         let text = seen.layers(file).into_iter().any(is_it).then(|| seen.read(&layer).ok()).flatten();
         text.map(|text| String::from_utf8_lossy(&text).into_owned()).unwrap_or_default()

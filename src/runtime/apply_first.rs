@@ -149,7 +149,8 @@ impl Handle {
         let is_oneshot =
             |child: &spec::Child| matches!(&child.kind, spec::Kind::Worker(worker) if worker.oneshot);
         let all = children(&proposal.plan.tree).into_iter().filter(|(_, child)| is_oneshot(child));
-        let (paths, (answer, answered)) = (all.map(|(path, _)| path).collect(), oneshot::channel());
+        let paths = all.map(|(path, _)| path).collect();
+        let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::AlreadyRun { paths, answer })));
         let paths = answered.await.map_err(|_| Refused::Closed)?;
         let running = self.plans.load();
@@ -204,7 +205,8 @@ impl Handle {
             return Err(attempt.refused(path, "it was not started".to_owned()));
         }
         self.changes.waiting_for(id, format!("{path} to finish; it was killed"));
-        let ((started, generation), (ended, mut end)) = (oneshot::channel(), oneshot::channel());
+        let (started, generation) = oneshot::channel();
+        let (ended, mut end) = oneshot::channel();
         let step = ApplyStep::Run { plan: Arc::new(worker.clone()), started, ended };
         self.inbox.post(Input::ApplyStep(Box::new(step)));
         let generation = generation.await.map_err(|_| Refused::Closed)?;

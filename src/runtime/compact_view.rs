@@ -129,7 +129,8 @@ impl CompactView {
     /// Returns the positions of the children of the supervisor `above`, in order.
     pub(super) fn children(&self, above: &str) -> Vec<usize> {
         let below = self.paths().within(above);
-        let (mut children, mut rest) = (Vec::new(), below.get(1..).unwrap_or_default());
+        let mut children = Vec::new();
+        let mut rest = below.get(1..).unwrap_or_default();
         while let Some(&child) = rest.first() {
             children.push(child);
             let path = self.at(child).path();
@@ -142,7 +143,8 @@ impl CompactView {
     pub(super) fn around(&self, top: &str) -> Vec<usize> {
         let paths = self.paths();
         let mut found = paths.within(top);
-        let (mut outside, mut with_children) = (HashSet::new(), HashSet::new());
+        let mut outside = HashSet::new();
+        let mut with_children = HashSet::new();
         let mut next = 0;
         while let Some(row) = found.get(next).map(|&at| self.at(at)) {
             next += 1;
@@ -188,7 +190,8 @@ impl CompactView {
 
     /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or stopping.
     pub(super) fn count(&self) -> (usize, usize, bool) {
-        let (mut count, mut settled) = (Count::default(), true);
+        let mut count = Count::default();
+        let mut settled = true;
         for row in self.chunks.iter().flat_map(|chunk| chunk.iter()) {
             let (kind, state, manual) = match row {
                 CompactRow::Plain(row) => (row.kind, row.state, false),
@@ -283,7 +286,8 @@ mod tests {
     use crate::record::state::{Moment, older};
 
     fn plain(path: &str, state: State) -> PlainRow {
-        let (pid, kind) = (NonZero::new(7), Kind::Service);
+        let pid = NonZero::new(7);
+        let kind = Kind::Service;
         PlainRow {
             path: path.into(),
             since: 1000,

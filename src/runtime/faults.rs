@@ -215,7 +215,8 @@ impl Faults {
     /// Injects a fault. `row` is the target's current status. It must be called inside a tokio runtime.
     pub fn inject(&self, fault: &Fault, row: Option<&Row>) -> Result<Done, FaultError> {
         self.check_allowed()?;
-        let (name, path) = (fault.kind.name(), &fault.path);
+        let name = fault.kind.name();
+        let path = &fault.path;
         if fault.kind == Kind::Daemon {
             spawn(async {
                 tokio::time::sleep(REPLY_DELAY).await;
@@ -351,7 +352,8 @@ impl Faults {
             return Err(error);
         }
         self.0.os.signal(path, generation, Role::Main, libc::SIGSTOP, Scope::Main);
-        let (faults, path) = (self.clone(), path.to_owned());
+        let faults = self.clone();
+        let path = path.to_owned();
         spawn(async move {
             tokio::time::sleep(time).await;
             faults.0.os.signal(&path, generation, Role::Main, libc::SIGCONT, Scope::Main);
@@ -377,7 +379,8 @@ impl Faults {
         let mut table = self.lock();
         table.at_start.insert(path.to_owned(), (what, until));
         self.0.waiting.store(table.at_start.len(), Ordering::Relaxed);
-        let (faults, path) = (self.clone(), path.to_owned());
+        let faults = self.clone();
+        let path = path.to_owned();
         spawn(async move {
             tokio::time::sleep(MAX_WAIT).await;
             let mut table = faults.lock();
@@ -393,7 +396,8 @@ impl Faults {
         let line = "chaos: one of very many lines that nobody needs, and that everybody has to cope with\n";
         let portion = line.repeat(LINES_PER_WRITE);
         self.lock().flooded.push(path.to_owned());
-        let (faults, path) = (self.clone(), path.to_owned());
+        let faults = self.clone();
+        let path = path.to_owned();
         spawn(async move {
             let end = clock::now() + time;
             while clock::now() < end {

@@ -37,7 +37,8 @@ impl<'a, F: Fn(usize) -> &'a str> Paths<'a, F> {
         if let Some(at) = self.position(end) {
             return vec![at];
         }
-        let (end, backwards) = (format!("/{end}"), |at: &u32| self.path(*at).bytes().rev());
+        let end = format!("/{end}");
+        let backwards = |at: &u32| self.path(*at).bytes().rev();
         let order = self.index.by_end.get_or_init(|| self.sorted(|a, b| backwards(a).cmp(backwards(b))));
         let first = order.partition_point(|at| backwards(at).lt(end.bytes().rev()));
         ascending(

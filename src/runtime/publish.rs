@@ -101,8 +101,10 @@ impl Publisher {
 
     /// Resets the publisher for a new engine. The current view stays published, and version numbers continue.
     pub(super) fn reset(&mut self) {
-        let (view, published) = (self.view.clone(), self.publication.clone());
-        let (started, ahead) = (self.started.clone(), self.clock_offset.clone());
+        let view = self.view.clone();
+        let published = self.publication.clone();
+        let started = self.started.clone();
+        let ahead = self.clock_offset.clone();
         *self = Publisher { version: self.version, ..Publisher::new(view, published, started, ahead) };
     }
 
@@ -206,7 +208,9 @@ impl Publisher {
             self.lay_out(engine, invalid, print);
         }
         self.version += 1;
-        let (version, started, chunks) = (self.version, self.started.clone(), self.chunks.clone());
+        let version = self.version;
+        let started = self.started.clone();
+        let chunks = self.chunks.clone();
         self.view.store(Arc::new(CompactView::new(version, started, chunks, self.index.clone())));
         self.publication.behind.store(false, Ordering::Relaxed);
         self.publication.next.notify_waiters();

@@ -54,8 +54,10 @@ impl RunningPlan {
     /// Rebuilds only the child at `path`, without its children, and the supervisors above it. For an instance, that
     /// child is its template.
     pub(super) fn excerpt(&self, path: &str) -> Plan {
-        let (mut tree, mut workers) = (self.plan.tree.clone(), Vec::new());
-        let (mut supervisor, mut list) = (&mut tree.root, self.children.as_deref());
+        let mut tree = self.plan.tree.clone();
+        let mut workers = Vec::new();
+        let mut supervisor = &mut tree.root;
+        let mut list = self.children.as_deref();
         for id in path.split('/').skip(1) {
             let listed = list.and_then(|list| list.find(id));
             let child = match (&mut supervisor.children, listed) {
@@ -165,7 +167,8 @@ fn take_children(supervisor: &mut spec::Supervisor) -> Option<Box<CompactList>> 
     let mut children = Vec::with_capacity(whole.len());
     let mut neighbours = Vec::new();
     children.extend(whole.into_iter().map(|mut child| {
-        let (id, after) = (std::mem::take(&mut child.id), std::mem::take(&mut child.after));
+        let id = std::mem::take(&mut child.id);
+        let after = std::mem::take(&mut child.after);
         let (key, children) = match &mut child.kind {
             Kind::Worker(worker) => (std::mem::take(&mut worker.key), None),
             Kind::Supervisor(supervisor) => (Key::default(), take_children(supervisor)),

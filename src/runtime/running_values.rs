@@ -29,7 +29,9 @@ impl Handle {
         let worker = found.and_then(|found| found.worker).filter(|worker| worker.pid().is_some());
         let planned = plan.workers.iter().find(|worker| worker.path == set.path);
         let Some((worker, planned)) = worker.zip(planned) else { return Ok(None) };
-        let (generation, limits, trial) = (worker.generation.0, planned.cgroup_limits(), TrialLimits(worker));
+        let generation = worker.generation.0;
+        let limits = planned.cgroup_limits();
+        let trial = TrialLimits(worker);
         let keys: Vec<&str> = set.values.iter().map(|(key, _)| key.as_str()).collect();
         let written = self.os.limit_anew(&set.path, generation, &limits);
         match written

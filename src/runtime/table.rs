@@ -84,7 +84,10 @@ pub(super) struct WorkerPolicy {
 
 impl Default for WorkerPolicy {
     fn default() -> WorkerPolicy {
-        let (limit, shutdown, within, settle) = (None, None, None, Duration::ZERO);
+        let limit = None;
+        let shutdown = None;
+        let within = None;
+        let settle = Duration::ZERO;
         WorkerPolicy { limit, shutdown, within, settle, restart: spec::Restart::Permanent }
     }
 }
@@ -275,7 +278,9 @@ impl WorkerTable {
         supervisor: &spec::Supervisor,
         neighbours: &mut Vec<Arc<WorkerPolicy>>,
     ) {
-        let (intensity, period, exhausted) = (supervisor.intensity, supervisor.period, supervisor.exhausted);
+        let intensity = supervisor.intensity;
+        let period = supervisor.period;
+        let exhausted = supervisor.exhausted;
         let by_dependencies = supervisor.order == spec::Order::Dependencies;
         let strategy = Some(supervisor.strategy);
         let budget = RestartBudget { strategy, by_dependencies, intensity, period, exhausted };
@@ -317,7 +322,8 @@ impl WorkerTable {
                     spec::Shutdown::Time(time) => Some(time),
                     spec::Shutdown::Infinity => None,
                 };
-                let (within, settle) = (worker.ready.within, worker.ready.settle);
+                let within = worker.ready.within;
+                let settle = worker.ready.settle;
                 let terms = WorkerPolicy { limit, shutdown, within, settle, restart: child.restart };
                 entry.policy = share(terms, neighbours);
             }
@@ -489,10 +495,7 @@ mod tests {
 
     /// Applies a tree whose service or template has the command `sleep n`.
     fn apply(table: &mut WorkerTable, pool: bool, n: usize) {
-        let child = match pool {
-            true => "strategy = \"simple_one_for_one\"\n[child.template]\nid = \"w\"",
-            false => "",
-        };
+        let child = if pool { "strategy = \"simple_one_for_one\"\n[child.template]\nid = \"w\"" } else { "" };
         let text = format!("id = \"t\"\n[[child]]\nid = \"a\"\n{child}\ncommand = \"sleep {n}\"\n");
         let renewal = table.assign_keys(plan(&text), |_| false);
         table.commit(renewal);
@@ -504,7 +507,8 @@ mod tests {
         apply(&mut table, false, 0);
         let runs = |table: &WorkerTable| table.worker(table.find("t/a")?).map(|entry| entry.plan.clone());
         // The first generation keeps running throughout. Each later one is replaced by the next apply.
-        let (first, key) = (runs(&table), table.find("t/a").expect("it is planned"));
+        let first = runs(&table);
+        let key = table.find("t/a").expect("it is planned");
         let mut last = None;
         for n in 1..100 {
             apply(&mut table, false, n);

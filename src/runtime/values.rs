@@ -27,7 +27,9 @@ type Keys<'w> = BTreeMap<&'w str, &'w WrittenKey>;
 
 /// Adds the old and new values to a preview, and with `has_locations` also the locations in the new files.
 pub(super) fn explain(forecast: &mut Forecast, old: &TreeKeys, new: &TreeKeys, has_locations: bool) {
-    let (old_children, new_children, masks_alike) = (old.by_path(), new.by_path(), old.masks_like(new));
+    let old_children = old.by_path();
+    let new_children = new.by_path();
+    let masks_alike = old.masks_like(new);
     for path in forecast.paths.iter_mut().filter(|path| !matches!(path.what, What::Start | What::Stop)) {
         let planned = path.path.split('#').next().unwrap_or_default();
         let (before, after) = (old_children.get(planned).copied(), new_children.get(planned).copied());
@@ -82,9 +84,8 @@ fn differing(old: &Keys<'_>, new: &Keys<'_>) -> Vec<ChangedValue> {
     let differing = keys.into_iter().filter_map(|key| {
         let (from, to) = (text(old, key), text(new, key));
         (from != to).then(|| {
-            let shown = |text: String| match key.starts_with("environment.") {
-                true => HIDDEN.to_owned(),
-                false => hide_key(key, &text),
+            let shown = |text: String| {
+                if key.starts_with("environment.") { HIDDEN.to_owned() } else { hide_key(key, &text) }
             };
             ChangedValue { key: key.to_owned(), from: from.map(shown), to: to.map(shown) }
         })

@@ -71,10 +71,9 @@ pub(crate) fn check_host_name(name: &str) -> Result<(), &'static str> {
         part.starts_with(|c: char| c.is_ascii_alphanumeric() || "_:".contains(c))
             && part.chars().all(|c| c.is_ascii_alphanumeric() || "_.:-".contains(c))
     };
-    match name.len() <= 255 && name.splitn(2, '@').all(is_valid) {
-        true => Ok(()),
-        false => {
-            Err("a name is [USER@]HOST with letters, digits and _ . : -, and does not start with - or .")
-        }
+    if name.len() <= 255 && name.splitn(2, '@').all(is_valid) {
+        Ok(())
+    } else {
+        Err("a name is [USER@]HOST with letters, digits and _ . : -, and does not start with - or .")
     }
 }

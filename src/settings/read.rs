@@ -153,7 +153,8 @@ impl Sources {
     }
 
     fn environment(&self, wrong: &mut Problems) -> (Layer, Vec<String>) {
-        let (mut layer, mut doubtful) = (Layer::default(), Vec::new());
+        let mut layer = Layer::default();
+        let mut doubtful = Vec::new();
         for (name, value) in &self.environment {
             let Some(rest) = name.strip_prefix("WOODWARD_") else { continue };
             let Some(key) = keys::KEYS.iter().find(|key| key.variable() == *name) else {
@@ -262,7 +263,8 @@ fn read_file(
     entries.sort_by_key(|(key, _)| key.span().start);
     let mut layer = Layer::default();
     for (key, value) in entries {
-        let ((line, column), key) = (place(key.span().start), key.get_ref().as_ref());
+        let (line, column) = place(key.span().start);
+        let key = key.get_ref().as_ref();
         if key == "hosts" {
             for (at, why) in groups.read(value) {
                 let (line, column) = place(at);

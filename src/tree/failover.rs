@@ -68,7 +68,8 @@ pub(super) fn read(
         }
         _ => {}
     }
-    let (with, apart) = (reading.other_groups("with", id), reading.other_groups("apart", id));
+    let with = reading.other_groups("with", id);
+    let apart = reading.other_groups("apart", id);
     if let Some((n, name)) = apart.iter().enumerate().find(|(_, name)| with.contains(name)) {
         let span = reading.element_span("apart", n, apart.len());
         reading.vars.report.error(span, format!("{id} lists {name} in both `with` and `apart`"));

@@ -44,7 +44,8 @@ fn parenthesized(expression: &Expression, text: &str) -> String {
 ///
 /// The rest of the tree is not planned, because that looks up programs, directories and users on the host.
 pub(crate) fn variables(table: &str) {
-    let (path, text) = (Path::new("/t.toml"), format!("[vars]\n{table}"));
+    let path = Path::new("/t.toml");
+    let text = format!("[vars]\n{table}");
     let mut vars = Variables::default();
     vars.files = Files::of(path, &text);
     vars.environment = [("SET", "7"), ("EMPTY", "")].map(|(name, value)| (name.into(), value.into())).into();

@@ -135,7 +135,8 @@ pub fn seconds(duration: Duration) -> u32 {
 }
 
 fn check_children_match_strategy(vars: &mut Variables, written: &Table, strategy: Strategy, path: &str) {
-    let (child, template) = (written.entry("child"), written.entry("template"));
+    let child = written.entry("child");
+    let template = written.entry("template");
     if strategy != Strategy::SimpleOneForOne {
         if let Some(template) = template {
             let message = "a template needs `strategy = \"simple_one_for_one\"`";

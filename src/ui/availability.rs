@@ -43,10 +43,7 @@ fn page(found: &Availability, rows: &[Figures], zone: i32, style: Style) -> Stri
 
 /// Formats the heading, such as `acs: 99.988% up since 2026-11-21 03:12:40, 2d 4h ago`.
 fn format_heading(found: &Availability, top: &Figures, zone: i32) -> String {
-    let begin = match found.since == found.records_since {
-        true => "since records begin, ",
-        false => "since ",
-    };
+    let begin = if found.since == found.records_since { "since records begin, " } else { "since " };
     let from = format!("{} {}", day(found.since, zone), time_of_day(found.since, zone));
     let time = compact(found.until.saturating_sub(found.since));
     let mut out = format!("{}: {} up {begin}{from}, {time} ago\n", top.path, percent(top.ratio));
@@ -96,9 +93,10 @@ fn format_goals(goals: &[Goal], style: Style) -> String {
             Some(_) if goal.met.is_some_and(|met| met >= wanted) => yes,
             Some(_) => no,
         };
-        let short = match goal.recorded_ms < goal.of_ms {
-            true => format!("  of which {} are recorded", compact(goal.recorded_ms)),
-            false => String::new(),
+        let short = if goal.recorded_ms < goal.of_ms {
+            format!("  of which {} are recorded", compact(goal.recorded_ms))
+        } else {
+            String::new()
         };
         out.push_str(&format!(
             "last {:<7}{:>9}{:>7}{:>7}{:>8}{:>9}{short}\n",

@@ -136,7 +136,8 @@ fn format_runs(runs: &[Run], looks: RenderContext) -> String {
     let mut out = "\nlast runs:\n".to_owned();
     for run in runs {
         let zone = (looks.zone)(run.started);
-        let (day, started) = (format::day(run.started, zone), format::clock(run.started, zone));
+        let day = format::day(run.started, zone);
+        let started = format::clock(run.started, zone);
         let time = compact(run.ended.unwrap_or(looks.now).saturating_sub(run.started));
         let how = match (&run.how, run.ended) {
             (Some(how), _) => how.as_str(),

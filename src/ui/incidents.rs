@@ -13,7 +13,8 @@ const MAX_NAMED: usize = 8;
 
 /// Returns the incidents by day, oldest first, and then a summary.
 pub(crate) fn page(found: &Incidents, style: Style) -> String {
-    let (mut out, mut last_day) = (String::new(), String::new());
+    let mut out = String::new();
+    let mut last_day = String::new();
     for incident in &found.incidents {
         let day = format::day(incident.began, clock::zone(incident.began));
         if day != last_day {
@@ -64,9 +65,12 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
     if incident.affected_count > 0 && incident.affected != incident.down {
         row("", &format!("also affected: {}", names(&incident.affected, incident.affected_count)), None);
     }
-    let escalations = incident.escalations.iter().map(|step| match step.path == incident.path {
-        true => (step.at, step.text.clone()),
-        false => (step.at, of(&step.path, &step.text)),
+    let escalations = incident.escalations.iter().map(|step| {
+        if step.path == incident.path {
+            (step.at, step.text.clone())
+        } else {
+            (step.at, of(&step.path, &step.text))
+        }
     });
     // The first command of an operator's incident is its cause.
     let actions = incident.actions.iter().skip(usize::from(incident.kind == Kind::Operator));

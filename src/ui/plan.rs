@@ -131,7 +131,8 @@ impl PlanFormatter<'_> {
 
     fn write_children(&mut self, supervisor: &Supervisor, path: &str, depth: usize) {
         let children = outline::children(supervisor);
-        let (waves, groups) = (outline::waves(supervisor), outline::groups(supervisor));
+        let waves = outline::waves(supervisor);
+        let groups = outline::groups(supervisor);
         let mut order: Vec<usize> = (0..children.len()).collect();
         order.sort_by_key(|at| waves[*at]);
         for at in order {
@@ -150,8 +151,8 @@ impl PlanFormatter<'_> {
             match &child.kind {
                 Kind::Worker(_) => {
                     let worker = self.worker(child);
-                    let (ready, within) =
-                        (ready_when(worker, child, &self.plan.secrets), ready_timeout_label(child));
+                    let ready = ready_when(worker, child, &self.plan.secrets);
+                    let within = ready_timeout_label(child);
                     self.write_row([&wave, &child.id, &ready, &within, &drags], depth);
                     if let Some(patience) = patience::of(supervisor, child).filter(|_| !child.is_job()) {
                         self.by_crash_tolerance.entry(patience).or_default().push(child_path);

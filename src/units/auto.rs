@@ -92,14 +92,15 @@ fn choose_modes(
         };
         for (path, reason) in more {
             let ends_all = path != *plan.tree.id && has_essential(plan, &path);
-            let (path, reason) = match ends_all {
-                true => (
+            let (path, reason) = if ends_all {
+                (
                     plan.tree.id.to_string(),
                     format!(
                         "{reason}; the whole tree is supervised because {path} contains an essential service"
                     ),
-                ),
-                false => (path, reason),
+                )
+            } else {
+                (path, reason)
             };
             if !reasons.keys().any(|above| cut::is_within(&path, above)) {
                 reasons.retain(|below, _| !cut::is_within(below, &path));
@@ -344,7 +345,8 @@ mod tests {
                 if place.ends_with('!') {
                     return Err(Error::Impossible { path: path.to_owned(), text: "no way".to_owned() });
                 }
-                let (deviation, text) = (Deviation::LogRotation, "of the test".to_owned());
+                let deviation = Deviation::LogRotation;
+                let text = "of the test".to_owned();
                 rendering.deviations.push(Deviates { deviation, path: path.to_owned(), text });
             }
             Ok(rendering)

@@ -228,7 +228,8 @@ pub fn is_of(text: &str, tree: &str) -> bool {
 fn parse_markers(text: &str) -> Option<Markers<'_>> {
     let (_, section) = text.rsplit_once("\n[X-Woodward]\n")?;
     let value = |key: &str| section.lines().find_map(|line| line.strip_prefix(key));
-    let (tree, found) = (value("Tree=")?, value(HASH_KEY)?);
+    let tree = value("Tree=")?;
+    let found = value(HASH_KEY)?;
     let without = text.strip_suffix('\n').and_then(|text| text.strip_suffix(found));
     let unedited = without.is_some_and(|text| hash(&format!("{text}\n")) == found);
     Some(Markers { tree, hash: found, unedited })

@@ -491,8 +491,10 @@ mod tests {
         let plan = tree::load(&file, &tree::Options::default()).map_err(|e| format!("{e:?}")).unwrap().0;
         let options = Options { program: "/w".into(), ..crate::units::tests::options() };
         let spec::Children::List(children) = &plan.tree.root.children else { panic!("a list") };
-        let (child, worker) = (&children[0], &plan.workers[0]);
-        let (mut unit, mut deviates) = (Unit::new("s.service", "t/s"), Vec::new());
+        let child = &children[0];
+        let worker = &plan.workers[0];
+        let mut unit = Unit::new("s.service", "t/s");
+        let mut deviates = Vec::new();
         let command = wrap(worker, child, &options, &worker.command);
         unit.set(Section::Service, "ExecStart", escape::command("", &command), "command", "");
         for hook in &worker.after_ready {

@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn a_failed_replacement_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (file, directory) = (dir.path().join("file"), dir.path().join("directory"));
+        let file = dir.path().join("file");
+        let directory = dir.path().join("directory");
         replace(&file, "one", ORDINARY).and_then(|()| replace(&file, "two", PRIVATE)).expect("a file");
         assert_eq!(fs::read_to_string(&file).expect("a file"), "two");
         fs::create_dir(&directory).expect("a directory");

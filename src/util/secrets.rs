@@ -200,7 +200,8 @@ fn replace(text: &str, mut ranges: Vec<Range<usize>>, mask: impl Fn(&str) -> Str
         }
         overlaps
     });
-    let (mut shown, mut done) = (String::with_capacity(text.len()), 0);
+    let mut shown = String::with_capacity(text.len());
+    let mut done = 0;
     for range in ranges {
         shown += &text[done..range.start];
         done = range.end;

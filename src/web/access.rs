@@ -246,7 +246,8 @@ impl Access {
         headers: &HeaderMap,
     ) -> Result<(), Refusal> {
         if visitor.role < role {
-            let (name, own) = (&visitor.name, visitor.role.name());
+            let name = &visitor.name;
+            let own = visitor.role.name();
             let error = format!("cannot do that with the role {own}: it requires the role {}", role.name());
             let hint = format!("grant it with `woodward web --add-user {name} --role {}`", role.name());
             return Err(refused(
@@ -372,7 +373,9 @@ impl Access {
 
     async fn verify(&self, name: &str, password: &str, from: IpAddr) -> bool {
         let Entry::Accounts(accounts) = &self.login_mode else { return false };
-        let (accounts, own, password) = (accounts.clone(), name.to_owned(), password.to_owned());
+        let accounts = accounts.clone();
+        let own = name.to_owned();
+        let password = password.to_owned();
         self.attempts.check(name, from, move || accounts.verify(&own, &password)).await
     }
 }

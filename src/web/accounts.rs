@@ -154,12 +154,9 @@ impl Accounts {
 pub fn usual() -> PathBuf {
     let own = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let home = || own("HOME").map(|home| home.join(".config"));
-    match nix::unistd::geteuid().is_root() {
-        true => None,
-        false => own("XDG_CONFIG_HOME").or_else(home),
-    }
-    .unwrap_or_else(|| PathBuf::from("/etc"))
-    .join("woodward/web-accounts")
+    if nix::unistd::geteuid().is_root() { None } else { own("XDG_CONFIG_HOME").or_else(home) }
+        .unwrap_or_else(|| PathBuf::from("/etc"))
+        .join("woodward/web-accounts")
 }
 
 /// Adds an account, or replaces the one with this name. Without a password, the user can only log in through
@@ -265,7 +262,8 @@ fn syntax_error(file: &Path, faults: &[(usize, String)]) -> AccountsError {
 
 /// Parses the file. Returns all accounts, or all errors with their line numbers.
 fn parse_accounts(text: &str) -> Result<Vec<Account>, Vec<(usize, String)>> {
-    let (mut accounts, mut faults) = (Vec::<Account>::new(), Vec::new());
+    let mut accounts = Vec::<Account>::new();
+    let mut faults = Vec::new();
     for (at, line) in text.lines().enumerate() {
         let words: Vec<&str> = line.split_whitespace().collect();
         if words.is_empty() || line.trim_start().starts_with('#') {
@@ -362,7 +360,8 @@ mod tests {
     #[test]
     fn a_change_preserves_permissions_and_symbolic_links() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("accounts"), dir.path().join("link"));
+        let file = dir.path().join("accounts");
+        let link = dir.path().join("link");
         add(&file, "ana", Role::Viewer, None).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o640)).unwrap();
         std::os::unix::fs::symlink(&file, &link).unwrap();

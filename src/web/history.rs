@@ -87,14 +87,16 @@ impl Stored {
 
     /// Returns the sources for a search of the output, and the events that explain them.
     pub(super) fn output(&self) -> (Vec<Store>, Vec<Line>, Vec<Vec<FactLine>>) {
-        let (Histories { host, state, .. }, trees) = (&*self.histories, self.trees());
+        let Histories { host, state, .. } = &*self.histories;
+        let trees = self.trees();
         let (stores, lines) = stored_output::find(host, state.as_deref(), &trees, &self.paths);
         (stores, lines, trees.into_iter().map(|last| last.all_events).collect())
     }
 
     /// Returns what a daemon would answer at one of the [`ENDPOINTS`].
     pub(super) fn answer(&self, address: &str, params: &[(String, String)]) -> Result<Value, Problem> {
-        let (since, now) = (number::<u64>(params, "since")?, clock::wall());
+        let since = number::<u64>(params, "since")?;
+        let now = clock::wall();
         if address == "incidents" {
             let until = number::<u64>(params, "until")?;
             let since = since.unwrap_or(until.unwrap_or(now).saturating_sub(DEFAULT_RANGE));

@@ -89,7 +89,8 @@ async fn accept(
         let _ = stream.set_nodelay(true);
         // Without keepalive, the connection of a suspended laptop would hold its descriptor forever.
         let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
-        let (tls, ready) = (tls.clone(), ready.clone());
+        let tls = tls.clone();
+        let ready = ready.clone();
         spawn(async move {
             let stream: Box<dyn Stream> = match tls {
                 None => Box::new(stream),
@@ -140,7 +141,8 @@ mod tls {
 
     impl Tls {
         pub(super) fn open(files: &Certificate) -> Result<Tls, String> {
-            let (all, files) = (vec![files.certificate.clone(), files.key.clone()], files.clone());
+            let all = vec![files.certificate.clone(), files.key.clone()];
+            let files = files.clone();
             Reloadable::open(
                 all,
                 |why| print_stderr(format_args!("warning: {why}")),

@@ -208,7 +208,8 @@ impl Live {
         let (sender, mut facts) = mpsc::channel(256);
         let mut followers = JoinSet::new();
         for endpoint in endpoints {
-            let (socket, sender) = (endpoint.socket.clone(), sender.clone());
+            let socket = endpoint.socket.clone();
+            let sender = sender.clone();
             followers.spawn(async move {
                 let outcome =
                     client::follow(Method::GET, &socket, "/v1/events?n=0&follow=true", &sender).await;
@@ -388,7 +389,8 @@ impl Live {
         is_let_in: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Response {
         let (sender, body) = Channel::<Bytes, Infallible>::new(16);
-        let (live, frames) = (self.clone(), self.frames.subscribe());
+        let live = self.clone();
+        let frames = self.frames.subscribe();
         spawn(async move {
             // An error means that the page was closed.
             let _ = live.serve(sender, frames, path, &is_let_in).await;
@@ -565,7 +567,8 @@ mod tests {
     #[tokio::test]
     async fn a_daemon_missed_during_discovery_is_found_when_it_returns() {
         let dir = tempfile::tempdir().unwrap();
-        let (host, killed) = (host(dir.path()), dir.path().join("two.sock"));
+        let host = host(dir.path());
+        let killed = dir.path().join("two.sock");
         let live = Live::new(None, host.clone());
         small_daemon(dir.path(), "one");
         drop(UnixListener::bind(&killed).unwrap());

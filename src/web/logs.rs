@@ -128,14 +128,17 @@ impl LogQuery {
 
     /// Returns the last matching lines from the daemons' memory, the log files and the journal.
     pub(super) async fn search(&self, answers: &Answers, stored: Option<Stored>) -> Result<Found, Problem> {
-        let (filter, count) = (self.filter()?, self.n.unwrap_or(DEFAULT_LINES));
+        let filter = self.filter()?;
+        let count = self.n.unwrap_or(DEFAULT_LINES);
         if count > MAX_LINES {
             let error = format!("cannot return {count} lines: the limit is {MAX_LINES}");
             return Err(Problem::with_code(Code::Usage, error).hint("use `woodward logs` for more"));
         }
         let stored_paths = stored.as_ref().map(|stored| stored.paths.clone()).unwrap_or_default();
         let sources = self.sources(answers, &stored_paths)?;
-        let (mut memory, mut stores, mut histories) = (Vec::new(), Vec::new(), Vec::new());
+        let mut memory = Vec::new();
+        let mut stores = Vec::new();
+        let mut histories = Vec::new();
         let silent = answers.silent.iter().filter(|_| self.path.is_empty());
         let mut warnings: Vec<String> = silent.map(|problem| problem.error.clone()).collect();
         for (Endpoint { socket, .. }, paths) in &sources {
@@ -232,7 +235,8 @@ impl LogQuery {
         for (endpoint, paths) in sources {
             // The stream begins with the lines in memory, so nothing that arrived during the search is missed.
             let uri = format!("/v1/logs?path={paths}&n={ALL_LINES}&follow=true");
-            let (socket, sender) = (endpoint.socket.clone(), sender.clone());
+            let socket = endpoint.socket.clone();
+            let sender = sender.clone();
             followers.spawn(async move { client::follow(Method::GET, &socket, &uri, &sender).await });
         }
         let is_wanted = |line: &Line| {
@@ -240,7 +244,8 @@ impl LogQuery {
                 && (self.path.is_empty() || self.path.split(',').any(|top| is_within(&line.path, top)))
                 && filter.accepts(line.at, &line.text)
         };
-        let (mut batch, mut has_ended) = (Batch::default(), followers.is_empty());
+        let mut batch = Batch::default();
+        let mut has_ended = followers.is_empty();
         let mut idle = Duration::ZERO;
         while !has_ended {
             let mut due = std::pin::pin!(tokio::time::sleep(BATCH_TIME));
@@ -298,7 +303,8 @@ fn last_matches(
     if !filter.is_set() {
         search.skip_to_last(count + 1);
     }
-    let (mut last, mut more) = (VecDeque::<FoundLine>::new(), false);
+    let mut last = VecDeque::<FoundLine>::new();
+    let mut more = false;
     let warnings = search.run(|entry| {
         if last.len() < count {
             return last.push_back(entry.clone());

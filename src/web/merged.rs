@@ -55,9 +55,12 @@ impl MergedQuery<'_> {
         };
         // Correct for changes of the clock. A daemon does that for clients that follow, so do the same here.
         // Other clients get the original timestamps and correct them themselves.
-        let right = |(fact, value): (FactLine, Value)| match follow && fact.at != at(&value) {
-            true => (fact.at, serde_json::to_value(&fact).unwrap_or(value)),
-            false => (fact.at, value),
+        let right = |(fact, value): (FactLine, Value)| {
+            if follow && fact.at != at(&value) {
+                (fact.at, serde_json::to_value(&fact).unwrap_or(value))
+            } else {
+                (fact.at, value)
+            }
         };
         Ok(steady(facts).into_iter().zip(received).map(right).collect())
     }
@@ -147,7 +150,8 @@ impl MergedQuery<'_> {
 
 /// Returns the successful results, or the first error if there are none.
 pub(super) fn successes_or_first_error<T>(received: Vec<Result<T, Problem>>) -> Result<Vec<T>, Problem> {
-    let (mut all, mut refused) = (Vec::new(), None);
+    let mut all = Vec::new();
+    let mut refused = None;
     for result in received {
         match result {
             Ok(received) => all.push(received),

@@ -111,9 +111,10 @@ const MERGED_ENDPOINTS: &[&str] =
 /// Returns the route for a method and a path relative to `/v1`, if it is allowed.
 pub fn route(method: &Method, address: &str) -> Option<&'static Route> {
     ROUTES.iter().find(|route| {
-        let fits = match route.address.ends_with('/') {
-            true => address.strip_prefix(route.address).is_some_and(|path| !path.is_empty()),
-            false => address == route.address,
+        let fits = if route.address.ends_with('/') {
+            address.strip_prefix(route.address).is_some_and(|path| !path.is_empty())
+        } else {
+            address == route.address
         };
         fits && route.method == *method
     })

@@ -80,7 +80,8 @@ pub async fn serve(connections: Connections, access: Access, live: Arc<Live>) ->
 
 /// Middleware that rejects cross-site requests and adds the security headers to every response.
 async fn check_origin(State(console): State<Console>, request: Request, next: Next) -> Response {
-    let (challenge, is_tls) = (console.access.challenge(request.headers()), is_behind_tls(request.headers()));
+    let challenge = console.access.challenge(request.headers());
+    let is_tls = is_behind_tls(request.headers());
     let mut response = match console.access.is_ours(request.method(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(refusal) => refusal.into_response(),
@@ -119,9 +120,10 @@ async fn require_login(
 ) -> Response {
     let Some(visitor) = console.access.visitor(request.headers(), from.ip()).await else {
         // The page shows the login form on 401, so use that only if there are accounts.
-        let (status, hint) = match console.access.has_accounts() {
-            true => (StatusCode::UNAUTHORIZED, "log in; a scraper must use HTTP basic authentication"),
-            false => (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started"),
+        let (status, hint) = if console.access.has_accounts() {
+            (StatusCode::UNAUTHORIZED, "log in; a scraper must use HTTP basic authentication")
+        } else {
+            (StatusCode::FORBIDDEN, "open the link that woodward web printed when it started")
         };
         let problem =
             Problem::with_code(Code::NotPermitted, "cannot handle the request: you are not logged in")
@@ -139,7 +141,8 @@ async fn adapt_stream(
     request: Request,
     next: Next,
 ) -> Response {
-    let (method, is_polled) = (request.method().clone(), request.headers().contains_key(POLL_HEADER));
+    let method = request.method().clone();
+    let is_polled = request.headers().contains_key(POLL_HEADER);
     if is_polled && !console.polled.has_room(&visitor.name) {
         let problem = Problem::with_code(Code::TryAgain, "cannot open another stream: too many are open");
         return relay::error_response(problem.hint("close some windows of the console")).into_response();
@@ -151,9 +154,10 @@ async fn adapt_stream(
     } else {
         next.run(request).await
     };
-    match is_polled && response.status() == StatusCode::OK {
-        true => console.polled.open(visitor.name, response.into_body()),
-        false => streams::keep_alive(&method, response),
+    if is_polled && response.status() == StatusCode::OK {
+        console.polled.open(visitor.name, response.into_body())
+    } else {
+        streams::keep_alive(&method, response)
     }
 }
 
@@ -322,7 +326,8 @@ async fn forward_to_daemon(
         return Ok(Json(recorded).into_response());
     }
     let answers = answers.map_err(relay::error_response)?;
-    let (access, name) = (console.access.clone(), visitor.name.clone());
+    let access = console.access.clone();
+    let name = visitor.name.clone();
     let is_let_in = move || access.is_let_in(&visitor);
     let response = relay::relay(route, &address, query, &answers, &name, is_let_in).await;
     let response = response.map_err(relay::error_response)?;
@@ -349,7 +354,8 @@ async fn ask_history(
         return Ok(None);
     }
     let Some(stored) = live.stored(answers, path.as_slice()).await else { return Ok(None) };
-    let (address, query) = (address.to_owned(), query.to_vec());
+    let address = address.to_owned();
+    let query = query.to_vec();
     let answer = spawn_blocking(move || stored.answer(&address, &query)).await;
     answer
         .map_err(|error| Problem::with_code(Code::Failed, format!("cannot read the history: {error}")))?

@@ -68,7 +68,8 @@ impl Sessions {
 
     /// Starts a session, and returns it with the value of its cookie.
     pub fn begin(&self, name: &str, mark: Option<String>) -> (String, Session) {
-        let (cookie, now) = (random_secret(), clock::wall());
+        let cookie = random_secret();
+        let now = clock::wall();
         let session = Session { name: name.to_owned(), token: random_secret(), mark, last_used: now };
         let mut all = self.all.locked();
         all.retain(|_, session| session.is_valid(now));
@@ -85,7 +86,8 @@ impl Sessions {
 
     /// Returns the session for this cookie unless it has expired, and marks it as used.
     pub fn find(&self, cookie: &str) -> Option<Session> {
-        let (key, now) = (hash(cookie), clock::wall());
+        let key = hash(cookie);
+        let now = clock::wall();
         let mut all = self.all.locked();
         let session = all.get(&key).filter(|session| session.is_valid(now))?.clone();
         if now.abs_diff(session.last_used) >= USE_PRECISION {

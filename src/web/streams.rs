@@ -79,7 +79,8 @@ pub(super) async fn begin_within(timeout: Duration, mut command: JoinHandle<Resp
     let (mut client, body) = Channel::<Bytes, axum::Error>::new(1);
     spawn(async move {
         let response = command.await.unwrap_or_else(lost);
-        let (status, mut source) = (response.status(), response.into_body());
+        let status = response.status();
+        let mut source = response.into_body();
         if !status.is_success() {
             let text = axum::body::to_bytes(source, usize::MAX).await.unwrap_or_default();
             let Ok(problem) = serde_json::from_slice::<serde_json::Value>(&text) else { return };
@@ -113,7 +114,8 @@ impl PolledStreams {
 
     /// Keeps the body of a response for `user`, and returns the response that names it.
     pub(super) fn open(self: &Arc<Self>, user: String, mut source: Body) -> Response {
-        let (id, (sender, chunks)) = (random_secret(), mpsc::channel(MAX_WAITING_CHUNKS));
+        let id = random_secret();
+        let (sender, chunks) = mpsc::channel(MAX_WAITING_CHUNKS);
         self.0.locked().insert(id.clone(), Polled { user, chunks, was_polled: false });
         spawn(async move {
             let copy = async {

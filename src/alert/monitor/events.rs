@@ -331,7 +331,8 @@ mod tests {
 
     #[test]
     fn notes_about_a_removed_service_are_dropped() {
-        let (mut reader, mut tracker) = (EventReader::default(), Tracker::default());
+        let mut reader = EventReader::default();
+        let mut tracker = Tracker::default();
         for path in ["t/gone", "t/kept"] {
             for kind in [EventKind::StartFailed, EventKind::Parked] {
                 let mut fact = FactLine::note(0, 0, path, 1, kind.name(), String::new());

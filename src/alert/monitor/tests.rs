@@ -165,13 +165,16 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
     const LENGTH: u64 = 8 * HOUR;
     const SERVICES: u64 = 3;
     for seed in 0..8 {
-        let (mut random, mut night) = (Random(seed), Night::default());
+        let mut random = Random(seed);
+        let mut night = Night::default();
         // Each service has its fault, the time when that began, and the time of its next change.
         let mut services: Vec<(Option<Fault>, u64, u64)> = (0..SERVICES).map(|_| (None, 0, 0)).collect();
-        let (mut channel_changes, mut works_since) = (random.duration(), 0);
+        let mut channel_changes = random.duration();
+        let mut works_since = 0;
         let mut known: BTreeMap<String, Severity> = BTreeMap::new();
         while night.now < LENGTH + HOUR {
-            let (now, is_morning) = (night.now, night.now >= LENGTH);
+            let now = night.now;
+            let is_morning = night.now >= LENGTH;
             for (n, (fault, since, until)) in services.iter_mut().enumerate() {
                 if now >= *until || is_morning {
                     let path = format!("t/{n}");
@@ -220,9 +223,10 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
             }
             for (fault, since, _) in services.iter().filter(|_| !night.is_down) {
                 let Some(fault) = fault else { continue };
-                let (allowed, severity) = match fault.is_failure {
-                    true => (30 * SECOND, Severity::Critical),
-                    false => (DEGRADED_FOR + WARNING_GAP + URGENT_GAP, Severity::Warning),
+                let (allowed, severity) = if fault.is_failure {
+                    (30 * SECOND, Severity::Critical)
+                } else {
+                    (DEGRADED_FOR + WARNING_GAP + URGENT_GAP, Severity::Warning)
                 };
                 let is_known = known.get(&fault.path).is_some_and(|known| *known >= severity);
                 assert!(

@@ -82,7 +82,8 @@ impl Webhook {
         }
         let endpoint = Place { secure, host: address.host, port, path };
         let proxy = Proxy::choose(&settings.webhook_proxy, &endpoint)?;
-        let (format, secret_file) = (settings.webhook_format, settings.webhook_secret_file.clone());
+        let format = settings.webhook_format;
+        let secret_file = settings.webhook_secret_file.clone();
         Ok(Webhook { endpoint, format, login, headers, secret_file, proxy })
     }
 

@@ -29,7 +29,8 @@ impl Proxy {
                 let address = address.ok_or("webhook_proxy must be http://HOST:PORT or off")?;
                 let login =
                     address.user.map(|user| format!("{user}:{}", address.password.unwrap_or_default()));
-                let (port, authorization) = (address.url.port().unwrap_or(80), login.as_deref().map(basic));
+                let port = address.url.port().unwrap_or(80);
+                let authorization = login.as_deref().map(basic);
                 Ok(Some(Proxy { host: address.host, port, authorization }))
             }
         }

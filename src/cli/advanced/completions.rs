@@ -134,7 +134,9 @@ struct ExpectedName<'a> {
 /// Returns which kind of name is expected after `words`, or `None` if the next argument is not a service or
 /// tree.
 fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<ExpectedName<'a>> {
-    let (mut socket, mut operands, mut depth) = (None, 0, 0);
+    let mut socket = None;
+    let mut operands = 0;
+    let mut depth = 0;
     // bash splits `--socket=PATH` into three words.
     let mut words = words.iter().map(String::as_str).filter(|word| *word != "=");
     while let Some(word) = words.next() {

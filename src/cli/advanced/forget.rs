@@ -56,7 +56,8 @@ fn forget(args: &Args) -> Result<(), Failure> {
         args.state.as_ref().map(|state| format!(" --state {}", state.display())).unwrap_or_default();
     let is_named = |name: &str| args.trees.iter().any(|tree| tree.trim_matches('/') == name);
     // A tree whose events are in another tree's history is reported only after that history is deleted.
-    let (mut directories, mut shared) = (Vec::new(), Vec::new());
+    let mut directories = Vec::new();
+    let mut shared = Vec::new();
     for asked in &args.trees {
         let asked = asked.trim_matches('/');
         let has_events = |kept: &Kept| {

@@ -143,7 +143,8 @@ pub(super) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result
     let wait = WaitMonitor::start(&format!("{} {subject}", request.command), &args.timeout);
     let client = args.target.client()?;
     // `reload --all` skips trees that have nothing to reload, unless that is true of all trees.
-    let (mut skipped, mut succeeded) = (None, false);
+    let mut skipped = None;
+    let mut succeeded = false;
     let mut worst = Code::Done;
     let mut restarted: HashSet<String> = HashSet::new();
     // Cached per daemon, because a preview reads the whole tree file.

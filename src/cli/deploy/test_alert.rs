@@ -37,7 +37,9 @@ pub fn run(args: Args) -> ExitCode {
 
 fn send(args: &Args) -> Result<Code, Failure> {
     let client = args.target.client()?;
-    let (mut all, mut text, mut is_unconfigured) = (Vec::new(), String::new(), false);
+    let mut all = Vec::new();
+    let mut text = String::new();
+    let mut is_unconfigured = false;
     for endpoint in client.endpoints() {
         let results = client.wait(ask(endpoint))?;
         if client.endpoints().len() > 1 {

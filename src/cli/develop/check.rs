@@ -50,7 +50,8 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     let uses_defaults = args.files.is_empty();
     let files = if uses_defaults { default_files()? } else { args.files };
     let mut ok = true;
-    let (mut plans, mut results) = (Vec::new(), Vec::new());
+    let mut plans = Vec::new();
+    let mut results = Vec::new();
     for file in &files {
         let checked = check(file, &options, args.strict, uses_defaults || args.init);
         if !args.json {
@@ -82,7 +83,8 @@ fn check_all(args: Args) -> Result<Code, Failure> {
 /// daemon reports those.
 pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<String>) {
     let options = Options { vars: trees.vars.clone(), ..crate::daemon::trees::options(trees) };
-    let (mut plans, mut warnings) = (Vec::new(), Vec::new());
+    let mut plans = Vec::new();
+    let mut warnings = Vec::new();
     for file in &trees.files {
         let Ok((plan, diagnostics)) = tree::load(file, &options) else { return Default::default() };
         warnings.extend(diagnostics.iter().map(ToString::to_string));
@@ -199,7 +201,8 @@ fn diagnostic_json(diagnostic: &Diagnostic) -> Value {
 /// Returns the JSON form of a problem that has no position in a file.
 fn diagnostic_json_without_position(severity: Severity, text: &str) -> Value {
     let (message, hint) = text.split_once("\nhint: ").map_or((text, None), |(text, hint)| (text, Some(hint)));
-    let (message, hint) = (message.to_owned(), hint.map(str::to_owned));
+    let message = message.to_owned();
+    let hint = hint.map(str::to_owned);
     diagnostic_json(&Diagnostic { severity, message, place: None, excerpt: None, hint, allowed: None })
 }
 

@@ -53,16 +53,18 @@ fn init(args: &Args) -> Result<Code, Failure> {
     }
     let file = args.output.clone().unwrap_or_else(|| format!("{id}.toml").into());
     // The command was typed for this directory, wherever the tree is stored.
-    let directory = match here.join(&file).parent() == Some(&here) {
-        true => "\"${dir}\"".to_owned(),
-        false => write::string(&here.to_string_lossy()),
+    let directory = if here.join(&file).parent() == Some(&here) {
+        "\"${dir}\"".to_owned()
+    } else {
+        write::string(&here.to_string_lossy())
     };
     let name = file.to_string_lossy();
     let name = shlex::try_quote(&name).unwrap_or_default();
     let is_python = |word: &str| word.contains("python") || word.ends_with(".py");
-    let environment = match args.command.iter().flat_map(|line| line.split(' ')).any(is_python) {
-        true => "\nenvironment = { PYTHONUNBUFFERED = \"1\" }   # otherwise Python holds back its output",
-        false => "",
+    let environment = if args.command.iter().flat_map(|line| line.split(' ')).any(is_python) {
+        "\nenvironment = { PYTHONUNBUFFERED = \"1\" }   # otherwise Python holds back its output"
+    } else {
+        ""
     };
     let text = |command: &str| text(&id, &directory, &format!("{command}{environment}"));
     let text = match &args.command[..] {

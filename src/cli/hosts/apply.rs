@@ -99,7 +99,8 @@ fn steps(
     let vars: Vec<(String, String)> =
         invocation.values("var").filter_map(|text| variable(text).ok()).collect();
     let Some(source) = source else {
-        let (arguments, removed) = (&invocation.arguments, invocation.values("remove").next());
+        let arguments = &invocation.arguments;
+        let removed = invocation.values("remove").next();
         let mut words = vec![invocation.command.clone()];
         let options = ["undo", "remove"].into_iter().filter(|option| invocation.has(option));
         words.extend(options.map(|option| format!("--{option}")));

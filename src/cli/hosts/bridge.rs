@@ -129,7 +129,8 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
 async fn execute(command: Command, outputs: &mpsc::Sender<Output>) -> Result<u8, Problem> {
     let cannot = |error: io::Error| Problem::with_code(Code::Failed, format!("cannot run woodward: {error}"));
     let spawn = || {
-        let ((stdout, stdout_writer), (stderr, stderr_writer)) = (io::pipe()?, io::pipe()?);
+        let (stdout, stdout_writer) = io::pipe()?;
+        let (stderr, stderr_writer) = io::pipe()?;
         let child = std::process::Command::new(std::env::current_exe()?)
             .args(&command.args)
             .env(REQUESTER_VARIABLE, &command.by)
@@ -217,7 +218,8 @@ async fn revert(
     outputs: &mpsc::Sender<Output>,
     deploying: Arc<RwLock<()>>,
 ) -> Result<u8, Problem> {
-    let (timeout, outputs) = (take_timeout(&mut command), outputs.clone());
+    let timeout = take_timeout(&mut command);
+    let outputs = outputs.clone();
     let work = async move {
         if target.to.is_none() {
             let retiring = blocking(move || Ok(Retiring::find(&target))).await?;

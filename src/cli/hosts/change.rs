@@ -149,15 +149,16 @@ impl<'a> Change<'a> {
         let mut first_failure: Option<usize> = None;
         let mut failed = vec![false; self.hosts.len()];
         for stage in std::mem::take(&mut self.stages).into_values() {
-            let (mut waiting, mut running) = (stage.into_iter(), JoinSet::new());
+            let mut waiting = stage.into_iter();
+            let mut running = JoinSet::new();
             loop {
                 while running.len() < parallel
                     && (first_failure.is_none() || keep_going)
                     && let Some((number, steps)) = waiting.next()
                 {
                     if let (Ok((link, _)), false) = (&self.hosts[number].answer, failed[number]) {
-                        let (name, selection) =
-                            (self.hosts[number].name.clone(), self.site.selection.clone());
+                        let name = self.hosts[number].name.clone();
+                        let selection = self.site.selection.clone();
                         let work = perform(name, link.clone(), steps, self.site.json, selection);
                         running.spawn(async move { (number, work.await) });
                         self.progress[number].is_running = true;
@@ -204,7 +205,8 @@ impl<'a> Change<'a> {
         let mut text = format!("plan{pace}:\n");
         for (stage, host, steps) in steps() {
             let stage = if self.stages.len() > 1 { format!("{stage}. ") } else { String::new() };
-            let (name, width) = (&self.hosts[host].name, self.name_width());
+            let name = &self.hosts[host].name;
+            let width = self.name_width();
             text += &format!("  {stage}{name:<width$}  {}\n", printable(&describe(steps).join("; ")));
         }
         print(&(text + "\n"));
@@ -216,7 +218,8 @@ impl<'a> Change<'a> {
 
     /// Prints a line for each host, and returns the exit code. `why_skipped` is for hosts whose steps did not run.
     pub(super) fn finish(self, why_skipped: &str) -> Code {
-        let (style, width) = (Style::for_stdout(), self.name_width());
+        let style = Style::for_stdout();
+        let width = self.name_width();
         let mut text = if self.site.json { String::new() } else { "\n".to_owned() };
         let mut hints = Vec::new();
         for (host, Progress { planned, done, problem, note, is_undone, .. }) in
@@ -276,9 +279,10 @@ pub(super) fn print(text: &str) {
 
 /// Prints the output of a host.
 pub(super) fn print_output(host: &str, text: &str, json: bool) {
-    match json {
-        true => text.lines().for_each(|line| print(&format!("{}\n", with_host(host, line)))),
-        false => print(&prefixed(host, text)),
+    if json {
+        text.lines().for_each(|line| print(&format!("{}\n", with_host(host, line))))
+    } else {
+        print(&prefixed(host, text))
     }
 }
 

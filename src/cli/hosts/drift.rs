@@ -77,7 +77,8 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
     if let Some(id) = rollout::last(site, hosts) {
         let is_applied =
             |revision: &Revision| revision.rollout.as_deref() == Some(id) && revision.cause == "apply";
-        let (mut live, mut failed) = (BTreeSet::new(), BTreeSet::new());
+        let mut live = BTreeSet::new();
+        let mut failed = BTreeSet::new();
         for one in &all {
             match one.ledger.iter().find(|revision| is_applied(revision)) {
                 Some(revision) if revision.state == "live" => {

@@ -27,7 +27,8 @@ struct Checked {
 
 pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let wait = site.invocation.values("wait").next().and_then(|time| quantities::duration(time).ok());
-    let (began, wait) = (Instant::now(), wait.unwrap_or_default());
+    let began = Instant::now();
+    let wait = wait.unwrap_or_default();
     let results = loop {
         let results = match site.survey(&site.query(&site.invocation.arguments)).await {
             Ok(hosts) => {

@@ -120,7 +120,8 @@ pub(super) fn intercept(matches: &ArgMatches) -> Next {
         return Next::RunHere(None);
     };
     woodward_keeper::first::unblock();
-    let (mut name, mut matches) = (name.to_owned(), matches);
+    let mut name = name.to_owned();
+    let mut matches = matches;
     while let Some((below, given)) = matches.subcommand() {
         (name, matches) = (format!("{name} {below}"), given);
     }

@@ -106,7 +106,8 @@ pub(super) async fn explain(site: &Site) -> Result<Code, Failure> {
 pub(super) async fn incidents(site: &Site) -> Result<Code, Failure> {
     let hosts = site.survey(&site.query(&site.invocation.arguments)).await?;
     let all = collect(site, &hosts, &site.invocation.clone().with("json", None)).await;
-    let (mut objects, mut lists) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut lists = Vec::new();
     for (host, (text, problem)) in &all {
         let mut found = serde_json::from_str::<Incidents>(text).ok();
         if site.json {
@@ -145,7 +146,8 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
     if !is_logs && !site.json {
         invocation = invocation.with("no-reports", None);
     }
-    let (mut sources, mut problems) = (Vec::new(), Vec::new());
+    let mut sources = Vec::new();
+    let mut problems = Vec::new();
     for (host, running) in start(site, &hosts, &invocation).await {
         match running {
             Ok(running) => sources.push((host, running)),
@@ -169,7 +171,8 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
     let limit = invocation.values("lines").next().and_then(|count| count.parse().ok());
     let limit = limit.or((is_logs && !has_range).then_some(logs::DEFAULT_LINES));
     // Each host's lines are in order, so only the next line of each has to be in memory.
-    let (mut next, mut last) = (BinaryHeap::new(), VecDeque::new());
+    let mut next = BinaryHeap::new();
+    let mut last = VecDeque::new();
     for (number, (_, running)) in sources.iter_mut().enumerate() {
         next.extend(
             running.line().await.map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
@@ -224,7 +227,8 @@ async fn follow(
         });
     }
     drop(sender);
-    let (mut batch, mut problems) = (Vec::new(), Vec::new());
+    let mut batch = Vec::new();
+    let mut problems = Vec::new();
     while !report::is_output_closed() && receiver.recv_many(&mut batch, MAX_BATCH).await > 0 {
         if batch.len() < MAX_BATCH {
             tokio::time::sleep(BATCH_TIME).await;

@@ -181,13 +181,12 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
     groups.sort_by_cached_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
     let mut handled = HashSet::new();
     for (number, survey, group) in groups {
-        let is_selected = match asked.is_empty() {
+        let is_selected = if asked.is_empty() {
             // Stopping a standby node must not stop the group on a host that was not selected.
-            true => group.owner.as_ref().is_none_or(|owner| includes_node(hosts, owner)),
-            false => {
-                survey.paths().contains(&group.name)
-                    || asked.iter().any(|path| path.trim_matches('/') == group.name)
-            }
+            group.owner.as_ref().is_none_or(|owner| includes_node(hosts, owner))
+        } else {
+            survey.paths().contains(&group.name)
+                || asked.iter().any(|path| path.trim_matches('/') == group.name)
         };
         let unit = Unit::of(number, survey, &group.name);
         if !is_selected || !handled.insert(unit.clone()) {
@@ -224,12 +223,13 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
 /// Restarts providers before their dependents. A service that could not start again is left running.
 fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
     let levels = Levels::new(running);
-    let selected = |survey: &Survey| match site.invocation.arguments.is_empty() {
-        true => {
+    let selected = |survey: &Survey| {
+        if site.invocation.arguments.is_empty() {
             let owned = survey.groups.iter().filter(|group| survey.owns(group)).map(|group| &group.name);
             survey.trees.iter().chain(owned).cloned().collect()
+        } else {
+            survey.paths()
         }
-        false => survey.paths(),
     };
     let all: Vec<Vec<String>> = running.iter().map(|(_, survey)| selected(survey)).collect();
     for (&(number, survey), paths) in running.iter().zip(&all) {

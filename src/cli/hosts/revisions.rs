@@ -15,7 +15,8 @@ use crate::util::report::{self, Code, Failure};
 /// Runs `revisions`.
 pub(super) async fn list(site: &Site) -> Result<Code, Failure> {
     let hosts = survey(site).await?;
-    let (all, notes) = (ask(site, &hosts).await, drift::between_hosts(site, &hosts));
+    let all = ask(site, &hosts).await;
+    let notes = drift::between_hosts(site, &hosts);
     if site.json {
         let object = |(host, (text, problem)): &(String, Response)| {
             let revisions = serde_json::from_str::<Vec<Value>>(text).unwrap_or_default();

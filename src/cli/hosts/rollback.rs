@@ -199,7 +199,8 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
     let mut planned = Vec::new();
     for (host, tree, way) in ways {
         let Way::Back(to) = *way else { continue };
-        let (mut invocation, mut arguments) = (shared.clone(), Vec::new());
+        let mut invocation = shared.clone();
+        let mut arguments = Vec::new();
         let description = match to {
             Some(number) => {
                 "rollback".clone_into(&mut invocation.command);

@@ -90,7 +90,8 @@ pub(super) async fn schedule(
     prints_checks: bool,
 ) {
     let checks = hosts.iter().enumerate().filter_map(|(number, host)| {
-        let (name, link) = (host.name.clone(), host.answer.as_ref().ok()?.0.clone());
+        let name = host.name.clone();
+        let link = host.answer.as_ref().ok()?.0.clone();
         let own = planned.iter().filter(|one| one.host == number);
         let checks: Vec<Request> = own.map(|one| one.check.clone()).collect();
         (!checks.is_empty()).then_some(async move {

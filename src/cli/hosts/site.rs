@@ -116,7 +116,8 @@ impl Site {
     /// hosts answer and none has one of the paths.
     pub(super) async fn survey(&self, query: &Query) -> Result<Vec<Surveyed>, Failure> {
         let mut hosts = self.survey_each(&self.hosts, query).await;
-        let (mut owners, is_query) = (Vec::new(), super::QUERIES.contains(&self.invocation.command.as_str()));
+        let mut owners = Vec::new();
+        let is_query = super::QUERIES.contains(&self.invocation.command.as_str());
         for number in 0..query.paths.len() {
             let is_found = surveys(&hosts)
                 .any(|survey| survey.matches.get(number).is_some_and(|one| !one.paths.is_empty()));
@@ -243,7 +244,8 @@ impl Site {
     async fn ask(&self, requests: Vec<(String, Option<Link>, Query)>) -> Vec<Surveyed> {
         let slots = Arc::new(Semaphore::new(self.parallel.unwrap_or(requests.len())));
         let survey = |(name, link, query): (String, Option<Link>, Query)| {
-            let (transport, slots) = (self.transport.clone(), slots.clone());
+            let transport = self.transport.clone();
+            let slots = slots.clone();
             async move {
                 let _slot = slots.acquire().await;
                 Surveyed { answer: transport.survey(&name, link, &query).await, name }
@@ -396,9 +398,10 @@ fn names_host(host: &str, problem: &Problem) -> bool {
 
 /// Returns a host's problem as a failure that names the host.
 pub(super) fn failure_of(host: &str, problem: &Problem) -> Failure {
-    let message = match names_host(host, problem) {
-        true => problem.error.clone(),
-        false => prefixed(host, &problem.error).trim_end().to_owned(),
+    let message = if names_host(host, problem) {
+        problem.error.clone()
+    } else {
+        prefixed(host, &problem.error).trim_end().to_owned()
     };
     Failure { message, hint: hint_for(host, problem), ..Failure::from(problem.clone()) }
 }
@@ -406,11 +409,12 @@ pub(super) fn failure_of(host: &str, problem: &Problem) -> Failure {
 /// Prints a host's problem on standard error, and returns its exit code.
 pub(super) fn report(site: &Site, host: &str, problem: &Problem) -> Code {
     let failure = failure_of(host, problem);
-    match site.json {
-        true => print_stderr(
+    if site.json {
+        print_stderr(
             json!({"host": host, "error": problem.error, "hint": failure.hint, "code": problem.code}),
-        ),
-        false => print_stderr(&failure),
+        );
+    } else {
+        print_stderr(&failure);
     }
     failure.code
 }

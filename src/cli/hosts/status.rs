@@ -43,7 +43,9 @@ async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, 
     let count = hosts.len();
     let hosts = Arc::new(Mutex::new(hosts));
     for number in 0..count {
-        let (hosts, transport, query) = (hosts.clone(), site.transport.clone(), query.clone());
+        let hosts = hosts.clone();
+        let transport = site.transport.clone();
+        let query = query.clone();
         spawn(async move {
             let name = hosts.locked()[number].name.clone();
             let mut delay = WATCH_INTERVAL;
@@ -91,7 +93,8 @@ fn revision(host: &Surveyed) -> String {
 }
 
 fn table(site: &Site, hosts: &[Surveyed]) -> String {
-    let (rows, style) = (by_urgency(hosts), Style::for_stdout());
+    let rows = by_urgency(hosts);
+    let style = Style::for_stdout();
     let up = |verdict: &Verdict| {
         let count = verdict.services.filter(|count| count.total > 0);
         count.map_or("-".to_owned(), |count| format!("{}/{}", count.up, count.total))
@@ -105,7 +108,9 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
     for (host, verdict) in &rows {
         let condition = style.paint(colour(verdict.condition), &format!("{:<9}", verdict.condition.name()));
         let reason = style.for_locale(&printable(&verdict.reason.replace('\n', " ")));
-        let (name, up, revision) = (&host.name, up(verdict), revision(host));
+        let name = &host.name;
+        let up = up(verdict);
+        let revision = revision(host);
         text += &format!("{name:<name_width$}  {condition}  {up:>up_width$}  {revision:<width$}  {reason}\n");
     }
     let counts: Vec<String> = rows

@@ -29,7 +29,8 @@ pub(super) fn survey(query: &Query) -> Survey {
     let mut survey = Survey { host: Options::of_this_process().host, ..Survey::default() };
     let socket = query.socket.clone().or_else(|| Target::any().socket());
     let places = target::host();
-    let (mut report, mut rows) = (Report::default(), Vec::new());
+    let mut report = Report::default();
+    let mut rows = Vec::new();
     match Client::find(socket.as_deref(), &places) {
         Ok(client) => {
             survey.problem = client.silent().cloned();
@@ -118,7 +119,8 @@ fn read_daemons(
             for part in
                 sheet.groups.iter().filter(|part| part.candidates.iter().any(|one| one.node == sheet.node))
             {
-                let (name, owner) = (part.group.clone(), part.node.clone());
+                let name = part.group.clone();
+                let owner = part.node.clone();
                 elsewhere.extend((owner != survey.node).then(|| name.clone()));
                 survey.groups.push(Group {
                     name,
@@ -191,9 +193,10 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
 fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict> {
     let paths = survey.paths();
     let is_whole = query.paths.is_empty();
-    let tops: Vec<Status<'_>> = match is_whole {
-        true => report.roots().collect(),
-        false => report.iter().filter(|status| paths.contains(&status.row.path)).collect(),
+    let tops: Vec<Status<'_>> = if is_whole {
+        report.roots().collect()
+    } else {
+        report.iter().filter(|status| paths.contains(&status.row.path)).collect()
     };
     let selected =
         || report.iter().filter(|status| tops.iter().any(|top| is_within(&status.row.path, &top.row.path)));

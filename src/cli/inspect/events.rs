@@ -62,7 +62,8 @@ const NO_RESPONSE_NOTE: &str = "its events are missing";
 fn events(args: &Args) -> Result<(), Failure> {
     let filter = Filter::new(&args.filter)?;
     let mut output = Output { args, filter, printer: Printer::for_stdout() };
-    let (state, target) = (args.state.as_deref(), &args.target);
+    let state = args.state.as_deref();
+    let target = &args.target;
     let scope =
         Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
     let client = target.client();
@@ -151,7 +152,8 @@ impl Output<'_> {
     ) -> io::Result<Vec<FactLine>> {
         // A follower recognizes the events that `-n` has left out by having read them.
         let mut missing = self.args.lines.filter(|_| !self.args.follow).unwrap_or(usize::MAX);
-        let (mut is_clock_set, mut is_partial) = (false, false);
+        let mut is_clock_set = false;
+        let mut is_partial = false;
         let mut is_first = |fact: &FactLine| {
             // The times before a change of the clock can be corrected only with all events.
             is_clock_set |= fact.has_kind(EventKind::ClockSet);
@@ -204,10 +206,11 @@ impl Output<'_> {
     }
 
     fn format(&mut self, fact: &FactLine) -> String {
-        match self.args.json {
+        if self.args.json {
             // An event consists of JSON values, which always serialize.
-            true => serde_json::to_string(fact).unwrap_or_default() + "\n",
-            false => self.printer.format_event(fact),
+            serde_json::to_string(fact).unwrap_or_default() + "\n"
+        } else {
+            self.printer.format_event(fact)
         }
     }
 }

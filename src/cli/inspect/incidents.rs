@@ -70,7 +70,8 @@ fn list(args: &Args) -> Result<Code, Failure> {
     {
         return list_stored(args, &query, failure.clone());
     }
-    let (state, target) = (args.state.as_deref(), &args.target);
+    let state = args.state.as_deref();
+    let target = &args.target;
     let scope =
         Scope { paths: &args.paths, state, target, follow: false, no_response_note: NO_RESPONSE_NOTE };
     let (client, queries) = match scope.select(client.as_ref().map_err(Failure::clone))? {
@@ -90,7 +91,8 @@ fn list(args: &Args) -> Result<Code, Failure> {
 
 /// Prints the incidents of the histories on disk. Returns `failure` either way, because no daemon was reached.
 fn list_stored(args: &Args, query: &Query, failure: Failure) -> Result<Code, Failure> {
-    let (state, has_socket) = (args.state.as_deref(), args.target.has_explicit_socket());
+    let state = args.state.as_deref();
+    let has_socket = args.target.has_explicit_socket();
     if has_socket && state.is_none() {
         return Err(offline::with_history_hint(failure, state, has_socket));
     }
@@ -110,9 +112,10 @@ fn list_stored(args: &Args, query: &Query, failure: Failure) -> Result<Code, Fai
 fn print(args: &Args, found: Vec<Incidents>) -> Result<(), Failure> {
     let Some(found) = found.into_iter().reduce(Incidents::merge) else { return Ok(()) };
     let found = found.limited(args.count as usize);
-    report::print(&match args.json {
-        true => serde_json::to_string_pretty(&found).map_err(|error| invalid_response(&error))? + "\n",
-        false => page(&found, Style::for_stdout()),
+    report::print(&if args.json {
+        serde_json::to_string_pretty(&found).map_err(|error| invalid_response(&error))? + "\n"
+    } else {
+        page(&found, Style::for_stdout())
     });
     Ok(())
 }

@@ -125,8 +125,10 @@ pub(in crate::cli) fn daemon_of<'c>(
 
 /// Returns the time of day, with the date unless it is today's.
 fn when(revision: &Listed) -> String {
-    let (at, now) = (format::from_rfc3339(&revision.at).unwrap_or_default(), clock::wall());
-    let (zone, today) = (clock::zone(at), format::day(now, clock::zone(now)));
+    let at = format::from_rfc3339(&revision.at).unwrap_or_default();
+    let now = clock::wall();
+    let zone = clock::zone(at);
+    let today = format::day(now, clock::zone(now));
     match format::day(at, zone) {
         day if day == today => format::clock(at, zone),
         day => format!("{day} {}", format::clock(at, zone)),

@@ -78,7 +78,9 @@ fn show(args: &Args) -> Result<StatusOutput, Failure> {
 /// Shows everything that the paths and patterns select, each once and in the order of the arguments.
 fn show_selection(args: &Args) -> Result<StatusOutput, Failure> {
     let client = args.target.client();
-    let (mut parts, mut seen, mut failure) = (Vec::new(), HashSet::new(), None);
+    let mut parts = Vec::new();
+    let mut seen = HashSet::new();
+    let mut failure = None;
     // Each argument is resolved separately, because one may name a running tree and the next a tree that has exited.
     for asked in &args.paths {
         let scope = Scope {
@@ -229,7 +231,8 @@ fn merged(reports: impl Iterator<Item = Report>) -> Report {
 fn absent_tree_note(last: &LastKnown, silent: bool) -> Option<String> {
     let report = last.report();
     let root = report.iter().next()?;
-    let (path, ago) = (&root.row.path, clock::wall().saturating_sub(last.last_seen));
+    let path = &root.row.path;
+    let ago = clock::wall().saturating_sub(last.last_seen);
     let what = match root.verdict.condition {
         _ if ago > MAX_TREE_AGE => return None,
         Condition::Failed => format!("failed, not running: {}", clause(&root.verdict.reason)),
@@ -281,7 +284,8 @@ fn details(
 
 /// Returns a line for each runbook of the failed and degraded services. A link that several of them share is shown once.
 fn runbooks(report: &Report) -> Option<String> {
-    let (mut seen, mut text) = (HashSet::new(), String::new());
+    let mut seen = HashSet::new();
+    let mut text = String::new();
     for status in report
         .iter()
         .filter(|status| matches!(status.verdict.condition, Condition::Failed | Condition::Degraded))

@@ -58,7 +58,8 @@ fn explain_several(args: &Args) -> Result<Code, Failure> {
         return Err(Failure::usage("cannot draw several incidents in one picture")
             .hint("run `woodward why --svg` once for each path"));
     }
-    let (mut all, mut failures) = (Vec::new(), Vec::<Failure>::new());
+    let mut all = Vec::new();
+    let mut failures = Vec::<Failure>::new();
     for (n, path) in args.paths.iter().enumerate() {
         if n > 0 && !args.json {
             report::print("\n");

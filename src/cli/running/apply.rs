@@ -175,7 +175,8 @@ fn daemon_with_undo<'c>(
     args: &Args,
     all: Vec<&'c Endpoint>,
 ) -> Result<Vec<&'c Endpoint>, Failure> {
-    let (mut able, mut refused) = (Vec::new(), None);
+    let mut able = Vec::new();
+    let mut refused = None;
     for endpoint in all {
         match client.stream(&Method::POST, vec![(endpoint, uri(args, true))], |_| Ok(())) {
             Err(problem) if problem.code == Code::Usage.number() => refused = refused.or(Some(problem)),

@@ -151,7 +151,8 @@ impl<'a> Follower<'a> {
     }
 
     fn progress(&mut self, step: Step) -> String {
-        let (output, style) = (self.output, self.style);
+        let output = self.output;
+        let style = self.style;
         let path = self.endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
         let printer =
             self.printer.get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
@@ -185,7 +186,8 @@ impl<'a> Follower<'a> {
     }
 
     fn print_summaries(&mut self, client: &Client) {
-        let (endpoint, is_text) = (self.endpoint, !self.output.json);
+        let endpoint = self.endpoint;
+        let is_text = !self.output.json;
         let digest = self.forecasts.last().and_then(|last| last.digest.as_ref());
         if let Some(digest) = digest.filter(|_| is_text && self.uri.starts_with("/v1/apply")) {
             wait::print(&format!("to apply exactly this, add --expect {digest}\n"));
@@ -363,9 +365,10 @@ fn format_forecast(forecast: &Forecast) -> String {
 fn format_changed_value(value: &ChangedValue) -> String {
     let text = |text: &Option<String>| text.clone().unwrap_or_else(|| "(not set)".to_owned());
     let (from, to) = (text(&value.from), text(&value.to));
-    match value.key.len() + from.chars().count() + to.chars().count() < WIDTH - 10 {
-        true => format!("    {}  {from} -> {to}\n", value.key),
-        false => format!("    {}\n      - {from}\n      + {to}\n", value.key),
+    if value.key.len() + from.chars().count() + to.chars().count() < WIDTH - 10 {
+        format!("    {}  {from} -> {to}\n", value.key)
+    } else {
+        format!("    {}\n      - {from}\n      + {to}\n", value.key)
     }
 }
 

@@ -237,7 +237,8 @@ fn ensure_trees_are_not_running(ids: &[String], host: &Host) -> Result<(), Failu
         for daemon in client.endpoints().iter().map(|endpoint| &endpoint.daemon) {
             let pid = daemon.pid.cast_signed();
             if let Some(id) = ids.iter().find(|id| daemon.trees.contains(id) && !is_soon_orphan(pid)) {
-                let (pid, socket) = (keeper_of(pid), socket.display());
+                let pid = keeper_of(pid);
+                let socket = socket.display();
                 let message = format!("cannot run {id}: it is already running (pid {pid}, socket {socket})");
                 return Err(Failure::new(Code::TryAgain, message).hint(format!(
                     "change it with woodward apply FILE, or stop it with woodward shutdown {id}"

@@ -34,7 +34,8 @@ pub(super) fn reread(connection: &Connection, _: &[&str]) -> Result<u8, Problem>
 }
 
 pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
-    let (in_file, mut code) = (connection.groups_in_file()?, 0);
+    let in_file = connection.groups_in_file()?;
+    let mut code = 0;
     let names = if names.contains(&"all") { &[] } else { names };
     for name in names.iter().filter(|name| !has(&in_file, name) && !has(&connection.groups, name)) {
         print_line(format_args!("ERROR: no such group: {name}"));
@@ -62,7 +63,8 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
 }
 
 pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
-    let (in_file, mut code) = (connection.groups_in_file()?, 0);
+    let in_file = connection.groups_in_file()?;
+    let mut code = 0;
     for (at, name) in names.iter().enumerate() {
         if !has(&in_file, name) {
             print_line(format_args!("ERROR: no such process/group: {name}"));
@@ -78,7 +80,8 @@ pub(super) fn add(connection: &Connection, names: &[&str]) -> Result<u8, Problem
 }
 
 pub(super) fn remove(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
-    let (all, mut code) = (connection.processes()?, 0);
+    let all = connection.processes()?;
+    let mut code = 0;
     for (at, name) in names.iter().enumerate() {
         let is_active =
             |info: &Info<'_>| info.group == *name && (info.is_running() || info.state == "STOPPING");

@@ -49,7 +49,9 @@ fn usage_error(text: &str, code: u8) -> Result<u8, Problem> {
 }
 
 pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
-    let (all, mut shown, mut code) = (connection.processes()?, Vec::new(), 0);
+    let all = connection.processes()?;
+    let mut shown = Vec::new();
+    let mut code = 0;
     for name in if names.is_empty() { &["all"][..] } else { or_all(names) } {
         match select(&all, name) {
             Ok(selection) => shown.extend(selection.processes),
@@ -191,7 +193,8 @@ pub(super) fn restart(connection: &Connection, names: &[&str]) -> Result<u8, Pro
     if names.is_empty() {
         return usage_error("restart requires a process name", 1);
     }
-    let (stopped, started) = (stop(connection, names)?, start(connection, names)?);
+    let stopped = stop(connection, names)?;
+    let started = start(connection, names)?;
     Ok(if started == 0 { stopped } else { started })
 }
 
@@ -219,7 +222,8 @@ pub(super) fn pid(connection: &Connection, names: &[&str]) -> Result<u8, Problem
         print_line(keeper_of(connection.endpoint.daemon.pid.cast_signed()));
         return Ok(0);
     }
-    let (all, mut code) = (connection.processes()?, 0);
+    let all = connection.processes()?;
+    let mut code = 0;
     for name in or_all(names) {
         match select(&all, name) {
             Ok(Selection { processes, is_many }) if !is_many || *name == "all" => {

@@ -111,7 +111,9 @@ impl Auditor<'_> {
     fn audit(&self) -> Audit {
         let mut lives: Vec<EpochRun> = (0..self.records.len()).flat_map(|n| self.runs_in_log(n)).collect();
         lives.sort_by(|a, b| (a.epoch, &a.node).cmp(&(b.epoch, &b.node)));
-        let (mut proofs, mut overlaps, mut unproved) = (Vec::new(), Vec::new(), self.stray_starts());
+        let mut proofs = Vec::new();
+        let mut overlaps = Vec::new();
+        let mut unproved = self.stray_starts();
         let mut last: BTreeMap<usize, &EpochRun> = BTreeMap::new();
         for life in &lives {
             // It is enough to compare with each node's last run. Its earlier runs ended before that one

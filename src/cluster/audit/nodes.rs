@@ -50,7 +50,9 @@ struct KeyedEvent {
 fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
     let name = |fact: &FactLine| fact.word("node").filter(|_| is_cluster_event(fact)).map(str::to_owned);
     let Some(node) = source.iter().rev().find_map(name) else { return Vec::new() };
-    let (mut parts, mut part, mut told) = (Vec::new(), Vec::<FactLine>::new(), SegmentTracker::default());
+    let mut parts = Vec::new();
+    let mut part = Vec::<FactLine>::new();
+    let mut told = SegmentTracker::default();
     // The index at which time last went backward. A clock was set, the machine has no battery-backed clock,
     // or another log begins there.
     let mut back = None;

@@ -92,7 +92,8 @@ impl Port {
     /// Passes on the authentic messages. All other datagrams are dropped without a response.
     async fn listen(self, messages: Sender<Message>, record: Record) {
         let socket = self.bind(&record).await;
-        let (mut buffer, mut has_warned) = ([0; MAX_SIZE + 1], false);
+        let mut buffer = [0; MAX_SIZE + 1];
+        let mut has_warned = false;
         while !messages.is_closed() {
             let Ok((size, from)) = socket.recv_from(&mut buffer).await else {
                 tokio::time::sleep(RETRY_DELAY).await;

@@ -61,7 +61,8 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
             std::thread::park_timeout(RETRY_DELAY);
             continue;
         };
-        let (proxy, group) = (args.proxy.clone(), group.clone());
+        let proxy = args.proxy.clone();
+        let group = group.clone();
         let begun = std::thread::Builder::new().spawn(move || match connect(&proxy, &group) {
             Ok(proxy) => forward_both_ways(&client, &proxy),
             Err(failure) => print_stderr(failure),
@@ -83,7 +84,8 @@ fn connect(proxy: &str, group: &str) -> Result<TcpStream, Failure> {
     stream.write_all(preamble.line().as_bytes()).map_err(|e| cannot(&e))?;
     stream.set_read_timeout(Some(TIMEOUT)).map_err(|e| cannot(&e))?;
     // Read byte by byte, so that nothing after the line is consumed.
-    let (mut line, mut byte) = (Vec::new(), [0]);
+    let mut line = Vec::new();
+    let mut byte = [0];
     while line.len() < MAX_LINE && stream.read(&mut byte).map_err(|e| cannot(&e))? == 1 && byte != *b"\n" {
         line.extend(byte);
     }
@@ -160,7 +162,8 @@ mod tests {
 
     #[test]
     fn a_connection_cut_by_the_proxy_is_reset_for_the_client() {
-        let ((mut user, client), (proxy, mut far)) = (pair(), pair());
+        let (mut user, client) = pair();
+        let (proxy, mut far) = pair();
         let passing = std::thread::spawn(move || forward_both_ways(&client, &proxy));
         far.write_all(b"half").expect("it is written");
         let mut half = [0; 4];

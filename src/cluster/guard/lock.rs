@@ -200,7 +200,8 @@ impl Lock {
         let node = self.record.node.as_deref().unwrap_or("unnamed");
         let new = self.file.with_file_name(format!(".{name}.{node}.{}", std::process::id()));
         for _ in 0..ATTEMPTS {
-            let (text, access) = (self.record.to_string(), Access::Masked(atomic_file::ORDINARY));
+            let text = self.record.to_string();
+            let access = Access::Masked(atomic_file::ORDINARY);
             let staged = Staged::write(&new, &self.file, text.as_bytes(), &access).map_err(LockError::Io)?;
             if !self.needs_write()? {
                 return Ok(());

@@ -32,8 +32,9 @@ fn group(given: Option<&String>) -> Result<String, Failure> {
     let group = given.cloned().or_else(|| std::env::var("WOODWARD_GROUP").ok()).ok_or_else(|| {
         Failure::usage("cannot guard: no group was specified").hint("pass --group, or set WOODWARD_GROUP")
     })?;
-    match preamble::is_name(&group) {
-        true => Ok(group),
-        false => Err(Failure::usage(format!("cannot guard {group:?}: a group name must not contain spaces"))),
+    if preamble::is_name(&group) {
+        Ok(group)
+    } else {
+        Err(Failure::usage(format!("cannot guard {group:?}: a group name must not contain spaces")))
     }
 }

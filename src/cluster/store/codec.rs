@@ -599,7 +599,8 @@ mod tests {
     fn every_entry_round_trips() {
         let prefix = Prefix::of("telescope");
         for (key, written) in sample_entries() {
-            let (stood, text) = (prefix.key(&key), value(&written));
+            let stood = prefix.key(&key);
+            let text = value(&written);
             assert_eq!(prefix.read(stood.as_bytes(), text.as_bytes()), Ok((key, written)), "{stood} {text}");
             assert!(stood.as_str() > prefix.first() && stood < prefix.behind(), "{stood}");
         }
@@ -623,7 +624,8 @@ mod tests {
         let prefix = Prefix::of("c");
         let all = sample_entries();
         for (key, written) in &all {
-            let (stood, text) = (prefix.key(key), value(written));
+            let stood = prefix.key(key);
+            let text = value(written);
             for cut in 0..text.len() {
                 let result = prefix.read(stood.as_bytes(), &text.as_bytes()[..cut]);
                 assert!(result.is_err() || matches!(key, Key::Beat(_)), "{stood}: {cut} bytes of {text}");

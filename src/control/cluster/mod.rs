@@ -115,7 +115,8 @@ pub(super) async fn handle_command<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let handle = cluster_handle(&server)?;
     let mut name = |name: &str| params.take(name).map(|text| Name::from(text.as_str()));
-    let (group, node) = (name("group"), name("node"));
+    let group = name("group");
+    let node = name("node");
     let on = params.flag("on")?;
     let lasts = params.take("lasts").map(|lasts| lasts.parse().map(Duration::from_millis));
     let Who { by, text } = peer.requester(&mut params);

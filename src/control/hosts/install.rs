@@ -88,7 +88,9 @@ impl Installation {
             }
             _ => {}
         }
-        let (mut new, mut old, mut summary) = (FileSet::default(), FileSet::default(), Vec::new());
+        let mut new = FileSet::default();
+        let mut old = FileSet::default();
+        let mut summary = Vec::new();
         for (path, content) in staged.0.clone() {
             let before = read_if_exists(&path).map_err(|error| cannot_write(&path, &error))?;
             let action = match (&before, &content) {
@@ -111,7 +113,8 @@ impl Installation {
         if summary.is_empty() {
             summary.push(format!("{} is up to date", file.display()));
         }
-        let (tree, version) = (plan.tree.id.to_string(), plan.version);
+        let tree = plan.tree.id.to_string();
+        let version = plan.version;
         Ok((Installation { socket, file, summary, run, tree, version, staged, new, old }, plan))
     }
 
@@ -210,7 +213,8 @@ fn directories(client: &Client, endpoint: &Endpoint) -> Result<(PathBuf, PathBuf
 /// Returns the files as they should be when the bundle's tree file is stored as `file`.
 fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem> {
     let dir = file.parent().unwrap_or(file);
-    let (mut staged, mut layers) = (FileSet::default(), Vec::new());
+    let mut staged = FileSet::default();
+    let mut layers = Vec::new();
     for (name, content) in &bundle.files {
         let path = match name.strip_prefix(bundle.name.with_extension("d")) {
             _ if *name == bundle.name => file.to_owned(),

@@ -152,7 +152,8 @@ impl Transport {
             return Err(self.explain(host, code, &message));
         }
         let link = Link { host: host.into(), mux: Mux::new(writer), lost: Arc::default() };
-        let (watched, silence) = (link.clone(), self.timeout.max(4 * HEARTBEAT_INTERVAL));
+        let watched = link.clone();
+        let silence = self.timeout.max(4 * HEARTBEAT_INTERVAL);
         // When this program exits, ssh sees the end of its input and exits too. Killing it would also cut the other sessions
         // of a shared connection.
         let child = ssh.process.0.take();
@@ -223,9 +224,10 @@ impl Transport {
             _ => {
                 let words = [&self.ssh[..], &[host.to_owned()], &self.program[..]].concat();
                 let command = shlex::try_join(words.iter().map(String::as_str)).unwrap_or_default();
-                let why = match CLOSED.iter().any(|start| message.starts_with(start)) {
-                    true => format!("{DROPPED} ({message})"),
-                    false => message.to_owned(),
+                let why = if CLOSED.iter().any(|start| message.starts_with(start)) {
+                    format!("{DROPPED} ({message})")
+                } else {
+                    message.to_owned()
                 };
                 (why, format!("check that this works without a prompt: {command} --version"))
             }
@@ -236,7 +238,8 @@ impl Transport {
 
 /// Skips whatever login scripts print. Returns whether the greeting came.
 async fn find_greeting(reader: &mut BufReader<OwnedReadHalf>) -> bool {
-    let (mut reader, mut line) = (reader.take(MAX_PREAMBLE), Vec::new());
+    let mut reader = reader.take(MAX_PREAMBLE);
+    let mut line = Vec::new();
     while let Ok(1..) = reader.read_until(b'\n', &mut line).await {
         if line.ends_with(GREETING.as_bytes()) {
             return true;

@@ -153,7 +153,9 @@ impl Mux {
 }
 
 async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<(u8, u32, Vec<u8>)> {
-    let (kind, id, length) = (reader.read_u8().await?, reader.read_u32().await?, reader.read_u32().await?);
+    let kind = reader.read_u8().await?;
+    let id = reader.read_u32().await?;
+    let length = reader.read_u32().await?;
     let length = usize::try_from(length).ok().filter(|length| *length <= MAX_FRAME);
     let mut data = vec![0; length.ok_or(ErrorKind::InvalidData)?];
     reader.read_exact(&mut data).await?;
@@ -167,8 +169,8 @@ mod tests {
     #[tokio::test]
     async fn a_channel_that_is_not_read_does_not_hold_up_the_others() {
         let (near, far) = tokio::io::duplex(4096);
-        let ((near_reader, near_writer), (far_reader, far_writer)) =
-            (tokio::io::split(near), tokio::io::split(far));
+        let (near_reader, near_writer) = tokio::io::split(near);
+        let (far_reader, far_writer) = tokio::io::split(far);
         let (client, server) = (Mux::new(near_writer), Mux::new(far_writer));
         let size = 3 * WINDOW * MAX_FRAME;
         let flood = move |mut channel: DuplexStream| {

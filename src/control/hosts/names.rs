@@ -10,7 +10,8 @@ use crate::util::report::Failure;
 /// A selector is `all`, a group, a pattern over the hosts of all groups, or a host name. With `!` in front, its hosts are
 /// left out.
 pub(crate) fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<String>, Failure> {
-    let (mut hosts, mut seen) = (Vec::new(), HashSet::new());
+    let mut hosts = Vec::new();
+    let mut seen = HashSet::new();
     let mut excluded = Vec::new();
     for selector in selectors.iter().map(|selector| selector.trim()) {
         match selector.strip_prefix('!') {

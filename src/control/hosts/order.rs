@@ -44,7 +44,8 @@ impl Levels {
         };
         let mut providers: HashMap<&str, Vec<usize>> = HashMap::new();
         let mut groups: HashMap<&str, Vec<usize>> = HashMap::new();
-        let (mut needs, mut probing) = (Vec::new(), BTreeSet::new());
+        let mut needs = Vec::new();
+        let mut probing = BTreeSet::new();
         for &(host, survey) in surveys {
             for group in &survey.groups {
                 groups.entry(&group.name).or_default().push(number(Unit::of(host, survey, &group.name)));
@@ -115,7 +116,8 @@ pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed:
 /// number of nodes is added for each node that reaches one in `probing`.
 fn levels(edges: &[BTreeSet<usize>], probing: &BTreeSet<usize>) -> Vec<usize> {
     let reachable = |from: usize| {
-        let (mut seen, mut open) = (BTreeSet::from([from]), vec![from]);
+        let mut seen = BTreeSet::from([from]);
+        let mut open = vec![from];
         while let Some(node) = open.pop() {
             open.extend(edges[node].iter().filter(|next| seen.insert(**next)));
         }

@@ -37,7 +37,8 @@ pub(super) fn restore(
     };
     // A file that has been deleted since gets the permissions of the tree file.
     let mode = on_disk(&file)?.map_or(0o600, |(_, mode)| mode);
-    let (mut staged, mut summary) = (FileSet::default(), Vec::new());
+    let mut staged = FileSet::default();
+    let mut summary = Vec::new();
     for (path, bytes) in &target.files {
         match on_disk(path)? {
             Some((present, _)) if !is_stored(path, &present) => {
@@ -67,7 +68,8 @@ pub(super) fn restore(
         }
     }
     let plan = read(&staged).0;
-    let (tree, version) = (revert.tree.clone(), plan.as_ref().map_or(0, |plan| plan.version));
+    let tree = revert.tree.clone();
+    let version = plan.as_ref().map_or(0, |plan| plan.version);
     Ok(Some((Installation { socket, file, summary, run, tree, version, staged, new, old }, plan)))
 }
 

@@ -51,7 +51,8 @@ struct FakeDaemon {
 impl FakeDaemon {
     fn with_paths(paths: &[&str]) -> FakeDaemon {
         let rows = paths.iter().map(|path| Arc::new(row(path))).collect();
-        let (facts, lines) = (broadcast::channel(64).0, broadcast::channel(64).0);
+        let facts = broadcast::channel(64).0;
+        let lines = broadcast::channel(64).0;
         FakeDaemon {
             rows: Arc::new(rows),
             facts,

@@ -69,7 +69,8 @@ pub(crate) struct ExecOptions {
 /// Runs `woodward attach`, and returns its exit code.
 pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8, Failure> {
     let AttachOptions { read_only, control_keys, send, timeout } = options;
-    let (is_sending, on_terminal) = (send.is_some(), send.is_none() && is_interactive());
+    let is_sending = send.is_some();
+    let on_terminal = send.is_none() && is_interactive();
     let deadline = timeout.or(is_sending.then_some(SEND_TIMEOUT)).map(|time| clock::now() + time);
     let mut request = AttachRequest {
         mode: if read_only { AttachMode::Watch } else { AttachMode::Type },

@@ -158,8 +158,8 @@ impl Session {
         received: Vec<u8>,
     ) {
         let (reading, writing) = tokio::io::split(Box::new(connection) as Box<dyn Duplex>);
-        let (mut reader, writer) =
-            (Reader { half: reading, received }, Writer(Mutex::new((writing, Vec::new()))));
+        let mut reader = Reader { half: reading, received };
+        let writer = Writer(Mutex::new((writing, Vec::new())));
         let outcome = match self.action {
             Action::Attach => attach(self, &mut reader, &writer).await,
             Action::Exec => exec(self, &mut reader, &writer).await,

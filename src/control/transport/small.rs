@@ -105,7 +105,9 @@ mod tests {
         server.write_all(response.as_bytes()).await.unwrap();
         server.shutdown().await.unwrap();
         let response = send(client, Method::GET, "/v1").await?;
-        let (status, mut body, mut text) = (response.status().as_u16(), response.into_body(), String::new());
+        let status = response.status().as_u16();
+        let mut body = response.into_body();
+        let mut text = String::new();
         while let Some(data) = next_chunk(&mut body).await? {
             text.push_str(std::str::from_utf8(&data).unwrap());
         }

@@ -331,7 +331,9 @@ impl<K: Worker> Child<K> {
     /// let mount = Service::new("mount", ["mountd", "--sd-notify"]).watchdog(Duration::from_secs(5));
     /// ```
     pub fn watchdog(self, time: Duration) -> Self {
-        let (every, timeout, start_after) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
+        let every = Duration::ZERO;
+        let timeout = Duration::ZERO;
+        let start_after = Duration::ZERO;
         self.health(Health { check: Check::Watchdog(time), every, timeout, misses: 1, start_after })
     }
 
@@ -350,7 +352,8 @@ impl<K: Worker> Child<K> {
     /// let camera = Service::new("camera", ["camerad"]).busy(exposing, Duration::from_secs(1800));
     /// ```
     pub fn busy(mut self, condition: impl Into<Condition>, max: Duration) -> Self {
-        let (Condition(condition), name) = (condition.into(), format!("{CHECK_PREFIX}busy"));
+        let Condition(condition) = condition.into();
+        let name = format!("{CHECK_PREFIX}busy");
         let probe =
             if condition.closure.is_some() { Probe::Exec(vec![name.clone()]) } else { condition.definition };
         let work = self.kind.work();

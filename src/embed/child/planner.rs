@@ -160,11 +160,10 @@ fn is_worker(child: &spec::Child) -> bool {
 /// Checks that an ID has the same syntax as in tree files.
 fn validate_id(id: &str, path: &str) -> Result<(), BuildError> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "_.:@-".contains(c);
-    match !id.is_empty() && id.chars().all(allowed) {
-        true => Ok(()),
-        false => {
-            let why = format!("{id:?} is not a valid id; allowed: letters, digits and _.:@-");
-            Err(BuildError { path: path.to_owned(), why })
-        }
+    if !id.is_empty() && id.chars().all(allowed) {
+        Ok(())
+    } else {
+        let why = format!("{id:?} is not a valid id; allowed: letters, digits and _.:@-");
+        Err(BuildError { path: path.to_owned(), why })
     }
 }

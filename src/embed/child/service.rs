@@ -116,7 +116,8 @@ impl Child<Process> {
     /// let mount = Service::new("mount", ["mountd"]).environment("TZ", "UTC");
     /// ```
     pub fn environment(mut self, name: impl Into<String>, value: impl Into<String>) -> Service {
-        let (name, value) = (name.into(), value.into());
+        let name = name.into();
+        let value = value.into();
         let environment = Arc::make_mut(&mut self.kind.0.plan.environment);
         environment.retain(|(known, _)| *known != name);
         environment.push((name, value));

@@ -96,7 +96,8 @@ impl Engine {
             }
         }
         let item = Arc::new(forest::root_spec(tree));
-        let (place, old) = (self.child[root].path, self.child[root].item.clone());
+        let place = self.child[root].path;
+        let old = self.child[root].item.clone();
         if let (Some(old), Some(new)) = (old.supervisor(), item.supervisor()) {
             self.update_planned_paths(place, old, new);
         }
@@ -550,7 +551,8 @@ impl Engine {
         new: &ChildSpec,
         keys: &ApplyToken,
     ) -> Key {
-        let (runs, wanted) = (self.child[child_index].key, self.child[child_index].wanted_key);
+        let runs = self.child[child_index].key;
+        let wanted = self.child[child_index].wanted_key;
         match keys.iter().find(|(from, _)| *from == wanted || *from == runs) {
             Some(&(_, to)) => to,
             None if wanted == old.key => new.key,

@@ -230,7 +230,8 @@ impl Engine {
     #[doc(hidden)]
     pub fn foresee_addition(&self, tree: spec::Tree) -> Vec<Prospect> {
         let root = forest::root_spec(tree);
-        let (path, what) = (root.id.to_string(), Outlook::Starts);
+        let path = root.id.to_string();
+        let what = Outlook::Starts;
         let mut prospects = vec![Prospect { path, what, generation: Gen(0), key: None, in_turn: false }];
         for item in root.supervisor().filter(|sup| !sup.is_pool()).into_iter().flat_map(|sup| &sup.items) {
             self.preview_new_child(&root.id, item, &mut prospects);

@@ -133,7 +133,8 @@ impl Cluster {
         let Membership::Member(_) = self.membership else { return };
         for held in held {
             let Some(i) = self.group_index(&held.group) else { continue };
-            let (epoch, since) = (held.epoch, self.now);
+            let epoch = held.epoch;
+            let since = self.now;
             self.local_groups[i].set_state(match &held.stopping {
                 Some(why) => GroupState::Stopping { epoch, since, then: Handover::resumed(why.clone()) },
                 None if held.up => GroupState::Active { epoch, quiet: since },
@@ -169,7 +170,8 @@ impl Cluster {
         if !self.watch.is_known() || self.leaving.is_some() {
             return;
         }
-        let (term, oldest) = (standing.term, standing.seen);
+        let term = standing.term;
+        let oldest = standing.seen;
         for i in 0..self.local_groups.len() {
             let Some(epoch) = self.owned_epoch(i) else { continue };
             let part = &self.local_groups[i];

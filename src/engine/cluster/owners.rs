@@ -202,7 +202,8 @@ impl Cluster {
         placement: &mut Placement,
         draft: &mut TransactionDraft,
     ) {
-        let (group, me) = (&self.config.groups[i], &self.config.me);
+        let group = &self.config.groups[i];
+        let me = &self.config.me;
         if let Some(words) = &then.failed {
             if self.register.avoid(&group.name, me).is_none() {
                 let avoid = Avoid { why: words.clone(), since: self.wall };

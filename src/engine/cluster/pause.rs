@@ -83,7 +83,8 @@ impl Cluster {
         }
         let leaves = self.leaving.is_some();
         let paused = self.current_pause().filter(|_| self.config.lasting);
-        let (now, hold) = (self.now, self.config.timing.hold);
+        let now = self.now;
+        let hold = self.config.timing.hold;
         // Shortening the lease before a heartbeat gets through would make it expire at once. No node could
         // take over either, because the others still wait for the longer time.
         let may_end =
@@ -179,7 +180,8 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         self.settle_lists();
-        let (usual, in_effect) = (self.timing_to_publish().hold, self.config.timing.hold);
+        let usual = self.timing_to_publish().hold;
+        let in_effect = self.config.timing.hold;
         let may_lengthen = self.wants_longer_hold() && timing == self.wanted_timing;
         let until = self.current_pause().filter(|_| self.config.lasting).map(|(_, until)| until);
         let Some(standing) = self.active_term_mut() else { return };
@@ -205,7 +207,8 @@ impl Cluster {
 
     /// Cuts the lease back to the configured `hold` after the last confirmed heartbeat or failsafe question.
     pub(super) fn shorten_lease(&mut self, effects: &mut Vec<Effect>) {
-        let (usual, promised) = (self.config.timing.hold, self.lease_from_promises().unwrap_or_default());
+        let usual = self.config.timing.hold;
+        let promised = self.lease_from_promises().unwrap_or_default();
         let Some(standing) = self.active_term_mut() else { return };
         standing.lease_mode = LeaseMode::Shortened { number: standing.number + 1 };
         standing.deadline = standing.deadline.min(promised.max(standing.confirmed + usual));

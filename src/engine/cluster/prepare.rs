@@ -109,7 +109,8 @@ impl Cluster {
             }
             _ => {}
         }
-        let (why, state) = (then.why.clone(), PreparationState::Running);
+        let why = then.why.clone();
+        let state = PreparationState::Running;
         self.local_groups[i].preparation = Some(Preparation { epoch, why, revision, state, is_wanted: true });
         effects.push(Effect::Prepare { group: self.config.groups[i].name.clone(), epoch });
         false

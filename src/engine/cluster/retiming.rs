@@ -41,7 +41,9 @@ impl Cluster {
     /// Switches to the wanted timing if that is safe now that a heartbeat, sent at `sent` under revision
     /// `under`, is confirmed.
     pub(super) fn adopt_timing(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
-        let (now, old, new) = (self.now, self.config.timing, self.wanted_timing);
+        let now = self.now;
+        let old = self.config.timing;
+        let new = self.wanted_timing;
         if old == new {
             return;
         }

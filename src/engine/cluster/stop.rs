@@ -26,7 +26,8 @@ impl Cluster {
             Some(Owner { why: Why::Stopped(_), .. }) => return Transaction::default(),
             before => {
                 let from = before.and_then(|owner| owner.from.clone());
-                let (why, by) = (stopped_by(&order), self.config.me.clone());
+                let why = stopped_by(&order);
+                let by = self.config.me.clone();
                 Write::Put(key, Value::Owner(Owner { node: None, from, why, by, since: self.wall }))
             }
         };

@@ -161,7 +161,8 @@ impl Cluster {
     /// Handles the timeouts of the term: the end of a pause, lease expiry, an unresponsive keeper or store,
     /// and a slow join.
     pub(super) fn check_term_timeouts(&mut self, effects: &mut Vec<Effect>) {
-        let (now, timing) = (self.now, self.config.timing);
+        let now = self.now;
+        let timing = self.config.timing;
         if let Membership::Member(ActiveTerm {
             lease_mode: LeaseMode::Extended { until, .. }, deadline, ..
         }) = &self.membership
@@ -322,7 +323,8 @@ impl Cluster {
     // ------------------------------------------------------------------ heartbeats
 
     pub(super) fn send_heartbeat_if_due(&mut self, effects: &mut Vec<Effect>) {
-        let (now, timing) = (self.now, self.config.timing);
+        let now = self.now;
+        let timing = self.config.timing;
         let me = self.config.me.clone();
         let Some(standing) = self.active_term_mut() else { return };
         if standing.next_beat > now || !standing.keeper_is_responsive(now, timing.hold) {
@@ -330,7 +332,8 @@ impl Cluster {
         }
         standing.next_beat = now + timing.beat;
         standing.beat += 1;
-        let (revision, beat) = (standing.revision, standing.beat);
+        let revision = standing.revision;
+        let beat = standing.beat;
         let transaction = Transaction {
             conditions: vec![Condition::At(Key::Epoch(me.clone()), revision)],
             writes: vec![Write::Put(Key::Beat(me), Value::Beat(beat))],

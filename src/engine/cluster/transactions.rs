@@ -61,7 +61,9 @@ impl Cluster {
     /// Returns whether `slot` allows a new transaction, and otherwise schedules another check. Decisions use
     /// one slot and status updates another.
     pub(super) fn slot_is_free(&mut self, slot: fn(&mut Cluster) -> &mut SlotState) -> bool {
-        let (now, timeout, known) = (self.now, self.config.timing.hold, self.register.revision);
+        let now = self.now;
+        let timeout = self.config.timing.hold;
+        let known = self.register.revision;
         let again = match *slot(self) {
             SlotState::Free => return true,
             SlotState::Sent { since, .. } => since + timeout,
@@ -164,7 +166,8 @@ impl Cluster {
         answer: Answer,
         slot: fn(&mut Cluster) -> &mut SlotState,
     ) {
-        let (now, until) = (self.now, self.now + self.config.timing.beat);
+        let now = self.now;
+        let until = self.now + self.config.timing.beat;
         if !matches!(*slot(self), SlotState::Sent { id, .. } if id == pending.id) {
             return;
         }

@@ -181,7 +181,8 @@ impl Account {
         let waits =
             others.iter().copied().chain(own.then_some(member)).map(|member| member.backoff_until).max();
         let by_hand = !own && others.is_empty();
-        let (parked, over) = (member.parked, self.over);
+        let parked = member.parked;
+        let over = self.over;
         let stopped = |(other, look): (&String, &Look)| {
             let member = self.members.get(other)?;
             let goes = !look.lives && !look.ended && !member.parked && look.restart != Restart::Temporary;
@@ -312,7 +313,9 @@ impl Display for Terms {
         words.extend(self.intensity.map(|(most, period)| format!("intensity={most}/{period}s")));
         words.extend(self.backoff.as_ref().map(|b| {
             let [first, max, reset] = [b.first, b.max, b.reset_after].map(|time| time.as_millis());
-            let (immediate, factor, jitter) = (b.immediate, b.factor, b.jitter_percent);
+            let immediate = b.immediate;
+            let factor = b.factor;
+            let jitter = b.jitter_percent;
             format!("backoff={immediate},{first}ms,{factor},{max}ms,{jitter},{reset}ms")
         }));
         words.extend(self.limit.as_ref().map(|limit| {
@@ -386,10 +389,12 @@ fn parse_limit(text: &str) -> Option<Limit> {
 /// Writes one line for the supervisor and one for each child, with tab-separated fields.
 impl Display for Account {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (over, closing) = (u8::from(self.over), u8::from(self.closing));
+        let over = u8::from(self.over);
+        let closing = u8::from(self.closing);
         writeln!(f, "{over}\t{closing}\t{}\t{}", self.crashes, format_counts(&self.restarts))?;
         for (name, m) in &self.members {
-            let (up, parked) = (u8::from(m.was_ready), u8::from(m.parked));
+            let up = u8::from(m.was_ready);
+            let parked = u8::from(m.parked);
             write!(f, "{name}\t{}\t{}\t{}\t{}\t", m.terms, m.counted, m.started_at.0, m.tries)?;
             write!(
                 f,

@@ -200,7 +200,8 @@ impl Engine {
     /// Postpones the decision about a failed child if its restart would exceed the limit and a dependency may still turn out
     /// to be the cause. Returns whether it did.
     pub(crate) fn postpone_verdict(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
-        let (child, node) = (&self.child[child_index], &self.nodes[node_index]);
+        let child = &self.child[child_index];
+        let node = &self.nodes[node_index];
         let until = child.at + GRACE;
         // Under `one_for_all` the first exit stops all siblings, so a common cause is counted only once anyway.
         let may_wait = self.has_running_suspect(child_index)

@@ -87,7 +87,8 @@ impl Engine {
         if shuts_down {
             self.record_fact(child_index, What::AutoShutdown);
         }
-        let (path, gave_up) = (self.child[child_index].path, self.child[child_index].gave_up().is_some());
+        let path = self.child[child_index].path;
+        let gave_up = self.child[child_index].gave_up().is_some();
         let tree_ends = self.handle_final_exit(child_index);
         if gave_up {
             self.set_drop_reason(path, Reason::Crash);
@@ -503,8 +504,8 @@ impl Engine {
             Alarm::RepeatKill(child_index) => self.repeat_kill(child_index),
             Alarm::SubtreeTimeout(child_index) => self.kill_subtree(child_index),
             Alarm::BackoffElapsed(child_index) | Alarm::Unpark(child_index) => {
-                let (node_index, generation) =
-                    (self.child[child_index].node, self.child[child_index].generation);
+                let node_index = self.child[child_index].node;
+                let generation = self.child[child_index].generation;
                 self.post(node_index, Msg::DelayElapsed(child_index, generation));
             }
             Alarm::Stalled(node_index) => self.wake(node_index),
@@ -517,8 +518,9 @@ impl Engine {
     pub(crate) fn restart_by_operator(&mut self, node_index: NodeIndex, child_index: ChildIndex, only: bool) {
         let strategy = self.nodes[node_index].sup.strategy;
         let group = if only { vec![child_index] } else { self.restart_group_of(node_index, child_index) };
-        let (others, intensity, period) =
-            (group.len() as u32 - 1, self.nodes[node_index].sup.intensity, self.nodes[node_index].sup.period);
+        let others = group.len() as u32 - 1;
+        let intensity = self.nodes[node_index].sup.intensity;
+        let period = self.nodes[node_index].sup.period;
         self.put_group_on_trial(child_index, &group);
         self.child[child_index].incident = self.current_incident;
         self.record_fact(

@@ -28,7 +28,8 @@ impl Engine {
     /// whether the tree ends as a result.
     pub(crate) fn handle_final_exit(&mut self, child_index: ChildIndex) -> bool {
         let node_index = self.child[child_index].node;
-        let (status, tree) = (self.essential_status(child_index), self.tree_root(node_index));
+        let status = self.essential_status(child_index);
+        let tree = self.tree_root(node_index);
         let ends = !self.nodes[node_index].is_ending() && !self.is_root(child_index);
         if self.is_dropped_when_down(child_index) && self.child[child_index].state != ChildStatus::Parked {
             self.remove_from_operation(child_index);
@@ -53,7 +54,8 @@ impl Engine {
         if !self.children_waiting_for(parked).into_iter().any(is_stranded) {
             return false;
         }
-        let (tree, status) = (self.tree_root(self.child[parked].node), self.final_status(parked));
+        let tree = self.tree_root(self.child[parked].node);
+        let status = self.final_status(parked);
         self.stop_tree(tree, TreeEnd::Essential(as_failure(status, Reason::Crash)));
         true
     }
@@ -68,7 +70,8 @@ impl Engine {
                 |other: &ChildIndex| keeps_order && self.child[*other].seq > self.child[blocker].seq;
             return self.children(self.child[blocker].node).filter(is_later).filter(waits).collect();
         }
-        let (mut found, mut open) = (std::collections::HashSet::new(), vec![blocker]);
+        let mut found = std::collections::HashSet::new();
+        let mut open = vec![blocker];
         while let Some(other) = open.pop() {
             let dependents =
                 self.child[other].edges.iter().flat_map(|edges| edges.dependents.iter().copied());

@@ -366,9 +366,10 @@ impl Engine {
         self.generations.remove(&generation);
         self.cancel_timer(child_index);
         self.child[child_index].history.exit = Some(exit);
-        let ends = match self.child[child_index].summary.plain && !asked {
-            true => Some(&DEFAULT_ENDS),
-            false => self.child[child_index].worker().map(|worker| &worker.ends),
+        let ends = if self.child[child_index].summary.plain && !asked {
+            Some(&DEFAULT_ENDS)
+        } else {
+            self.child[child_index].worker().map(|worker| &worker.ends)
         };
         let reason = match (exit, ends) {
             _ if late => Reason::NotReady,
@@ -532,7 +533,8 @@ impl Engine {
         if matches!(child.state, ChildStatus::Up { .. }) && child.worker().is_some() && !child.is_sick() {
             self.child[child_index].incident = self.new_incident();
             self.record_fact(child_index, What::Sick);
-            let (node_index, generation) = (self.child[child_index].node, self.child[child_index].generation);
+            let node_index = self.child[child_index].node;
+            let generation = self.child[child_index].generation;
             self.post(node_index, Msg::Unhealthy(child_index, generation));
         }
     }

@@ -19,7 +19,8 @@ impl Engine {
 
     /// Returns whether a running worker has reached its minimum uptime, or `None` if it has no such time.
     pub(crate) fn has_reached_min_uptime(&self, child_index: ChildIndex) -> Option<bool> {
-        let (least, child) = (self.min_uptime(child_index)?, &self.child[child_index]);
+        let least = self.min_uptime(child_index)?;
+        let child = &self.child[child_index];
         Some(child.state == (ChildStatus::Up { ready: true }) && self.now.since(child.at) >= least)
     }
 

@@ -331,7 +331,8 @@ impl Engine {
     }
 
     fn link_dependencies(&mut self, child_index: ChildIndex) {
-        let (node_index, item) = (self.child[child_index].node, self.child[child_index].item.clone());
+        let node_index = self.child[child_index].node;
+        let item = self.child[child_index].item.clone();
         for id in &item.after {
             if let Some(dependency) = self.child_by_id(node_index, id) {
                 self.link(child_index, dependency);

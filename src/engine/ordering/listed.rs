@@ -488,7 +488,8 @@ impl Engine {
     /// handled first.
     pub(crate) fn queue_retry(&mut self, child_index: ChildIndex) {
         self.set_state(child_index, ChildStatus::Pending { until: None });
-        let (node_index, path) = (self.child[child_index].node, self.child[child_index].path);
+        let node_index = self.child[child_index].node;
+        let path = self.child[child_index].path;
         self.post(node_index, Msg::Retry(path));
     }
 

@@ -59,7 +59,8 @@ impl Engine {
     /// Pauses the timeout of a generation that has been waiting for its turn `since` the given time.
     pub(crate) fn pause_timeout(&mut self, now: Time, generation: Gen, since: Time) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
-        let (timer, left) = (self.child[child_index].timer, self.child[child_index].deadline.since(since));
+        let timer = self.child[child_index].timer;
+        let left = self.child[child_index].deadline.since(since);
         if timer.timeout_of(child_index).is_none() || self.pause_of(child_index, timer).is_some() {
             return;
         }

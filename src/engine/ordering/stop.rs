@@ -278,7 +278,8 @@ impl Engine {
         self.clear_stop_mark(child_index);
         self.cancel_timer(child_index);
         let ending = self.nodes[node_index].is_ending();
-        let (path, ran) = (self.child[child_index].path, self.child[child_index].state.is_live());
+        let path = self.child[child_index].path;
+        let ran = self.child[child_index].state.is_live();
         // An operator's restart also applies to a child that is held or temporary.
         let requested =
             self.has_waiter(child_index, WaitKind::OperatorStart) && !self.paths.is_kept_down(path);

@@ -348,7 +348,8 @@ impl Engine {
         adjust_counter(&mut node.live_significant, before.1, after.1);
         adjust_counter(&mut node.unready, before.2, after.2);
         node.notice(child_index);
-        let (node_index, wanted) = (child.node, node.wants_to_look());
+        let node_index = child.node;
+        let wanted = node.wants_to_look();
         child.history.since = self.now;
         self.mark_dirty(child_index);
         if wanted {

@@ -160,7 +160,9 @@ impl Engine {
         node.roll = None;
         let mail = std::mem::take(&mut node.mail);
         let stoppers = std::mem::take(&mut node.stoppers);
-        let (child, gave_up, cause) = (node.child, node.gave_up, node.ops.pop().map(|op| op.incident));
+        let child = node.child;
+        let gave_up = node.gave_up;
+        let cause = node.ops.pop().map(|op| op.incident);
         for msg in mail {
             if let Msg::Request(request) = msg {
                 self.reply(request.id, Reply::Error(ErrorKind::Noproc));
@@ -183,7 +185,8 @@ impl Engine {
         if let Some(cause) = cause {
             self.child[child_index].incident = cause;
         }
-        let (generation, path) = (self.child[child_index].generation, self.child[child_index].path);
+        let generation = self.child[child_index].generation;
+        let path = self.child[child_index].path;
         self.emit(Effect::Close { generation, path });
         let parks = gave_up == Some(Exhausted::Park)
             && !matches!(self.child[child_index].state, ChildStatus::Stopping { .. });
@@ -202,7 +205,8 @@ impl Engine {
         let node = &mut self.nodes[node_index];
         node.child = None;
         node.suspended = false;
-        let (waiters, stoppers) = (std::mem::take(&mut node.waiters), std::mem::take(&mut node.stoppers));
+        let waiters = std::mem::take(&mut node.waiters);
+        let stoppers = std::mem::take(&mut node.stoppers);
         for id in waiters.iter().map(|waiter| waiter.id).chain(stoppers) {
             self.reply(id, Reply::Error(ErrorKind::Noproc));
         }

@@ -249,7 +249,8 @@ impl Engine {
                     Phase::Starting | Phase::Running => None,
                     Phase::Ending(reason) => Some(reason),
                 };
-                let (boots, gave_up) = (node.phase == Phase::Starting, node.gave_up.is_some());
+                let boots = node.phase == Phase::Starting;
+                let gave_up = node.gave_up.is_some();
                 Some(SavedSupervisor { boots, ready: node.ready, ending, gave_up })
             }),
             end: self.trees.iter().find(|tree| tree.root == child_index).and_then(|tree| tree.end),

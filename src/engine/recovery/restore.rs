@@ -138,7 +138,8 @@ impl Engine {
         if is_new && parked.is_some() && state == ChildStatus::Waiting {
             self.paths.stick(path, |sticky| sticky.parked = None);
         }
-        let (node_index, generation) = (self.child[child_index].node, self.child[child_index].generation);
+        let node_index = self.child[child_index].node;
+        let generation = self.child[child_index].generation;
         match state {
             ChildStatus::Parked => {
                 self.restore_state(child_index, state);
@@ -281,7 +282,10 @@ impl Engine {
         memory: &mut RestoreInput,
     ) {
         let path = self.child[child_index].path;
-        let (mut open, mut state, mut until, mut generation) = (None, ChildStatus::Starting, None, Gen(0));
+        let mut open = None;
+        let mut state = ChildStatus::Starting;
+        let mut until = None;
+        let mut generation = Gen(0);
         let mut window = RestartWindow::default();
         if let Some(saved_path) = saved_path
             && let Some(child) = saved_path.child
@@ -319,7 +323,8 @@ impl Engine {
     }
 
     fn restore_children(&mut self, node_index: NodeIndex, was_open: bool, memory: &mut RestoreInput) {
-        let (path, sup) = (self.nodes[node_index].path, self.nodes[node_index].sup.clone());
+        let path = self.nodes[node_index].path;
+        let sup = self.nodes[node_index].sup.clone();
         let mut list = Vec::new();
         if sup.is_pool() {
             let is_there = |saved_path: &SavedPath| was_open && saved_path.child.is_some();
@@ -343,7 +348,8 @@ impl Engine {
             }
         }
         let mut marks = Vec::new();
-        let (mut stop, mut start) = (Vec::new(), Vec::new());
+        let mut stop = Vec::new();
+        let mut start = Vec::new();
         let mut children = Vec::new();
         for (id, item) in list {
             let saved_path = memory.saved_paths.get(&id);

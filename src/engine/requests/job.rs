@@ -70,7 +70,8 @@ impl Engine {
             let is_ready = matches!(child.state, ChildStatus::Up { ready: true } | ChildStatus::Done);
             !child.summary.job && (!is_ready || child.mark)
         };
-        let (node_index, node) = (self.child[child_index].node, self.node_of(child_index));
+        let node_index = self.child[child_index].node;
+        let node = self.node_of(child_index);
         if node.by_dependencies() {
             self.child[child_index].edges.as_ref()?.after.iter().copied().find(is_unready)
         } else if matches!(node.sup.strategy, Strategy::RestForOne | Strategy::OneForAll) {
@@ -165,7 +166,8 @@ impl Engine {
     pub(crate) fn finish_job_run(&mut self, child_index: ChildIndex, reason: Reason, reply: Reply) {
         self.cancel_timer(child_index);
         self.reply_to_waiters(child_index, |of| of == WaitKind::JobResult, reply);
-        let (child, node) = (&self.child[child_index], self.node_of(child_index));
+        let child = &self.child[child_index];
+        let node = self.node_of(child_index);
         if child.mark || node.ops.iter().any(|op| op.stop.iter().any(|other| other == child_index)) {
             return self.finish_requested_stop(child_index, reason);
         }

@@ -116,9 +116,10 @@ fn check(name: &str, mix: FaultMix) {
         println!("{}", report(name, seed, &plan));
         return;
     }
-    let (first, worlds) =
-        (env_number("WOODWARD_SEED").unwrap_or(1), env_number("WOODWARD_WORLDS").unwrap_or(60));
-    let (mut moves, mut failed) = (0, Vec::new());
+    let first = env_number("WOODWARD_SEED").unwrap_or(1);
+    let worlds = env_number("WOODWARD_WORLDS").unwrap_or(60);
+    let mut moves = 0;
+    let mut failed = Vec::new();
     for seed in first..first + worlds {
         let plan = Plan::new(seed, mix);
         let (wrong, _, moved) = simulate(&plan, false);

@@ -43,7 +43,8 @@ impl QuietWorld {
         let mut random = Random::new(seed);
         let mut tree = random_tree(&mut random, TREE_OPTIONS);
         remove_failure_modes(&mut tree.root);
-        let (engine, now) = (Engine::new(), Time(1000));
+        let engine = Engine::new();
+        let now = Time(1000);
         let mut world = QuietWorld {
             random,
             engine,
@@ -207,7 +208,8 @@ fn collect_temporary(above: &str, sup: &Supervisor, into: &mut BTreeSet<String>)
 
 fn for_each_seed(check: impl Fn(u64) + std::panic::RefUnwindSafe) {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
-    let (first, worlds) = (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_WORLDS").unwrap_or(2000));
+    let first = number("WOODWARD_SEED").unwrap_or(1);
+    let worlds = number("WOODWARD_WORLDS").unwrap_or(2000);
     for seed in first..first + worlds {
         let lived = std::panic::catch_unwind(|| check(seed));
         assert!(lived.is_ok(), "world {seed} broke");
@@ -261,7 +263,8 @@ fn an_apply_does_exactly_what_its_preview_predicts() {
             }
             world.run_until_idle();
             let apply = world.mutated_plan();
-            let (before, old) = (world.running.clone(), world.tree.clone());
+            let before = world.running.clone();
+            let old = world.tree.clone();
             // A child that waits for a stopped dependency starts if the new plan removes that dependency. A
             // new child may have to wait.
             let waited = world.waiting();

@@ -74,8 +74,8 @@ fn check(name: &str, count: usize, seed: Option<u64>) {
 fn assert_same(expected: &Value, actual: &Value, scenario: &Value) {
     for part in ["init", "steps", "final", "stop", "leaked"] {
         let none = Vec::new();
-        let (steps, mine) =
-            (&expected[part].as_array().unwrap_or(&none), &actual[part].as_array().unwrap_or(&none));
+        let steps = &expected[part].as_array().unwrap_or(&none);
+        let mine = &actual[part].as_array().unwrap_or(&none);
         for (i, (e, a)) in steps.iter().zip(mine.iter()).enumerate().filter(|_| part == "steps") {
             let step = &scenario["steps"][i];
             assert!(
@@ -115,7 +115,8 @@ fn normalize(trace: &Value, scenario: &Value) -> Value {
 
 fn normalize_step(step: &Value, action: &Value) -> Value {
     let list = |key: &str| step[key].as_array().cloned().unwrap_or_default();
-    let (mut events, mut reports) = (list("events"), list("reports"));
+    let mut events = list("events");
+    let mut reports = list("reports");
     if action["a"] == "kill_sup" {
         events = orphans_first(action["p"].as_str().unwrap_or_default(), events);
         reports.sort_by_key(Value::to_string);

@@ -33,7 +33,8 @@ use world::{World, WorldOptions};
 
 fn check(name: &str, mix: WorldOptions) {
     let number = |name: &str| std::env::var(name).ok().and_then(|n| n.parse::<u64>().ok());
-    let (first, worlds) = (number("WOODWARD_SEED").unwrap_or(1), number("WOODWARD_WORLDS").unwrap_or(2000));
+    let first = number("WOODWARD_SEED").unwrap_or(1);
+    let worlds = number("WOODWARD_WORLDS").unwrap_or(2000);
     for seed in first..first + worlds {
         let mut world = World::new(seed, mix);
         let steps = 10 + world.random.below(150);

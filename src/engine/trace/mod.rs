@@ -251,7 +251,9 @@ fn write_child(f: &mut fmt::Formatter<'_>, above: &str, child: &Child) -> fmt::R
         let _ = write!(keys, " after={}", child.after.join(","));
     }
     if let Some(b) = &child.backoff {
-        let (first, max, reset) = (b.first.as_millis(), b.max.as_millis(), b.reset_after.as_millis());
+        let first = b.first.as_millis();
+        let max = b.max.as_millis();
+        let reset = b.reset_after.as_millis();
         let _ =
             write!(keys, " backoff={},{first},{},{max},{},{reset}", b.immediate, b.factor, b.jitter_percent);
     }

@@ -276,7 +276,8 @@ fn external_manager_table(placement: &Placement, id: &str) -> String {
         "ready  = { service = \"${tree}/manager\" }    # needs the `etcd` setting on this host and on the manager's"
             .to_owned()
     } else {
-        let (manager, every) = (&placement.manager, show(placement.ping));
+        let manager = &placement.manager;
+        let every = show(placement.ping);
         format!(
             "ready  = {{ corbaloc = \"corbaloc::{manager}:${{base}}/Manager\" }}\n  health = {{ every = \"{every}\" }}"
         )

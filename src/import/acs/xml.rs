@@ -52,7 +52,9 @@ pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Opt
 fn check_size(text: &str) -> Result<(), Exceeded> {
     /// The parser follows at most this many references from within one entity.
     const INNER_REFERENCES: usize = 255;
-    let (mut depth, mut entity, mut rest) = (0, 0, text);
+    let mut depth = 0;
+    let mut entity = 0;
+    let mut rest = text;
     while let Some((_, markup)) = rest.split_once('<') {
         let ends = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];
         if let Some((_, end)) = ends.iter().find(|(start, _)| markup.starts_with(start)) {

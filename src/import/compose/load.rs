@@ -74,7 +74,8 @@ fn read_variables(report: &mut Report, files: &[PathBuf], environment: &Variable
 
 /// Returns the files to merge, and a note if the request alone does not explain them.
 fn project_files(request: &Asked, variables: &Variables) -> (Vec<PathBuf>, Option<(String, &'static str)>) {
-    let (directory, own) = (request.directory(), request.file.clone());
+    let directory = request.directory();
+    let own = request.file.clone();
     let name = own.file_name().unwrap_or_default().to_owned();
     let variable = |name: &str| variables.get(name).map(String::as_str).filter(|value| !value.is_empty());
     if let Some(list) = variable("COMPOSE_FILE") {
@@ -82,9 +83,10 @@ fn project_files(request: &Asked, variables: &Variables) -> (Vec<PathBuf>, Optio
         let files: Vec<PathBuf> =
             list.split(separator).map(|file| normalize(&directory.join(file))).collect();
         let what = format!("COMPOSE_FILE={list}");
-        return match files.first() == Some(&normalize(&directory.join(&name))) {
-            true => (files, Some((what, "these files were merged, as Compose does"))),
-            false => (vec![own], Some((what, "this list was ignored, because it begins with another file"))),
+        return if files.first() == Some(&normalize(&directory.join(&name))) {
+            (files, Some((what, "these files were merged, as Compose does")))
+        } else {
+            (vec![own], Some((what, "this list was ignored, because it begins with another file")))
         };
     }
     let beside = OVERRIDE_FILES.iter().map(|other| own.with_file_name(other)).find(|other| other.is_file());
@@ -257,7 +259,8 @@ impl Loader<'_> {
         if extended.is_empty() {
             return;
         }
-        let (before, directory) = (services.clone(), self.directory);
+        let before = services.clone();
+        let directory = self.directory;
         for (name, service) in services.pairs_mut().iter_mut().filter(|(name, _)| extended.contains(name)) {
             self.resolve_extends(name, service, &before, directory, 1);
         }

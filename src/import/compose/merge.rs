@@ -69,7 +69,8 @@ fn convert_to_map(node: &mut Node) {
 
 /// Replaces each item by the last one with the same identity.
 fn keep_last<T>(items: Vec<T>, identity: impl Fn(&T) -> Option<String>) -> Vec<T> {
-    let (mut kept, mut positions) = (Vec::new(), BTreeMap::new());
+    let mut kept = Vec::new();
+    let mut positions = BTreeMap::new();
     for item in items {
         match identity(&item).map(|identity| *positions.entry(identity).or_insert(kept.len())) {
             Some(at) if at < kept.len() => kept[at] = item,

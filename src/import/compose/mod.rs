@@ -79,9 +79,10 @@ pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
         report,
     };
     let root = project.build_root();
-    match project.report.errors.is_empty() {
-        true => Ok(Imported { text: super::render_tree(&root), ..project.report.out }),
-        false => Err(project.report.errors),
+    if project.report.errors.is_empty() {
+        Ok(Imported { text: super::render_tree(&root), ..project.report.out })
+    } else {
+        Err(project.report.errors)
     }
 }
 
@@ -170,7 +171,9 @@ impl<'a> Project<'a> {
 
     /// Adds a command to the one-shot `id` that creates a network or volume unless it exists.
     fn create_unless_exists(&mut self, id: &'static str, name: &str, options: &[String]) {
-        let (runtime, kind, quoted) = (self.runtime, id.trim_end_matches('s'), shell_word(name));
+        let runtime = self.runtime;
+        let kind = id.trim_end_matches('s');
+        let quoted = shell_word(name);
         let options: String = options.iter().map(|option| format!(" {}", shell_word(option))).collect();
         let command = format!(
             "{runtime} {kind} inspect {quoted} >/dev/null 2>&1 || {runtime} {kind} create{options} {quoted}"
@@ -243,7 +246,8 @@ mod tests {
         files.iter().for_each(|(name, text)| drop(write(name, text)));
         let file = write("compose.yaml", &format!("name: shop\nservices:\n{services}"));
         let environment = BTreeMap::from([("HOME".to_owned(), "/home/ana".to_owned())]);
-        let (tree, host) = (Some(directory.path().to_owned()), "here".to_owned());
+        let tree = Some(directory.path().to_owned());
+        let host = "here".to_owned();
         let asked = Asked { file, id: None, tree, environment, host };
         import(&asked, "docker").map(|imported| imported.text.parse().expect("TOML"))
     }

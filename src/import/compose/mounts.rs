@@ -96,7 +96,8 @@ impl<'a> Project<'a> {
                 self.report.error(volume.place, format!("{path}: a bind mount needs a `source`"));
                 return None;
             };
-            let (label, is_created) = (detail("selinux"), is_set("create_host_path"));
+            let label = detail("selinux");
+            let is_created = is_set("create_host_path");
             // Only `--volume` can create the source or set an SELinux label.
             if is_created || label.is_some() {
                 modes.extend(label.into_iter().chain(detail("propagation")).map(str::to_owned));
@@ -126,9 +127,12 @@ impl<'a> Project<'a> {
             fields.extend((!self.is_podman() && is_set("nocopy")).then(|| "volume-nocopy".to_owned()));
         }
         // The option is one CSV record.
-        let quote = |field: &String| match field.contains([',', '"']) {
-            true => format!("\"{}\"", field.replace('"', "\"\"")),
-            false => field.clone(),
+        let quote = |field: &String| {
+            if field.contains([',', '"']) {
+                format!("\"{}\"", field.replace('"', "\"\""))
+            } else {
+                field.clone()
+            }
         };
         add_flag(&mut run.options, "--mount", &fields.iter().map(quote).collect::<Vec<_>>().join(","));
         None

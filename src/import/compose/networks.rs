@@ -53,9 +53,10 @@ impl<'a> Project<'a> {
             }
             let fields: Vec<String> =
                 fields.iter().map(|(field, value)| format!("{field}={value}")).collect();
-            let network = match self.is_podman() {
-                true => format!("{real}:{}", fields.join(",")),
-                false => format!("name={real},{}", fields.join(",")),
+            let network = if self.is_podman() {
+                format!("{real}:{}", fields.join(","))
+            } else {
+                format!("name={real},{}", fields.join(","))
             };
             match run.network {
                 Some(_) => add_flag(&mut run.options, "--network", &network),

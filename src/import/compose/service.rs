@@ -123,9 +123,10 @@ impl<'a> Project<'a> {
 
     fn convert_replica(&mut self, service: &Service<'a>, number: u32, node: &mut Node) {
         let Service { yaml, path, .. } = service;
-        match service.is_container() {
-            true => self.convert_container(service, number, node),
-            false => self.convert_host_command(service, node),
+        if service.is_container() {
+            self.convert_container(service, number, node);
+        } else {
+            self.convert_host_command(service, node);
         }
         self.convert_environment(service, node);
         self.convert_dependencies(service, node);
@@ -336,8 +337,9 @@ impl<'a> Project<'a> {
             let time = self.duration(check, "healthcheck: ", key).filter(|time| !time.is_zero());
             time.unwrap_or(Duration::from_secs(default))
         };
-        let (every, timeout, start_after) =
-            (time("interval", 30), time("timeout", 30), time("start_period", 0));
+        let every = time("interval", 30);
+        let timeout = time("timeout", 30);
+        let start_after = time("start_period", 0);
         let retries = check.parse_of("retries", |text| text.parse::<u32>().ok());
         let misses = retries.filter(|retries| *retries > 0).unwrap_or(3).min(1000);
         let show = |time: Duration| string(&durations::show(time));

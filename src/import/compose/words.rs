@@ -5,7 +5,9 @@ use std::time::Duration;
 /// Splits a command into arguments as Compose does, which is without a shell. Compose stops at the first unquoted shell operator,
 /// so the second value is the text that it drops. Returns `None` if a quote is never closed.
 pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut characters = text.char_indices();
     while let Some((at, c)) = characters.next() {
         match (c, quote) {
@@ -43,7 +45,8 @@ pub fn duration(text: &str) -> Option<Duration> {
     if let Ok(seconds) = text.parse::<u64>() {
         return Some(Duration::from_secs(seconds));
     }
-    let (mut total, mut rest) = (0.0, text);
+    let mut total = 0.0;
+    let mut rest = text;
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !(c.is_ascii_digit() || c == '.'))?;
         let number: f64 = rest[..digits].parse().ok()?;

@@ -258,7 +258,8 @@ pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
     // Each open collection has its anchor, and its entries so far. Keys and values alternate in a mapping.
     let mut open: Vec<(Node, usize, Vec<Node>)> = Vec::new();
     let mut anchors: BTreeMap<usize, Node> = BTreeMap::new();
-    let (mut expanded, mut anchored) = (Extent::default(), Extent::default());
+    let mut expanded = Extent::default();
+    let mut anchored = Extent::default();
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| match error.info() {
             why if why.contains("recursion limit") => Exceeded(YAML_NESTING).into(),
@@ -327,7 +328,9 @@ pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
 
 /// Pairs alternating keys and values. The keys that are written out take precedence over those from `<<`.
 fn mapping(entries: Vec<Node>) -> Result<Vec<(String, Node)>, String> {
-    let (mut pairs, mut merged, mut names) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut pairs = Vec::new();
+    let mut merged = Vec::new();
+    let mut names = BTreeSet::new();
     let mut entries = entries.into_iter();
     while let (Some(key), Some(mut node)) = (entries.next(), entries.next()) {
         let wrong = |why: &str| format!("line {}: {why}", key.place.line);

@@ -133,7 +133,8 @@ pub(in crate::import) fn convert(
     let variable =
         |wanted: &str| vars.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     request.id = variable(TREE_VARIABLE);
-    let (mut totals, mut errors) = (Totals::default(), Vec::new());
+    let mut totals = Totals::default();
+    let mut errors = Vec::new();
     let source = Source::read(&request, &mut totals, &mut errors);
     let mut importer = Importer::new(&request, &source, totals, errors);
     let [identifier, strip_ansi] = OPTION_VARIABLES.map(variable);
@@ -151,9 +152,10 @@ pub(in crate::import) fn convert(
     let mut errors = importer.errors;
     errors.dedup();
     errors.extend(importer.out.left.iter().map(ToString::to_string));
-    match errors.is_empty() {
-        true => Ok(Converted { text: programs.to_text(), warnings: importer.warnings }),
-        false => Err(errors),
+    if errors.is_empty() {
+        Ok(Converted { text: programs.to_text(), warnings: importer.warnings })
+    } else {
+        Err(errors)
     }
 }
 

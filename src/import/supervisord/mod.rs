@@ -54,7 +54,8 @@ type Ranked = ((i64, String), Node);
 
 /// Converts a `supervisord.conf` and the files that it includes into a tree, or returns all errors.
 pub fn import(request: &Asked) -> Result<Imported, Vec<String>> {
-    let (mut totals, mut errors) = (Totals::default(), Vec::new());
+    let mut totals = Totals::default();
+    let mut errors = Vec::new();
     let source = Source::read(request, &mut totals, &mut errors);
     convert(request, &source, totals, errors)
 }
@@ -77,9 +78,10 @@ fn convert(
     let mut importer = Importer::new(request, source, totals, errors);
     let root = importer.build_root();
     importer.errors.dedup();
-    match importer.errors.is_empty() {
-        true => Ok(Imported { text: super::render_tree(&root), ..importer.out }),
-        false => Err(importer.errors),
+    if importer.errors.is_empty() {
+        Ok(Imported { text: super::render_tree(&root), ..importer.out })
+    } else {
+        Err(importer.errors)
     }
 }
 
@@ -109,7 +111,8 @@ impl<'a> Importer<'a> {
     }
 
     fn build_root(&mut self) -> Node {
-        let (asked, mut root) = (self.request, self.new_root());
+        let asked = self.request;
+        let mut root = self.new_root();
         let mut children = self.convert_children();
         if children.is_empty() && self.errors.is_empty() {
             self.error(
@@ -148,7 +151,8 @@ impl<'a> Importer<'a> {
     /// Converts the groups, and the programs that are in no group.
     fn convert_children(&mut self) -> Vec<Ranked> {
         let source = self.source;
-        let (mut children, mut grouped) = (Vec::new(), BTreeSet::new());
+        let mut children = Vec::new();
+        let mut grouped = BTreeSet::new();
         for (name, section) in source.sections_of_kind("group") {
             children.extend(self.convert_group(name, section, &mut grouped));
         }
@@ -178,7 +182,8 @@ impl<'a> Importer<'a> {
         section: &'a Section,
         grouped: &mut BTreeSet<&'a str>,
     ) -> Option<Ranked> {
-        let (source, names) = (self.source, Names::default());
+        let source = self.source;
+        let names = Names::default();
         let mut members = Vec::new();
         if let Some(entry) = self.take(section, "programs") {
             let programs = self.expand_now("programs", entry, &names).unwrap_or_default();

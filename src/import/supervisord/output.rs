@@ -151,8 +151,8 @@ impl<'a> Importer<'a> {
 
     /// Returns the value of `output` or `stderr` that sends `stream` to `target`.
     fn destination(&mut self, section: &'a Section, stream: &str, target: &Target, names: &Names) -> String {
-        let (size_key, keep_key) =
-            (format!("{stream}_logfile_maxbytes"), format!("{stream}_logfile_backups"));
+        let size_key = format!("{stream}_logfile_maxbytes");
+        let keep_key = format!("{stream}_logfile_backups");
         let size = self.parse(section, &size_key, names, 50 << 20, parse_size);
         let is_rotated = size > 0
             && matches!(target, Target::File(file) | Target::Temporary(file) if !file.starts_with("/dev/") || file.starts_with("/dev/shm/"));

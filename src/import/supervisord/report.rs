@@ -173,7 +173,8 @@ impl<'a> Importer<'a> {
         };
         let mut excused: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for (key, entry) in &section.keys {
-            let (place, what) = (&*entry.location, quote(key, entry));
+            let place = &*entry.location;
+            let what = quote(key, entry);
             match self.ledger.excused.get(place).copied() {
                 _ if self.ledger.converted.contains(place) => {}
                 Some(why) => excused.entry(why).or_default().push(what),

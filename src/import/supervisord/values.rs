@@ -72,7 +72,8 @@ impl<'a> Importer<'a> {
     /// Expands a value that the import itself needs. Returns `None`, after reporting it, if a variable is not set.
     pub(super) fn expand_now(&mut self, key: &str, entry: &IniValue, names: &Names) -> Option<String> {
         let text = self.expand(entry, names);
-        let (what, value) = (format!("{key}={}", entry.value), self.substitute(&text));
+        let what = format!("{key}={}", entry.value);
+        let value = self.substitute(&text);
         match (&value, environment_variables(&text).next()) {
             (None, _) => self.skip(
                 &entry.location,

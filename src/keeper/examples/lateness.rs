@@ -85,7 +85,8 @@ fn daemon(dir: &Path, rounds: u64) {
         &Order::Define { slot: 0, name: b"g/s", image: image.len() as u32, output: false },
         &[&memory],
     );
-    let (mut late, mut last) = (Vec::new(), Standing::default());
+    let mut late = Vec::new();
+    let mut last = Standing::default();
     for round in 1..=rounds {
         let place = group.join("s");
         fs::create_dir_all(&place).expect("a cgroup");
@@ -101,7 +102,8 @@ fn daemon(dir: &Path, rounds: u64) {
         );
         send_request(&channel, &Order::Arm { term: round, number: 1, deadline: now() + 9_000 }, &[]);
         let directory = File::open(&place).expect("the group");
-        let (targets, additions) = (Targets::default(), &b""[..]);
+        let targets = Targets::default();
+        let additions = &b""[..];
         let spawn = Order::Spawn { slot: 0, generation: round, cgroup: true, targets, additions };
         send_request(&channel, &spawn, &[&directory]);
         let mut armed = false;

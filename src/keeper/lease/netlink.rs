@@ -34,7 +34,8 @@ impl Sockets {
             self.0.retain(|(protocol, _)| *protocol != ready.protocol);
             self.0.push((ready.protocol, open(ready.protocol)));
         }
-        let (bytes, patches) = (ready.bytes.to_vec(), ready.patches.iter().collect());
+        let bytes = ready.bytes.to_vec();
+        let patches = ready.patches.iter().collect();
         Message { when: ready.when, protocol: ready.protocol, bytes, patches }
     }
 

@@ -33,7 +33,8 @@ fn load(bytes: &[u8]) -> Option<Image> {
         has_lease: true,
     };
     let job = load_job(&mut slot, &start).ok()?;
-    let (buffer, head) = (&*slot.buffer(), job.head);
+    let buffer = &*slot.buffer();
+    let head = job.head;
 
     // All reads go through slices, so a stray pointer is a panic even without a sanitizer.
     let offset =

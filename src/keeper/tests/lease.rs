@@ -80,7 +80,8 @@ impl LeaseBed {
 
     /// Passes commands to the daemon, and waits until it has run them.
     fn run_commands(&self, commands: &str) {
-        let (new, place) = (self.bed.dir.join("orders.new"), self.bed.dir.join("orders"));
+        let new = self.bed.dir.join("orders.new");
+        let place = self.bed.dir.join("orders");
         fs::write(&new, commands).expect("a file");
         fs::rename(&new, &place).expect("a file");
         let taken = self.bed.dir.join(TAKEN);
@@ -306,7 +307,8 @@ fn without_cgroups_table_entries_and_marked_processes_are_killed() {
         "begin 1 60000\nbare db 1\narm 1 1 50000\nsh 0 db/s {script}\nfree 1 o/s exec sleep 1000"
     ));
     it.run_commands("marked 0 1 db/s#1\nmarked 1 1 o/s#1");
-    let (service, other) = (it.pid(0), it.pid(1));
+    let service = it.pid(0);
+    let other = it.pid(1);
     let left = || fs::read_to_string(&away).ok()?.trim().parse::<i32>().ok();
     it.wait_until("one that left", || left().is_some_and(is_alive));
     it.arm_briefly(1, 2);
@@ -328,7 +330,8 @@ fn an_invalid_lease_request_restarts_the_daemon() {
 fn the_lease_survives_an_upgrade_of_the_keeper() {
     let it = LeaseBed::new("image");
     it.run_commands("begin 5 60000\nbind db 5\narm 5 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
-    let (service, before) = (it.pid(0), it.last_daemon());
+    let service = it.pid(0);
+    let before = it.last_daemon();
     it.run_commands("replace");
     it.bed.wait("another daemon", |_| Some(it.last_daemon()).filter(|pid| *pid != before));
     it.line("found lease 5 ", "stands armed=1 ");
@@ -374,7 +377,8 @@ fn only_forward_wall_clock_jumps_shorten_the_lease() {
 
 fn the_watchdog_is_fed_unless_processes_run_without_a_lease() {
     let it = LeaseBed::new("watchdog");
-    let (device, events) = (it.bed.dir.join("device"), it.bed.dir.join("events"));
+    let device = it.bed.dir.join("device");
+    let events = it.bed.dir.join("events");
     let path = CString::new(device.to_str().expect("a path")).expect("no zero byte");
     // SAFETY: a C string.
     assert_eq!(unsafe { libc::mkfifo(path.as_ptr(), 0o600) }, 0);
@@ -435,7 +439,9 @@ fn only_bound_services_die_with_the_keeper() {
     let it = LeaseBed::new("death");
     it.run_commands("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
     it.run_commands("user 1 db/u exec sleep 1000\nspawn 1 1\nfree 2 o/s exec sleep 1000\nspawn 2 1");
-    let (service, user, other) = (it.pid(0), it.pid(1), it.pid(2));
+    let service = it.pid(0);
+    let user = it.pid(1);
+    let other = it.pid(2);
     it.bed.signal(libc::SIGKILL);
     it.wait_until("their end", || !is_alive(service) && !is_alive(user));
     assert!(is_alive(other));
@@ -477,7 +483,8 @@ fn daemon(dir: &Path) {
         }
     }
     // Do not repeat the commands that got the previous daemon killed.
-    let (orders, taken) = (dir.join("orders"), dir.join(TAKEN));
+    let orders = dir.join("orders");
+    let taken = dir.join(TAKEN);
     let _ = fs::remove_file(&taken);
     daemon.log(&format!("ready {}", std::process::id()));
     loop {
@@ -581,7 +588,8 @@ fn run_command(daemon: &Daemon, line: &str) {
             daemon.define_image(number(1) as u32, words[2], &image);
         }
         "spawn" => {
-            let (slot, generation) = (number(1) as u32, number(2));
+            let slot = number(1) as u32;
+            let generation = number(2);
             // Use a new cgroup, because the kernel may kill a process that starts in one that was killed
             // before.
             let directory = group().join(format!("{slot}-{generation}"));

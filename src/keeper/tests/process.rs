@@ -371,7 +371,8 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
         let mut words = line.split(' ');
         let what = words.next();
         let mut number = || words.next().and_then(|w| w.parse::<u64>().ok()).unwrap_or(0);
-        let (service, generation) = (number() as usize, number());
+        let service = number() as usize;
+        let generation = number();
         match what {
             Some("end") => last[service] = last[service].max(generation),
             Some("intent") => intents[service] = intents[service].max(generation),
@@ -568,7 +569,8 @@ fn answer_one_ping(daemon: &Daemon) {
     let mut fifo = File::from(fifo);
     daemon.log(&format!("watched while idle: {}", is_watched_by_keeper(&fifo)));
     fifo.write_all(b"x").expect("written");
-    let (mut pings, mut is_taken) = (0, false);
+    let mut pings = 0;
+    let mut is_taken = false;
     while pings < 2 {
         for report in daemon.receive() {
             match report {
@@ -585,9 +587,10 @@ fn answer_one_ping(daemon: &Daemon) {
                 // that and the return of the pipe.
                 OwnedReport::Logs => {
                     is_taken = !is_taken;
-                    match is_taken {
-                        true => daemon.request(&Order::Logs, &[]),
-                        false => fifo.write_all(b"x").expect("written"),
+                    if is_taken {
+                        daemon.request(&Order::Logs, &[])
+                    } else {
+                        fifo.write_all(b"x").expect("written")
                     }
                 }
                 _ => {}

@@ -93,7 +93,8 @@ impl<'a> Records<'a> {
                 Order::Bind { group, term: r.generation, cgroup: cgroup == 1, messages }
             }
             18 => {
-                let (number, deadline) = (nth_u64(r.payload, 0)?, nth_u64(r.payload, 1)?);
+                let number = nth_u64(r.payload, 0)?;
+                let deadline = nth_u64(r.payload, 1)?;
                 Order::Arm { term: r.generation, number, deadline }
             }
             19 => Order::Unbind { group: read_name(&r)? },

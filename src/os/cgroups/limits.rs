@@ -107,7 +107,8 @@ impl Limits {
                 return Err(format!("this host has no cgroup file for {}", limit.key));
             };
             let found = fs::read_to_string(dir.join(file)).map_err(|error| format!("{file}: {error}"))?;
-            let (found, written) = (found.lines().next().unwrap_or_default(), file_value(file, resources));
+            let found = found.lines().next().unwrap_or_default();
+            let written = file_value(file, resources);
             if !is_same_value(file, found, &written) {
                 return Err(format!("{file} is {found} instead of {written}"));
             }

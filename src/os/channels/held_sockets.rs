@@ -92,7 +92,9 @@ impl Os {
         for socket in &sockets {
             open.push(match &socket.address {
                 Address::Unix(file) if !hang::is_safe(file) => {
-                    let (client, path, socket) = (self.client.clone(), program.path.clone(), socket.clone());
+                    let client = self.client.clone();
+                    let path = program.path.clone();
+                    let socket = socket.clone();
                     hang::in_background(SOCKET_FILE, &[file], move || client.open_socket(&path, &socket))
                         .await?
                 }
@@ -247,7 +249,9 @@ impl Client {
 
     fn close_socket(&self, name: &str) {
         let Some(file) = self.release_socket(name) else { return };
-        let (held, name, its_file) = (self.held_sockets.clone(), name.to_owned(), file.clone());
+        let held = self.held_sockets.clone();
+        let name = name.to_owned();
+        let its_file = file.clone();
         let remove = move || {
             // The socket may have been opened again while this call waited for its turn.
             if !held.lock().contains_key(&*name) {
@@ -274,7 +278,8 @@ impl Client {
             let Some(wanted) = lost.iter().find(|wanted| listens_on(&socket, &wanted.address)) else {
                 continue;
             };
-            let (name, socket) = (wanted.key(), Arc::new(socket));
+            let name = wanted.key();
+            let socket = Arc::new(socket);
             self.send_request(
                 &mut self.lock(),
                 &Order::Put { name: name.as_bytes() },

@@ -353,7 +353,8 @@ impl LogPipe {
         // The buffer is not zeroed first, to save time. SAFETY: the call writes at most `wanted` bytes, which
         // are reserved.
         let n = unsafe {
-            let (fd, into) = (self.segment.as_raw_fd(), room.as_mut_ptr().cast());
+            let fd = self.segment.as_raw_fd();
+            let into = room.as_mut_ptr().cast();
             libc::pread(fd, into, wanted, self.next as libc::off_t)
         };
         let n = usize::try_from(n).map_err(|_| io::Error::last_os_error())?;
@@ -481,7 +482,9 @@ fn first_unconsumed(segment: &File) -> io::Result<(u64, u64)> {
     if end < DATA || word(0) != u64::from_le_bytes(MAGIC) {
         return Ok((DATA, 1));
     }
-    let (consumed, mark, line) = (word(drain::CONSUMED), word(CHECKPOINT), word(CHECKPOINT + 8));
+    let consumed = word(drain::CONSUMED);
+    let mark = word(CHECKPOINT);
+    let line = word(CHECKPOINT + 8);
     let place = if mark == 0 { consumed } else { mark };
     Ok(if (DATA..=end).contains(&place) { (place, line.max(1)) } else { (DATA, line.max(1)) })
 }

@@ -120,7 +120,8 @@ impl Client {
     /// See [`crate::os::Os::discard_hook`].
     pub(in crate::os) fn discard_hook(&self, path: &str) {
         let Some(hook) = self.found_hooks.get(path) else { return };
-        let (generation, mut table) = (hook.generation, self.lock());
+        let generation = hook.generation;
+        let mut table = self.lock();
         let slot = table.hooks.get(path).copied();
         let Some(slot) = slot.filter(|&slot| table.find(path, hook.role) == Some(slot)) else { return };
         table.set_sink(slot, None);

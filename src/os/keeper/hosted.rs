@@ -219,10 +219,12 @@ fn run_to_exit(
         list.iter().map(|item| item.as_ptr().cast_mut()).chain([std::ptr::null_mut()]).collect()
     };
     let check = |errno| if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) };
-    let (program, args, environment) =
-        (CString::new(program.as_os_str().as_bytes())?, strings(args)?, strings(environment)?);
+    let program = CString::new(program.as_os_str().as_bytes())?;
+    let args = strings(args)?;
+    let environment = strings(environment)?;
     let (argv, envp) = (pointers(&args), pointers(&environment));
-    let (mut pid, mut status) = (0, 0);
+    let mut pid = 0;
+    let mut status = 0;
     // SAFETY: `actions` is initialized before use, and both lists end with a null pointer and outlive the call.
     unsafe {
         let mut actions = std::mem::zeroed();
@@ -390,7 +392,8 @@ mod tests {
     #[test]
     fn a_handled_signal_does_not_interrupt_the_wait_for_the_keeper() {
         let mut keeper = Command::new("sleep").arg("1000").spawn().expect("a process");
-        let (pid, over) = (keeper.id() as i32, AtomicBool::new(false));
+        let pid = keeper.id() as i32;
+        let over = AtomicBool::new(false);
         let handler: extern "C" fn(i32) = handle;
         // SAFETY: the handler does nothing, and no other test uses this signal.
         unsafe { libc::signal(libc::SIGURG, handler as libc::sighandler_t) };

@@ -55,9 +55,10 @@ pub(in crate::os) fn search(library: Option<&Path>, installed: Option<&Path>) ->
     for candidate in candidates {
         let Some(owner) = owner_of(Some(&candidate)) else { continue };
         // The program may be in a directory such as /tmp, where any user can create a file with this name.
-        let checked = match trusted.contains(&Some(owner)) {
-            true => check_version(&candidate),
-            false => Err(format!("{} belongs to another user", candidate.display())),
+        let checked = if trusted.contains(&Some(owner)) {
+            check_version(&candidate)
+        } else {
+            Err(format!("{} belongs to another user", candidate.display()))
         };
         match checked {
             Ok(()) => return Ok(candidate),

@@ -100,7 +100,8 @@ impl Client {
         table.set_sink(slot, None);
         let place = &mut table.slots[slot as usize];
         place.defined = None;
-        let (path, role) = (std::mem::replace(&mut place.path, "".into()), place.role);
+        let path = std::mem::replace(&mut place.path, "".into());
+        let role = place.role;
         table.forget_name(path, role);
         table.free.insert(slot);
     }
@@ -149,7 +150,8 @@ impl Client {
     /// Sets up a start and sends it to the keeper. Takes the sink out of `launch` only on success.
     fn spawn(&self, launch: &mut Launch, file: PathBuf) -> Result<(), SpawnError> {
         let Launch { program, generation, role, additions, output, descriptors, kill, sink } = launch;
-        let (generation, role) = (*generation, *role);
+        let generation = *generation;
+        let role = *role;
         let mut locked = self.lock();
         let table = &mut *locked;
         let slot = table.find_or_allocate(&program.path, role);
@@ -203,7 +205,8 @@ impl Client {
         if name.len() > wire::NAME {
             return Err(step_failed("start", io::Error::other("path too long")));
         }
-        let (name, with_output) = (name.as_bytes(), output.is_some());
+        let name = name.as_bytes();
+        let with_output = output.is_some();
         let in_file = table.starts_in_flight() >= MAX_IN_FLIGHT || image.len() > wire::IMAGE;
         let mut attached = Vec::new();
         // Send the acknowledgement, the definition and the start in one message, so that the keeper wakes up
@@ -236,7 +239,8 @@ impl Client {
             kill: *kill,
             sink: Box::new(drop),
         });
-        let (details, in_flight) = (StartDetails::new(program, file), Some(table.in_flight.clone()));
+        let details = StartDetails::new(program, file);
+        let in_flight = Some(table.in_flight.clone());
         let place = &mut table.slots[slot as usize];
         place.defined = Some(Box::new(Definition { details, in_file, in_flight, retry }));
         (place.generation, place.stage, place.pid, place.pending_main_pid) =
@@ -407,13 +411,15 @@ impl Client {
         let child = table.children.get_mut(path).filter(|c| c.generation == generation);
         let Some(child) = child else { return };
         child.all_signalled |= scope == Scope::All;
-        let (group, slot) = (child.group.clone(), table.find(path, role));
+        let group = child.group.clone();
+        let slot = table.find(path, role);
         slot.inspect(|&slot| table.cancel_retry(slot));
         match (scope, group) {
             (Scope::All, Some(group)) => group.signal(signal),
             _ => {
                 let Some(slot) = slot else { return };
-                let (signal, group) = (signal as u8, scope == Scope::All);
+                let signal = signal as u8;
+                let group = scope == Scope::All;
                 self.send_request(&mut table, &Order::Signal { slot, generation, signal, group }, Vec::new());
             }
         }

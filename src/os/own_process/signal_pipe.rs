@@ -14,7 +14,8 @@ use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction
 static WRITER: AtomicI32 = AtomicI32::new(-1);
 
 extern "C" fn write_number(signal: libc::c_int) {
-    let (errno, number) = (Errno::last_raw(), signal as u8);
+    let errno = Errno::last_raw();
+    let number = signal as u8;
     // SAFETY: `write` may be called in a signal handler, and it reads one byte.
     unsafe { libc::write(WRITER.load(Ordering::Relaxed), (&raw const number).cast(), 1) };
     Errno::set_raw(errno);

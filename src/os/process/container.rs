@@ -127,9 +127,10 @@ impl ContainerProcess {
             |group: &&Path| group.file_name().is_some_and(|name| has_container_id(&name.to_string_lossy()));
         let top = group.ancestors().find(is_top).into_iter();
         let group = top.chain([group.as_path()]).find(|group| !outside.starts_with(group))?;
-        let directory = match is_v1 {
-            true => Path::new("/sys/fs/cgroup").join(controller).join(group.strip_prefix("/").ok()?),
-            false => directory_of(group.to_str()?)?,
+        let directory = if is_v1 {
+            Path::new("/sys/fs/cgroup").join(controller).join(group.strip_prefix("/").ok()?)
+        } else {
+            directory_of(group.to_str()?)?
         };
         Some(ContainerCgroup { directory, is_v1 })
     }

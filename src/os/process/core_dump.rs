@@ -69,7 +69,8 @@ fn systemd_pattern(directory: &Path, pid: i32) -> PathBuf {
 
 /// Replaces the specifiers of a core pattern. Those whose value is not known match any text.
 fn expand(pattern: &str, pid: i32, signal: i32, mut appends_pid: bool) -> String {
-    let (mut name, mut characters) = (String::new(), pattern.chars());
+    let mut name = String::new();
+    let mut characters = pattern.chars();
     while let Some(character) = characters.next() {
         if character != '%' {
             name.push(character);
@@ -146,7 +147,9 @@ fn recorded_pid(file: &Path) -> Option<i32> {
     // The note follows the status of the first thread.
     for _ in 0..4 {
         let word = |offset: u64| read::<4>(&file, note.checked_add(offset)?).map(u32::from_ne_bytes);
-        let (name, size, kind) = (u64::from(word(0)?), u64::from(word(4)?), word(8)?);
+        let name = u64::from(word(0)?);
+        let size = u64::from(word(4)?);
+        let kind = word(8)?;
         let contents = note + 12 + name.next_multiple_of(4);
         if kind == NT_PRPSINFO {
             return read::<4>(&file, contents + PID_OFFSET).map(i32::from_ne_bytes);

@@ -30,7 +30,8 @@ pub(crate) async fn read(sources: Vec<(String, PathBuf)>) -> Result<Secrets, Spa
 }
 
 fn read_all(sources: &[(String, PathBuf)]) -> Result<Secrets, SpawnError> {
-    let (mut secrets, mut total) = (Vec::new(), 0);
+    let mut secrets = Vec::new();
+    let mut total = 0;
     for (name, path) in sources {
         let step =
             |source| SpawnError::Step { step: format!("credential {name} from {}", path.display()), source };
@@ -56,9 +57,10 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Returns the directories that may contain the copies, the preferred one first. On a host, all of them are in memory.
 fn base_directories() -> impl Iterator<Item = PathBuf> {
-    let own = match geteuid().is_root() {
-        true => Some(PathBuf::from("/run/woodward")),
-        false => std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from),
+    let own = if geteuid().is_root() {
+        Some(PathBuf::from("/run/woodward"))
+    } else {
+        std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from)
     };
     let is_visible =
         |dir: &PathBuf| dir.is_absolute() && !dir.starts_with("/tmp") && !dir.starts_with("/var/tmp");

@@ -95,8 +95,11 @@ impl Client {
             Ok(file) => return self.launch_prepared(launch, file),
             Err(unfinished) => unfinished,
         };
-        let (path, generation, role) = (launch.program.path.clone(), launch.generation, launch.role);
-        let (inbox, its_path) = (self.inbox.clone(), path.clone());
+        let path = launch.program.path.clone();
+        let generation = launch.generation;
+        let role = launch.role;
+        let inbox = self.inbox.clone();
+        let its_path = path.clone();
         // The lock keeps the result from being delivered before the start is in the table.
         let mut table = self.lock();
         let task = self.runtime.spawn(async move {

@@ -55,11 +55,13 @@ pub(in crate::os) fn image<'a>(
     let identity = &program.identity;
     let variable = |(name, value): &(String, String)| encoding::into_bytes([name, "=", value].concat());
     let login = login_environment(identity, &program.environment)?;
-    let (mut plain, mut others) = (Vec::with_capacity(program.environment.len()), Vec::new());
+    let mut plain = Vec::with_capacity(program.environment.len());
+    let mut others = Vec::new();
     for pair @ (name, value) in program.environment.iter() {
-        match encoding::has_raw_bytes(name) || encoding::has_raw_bytes(value) {
-            true => others.push(pair),
-            false => plain.push((name.as_bytes(), value.as_bytes())),
+        if encoding::has_raw_bytes(name) || encoding::has_raw_bytes(value) {
+            others.push(pair)
+        } else {
+            plain.push((name.as_bytes(), value.as_bytes()))
         }
     }
     let image = Image {

@@ -158,9 +158,10 @@ mod tests {
     #[test]
     fn the_forwarder_gets_a_real_time_priority_except_under_seccomp() {
         let status = fs::read_to_string("/proc/self/status").expect("a status");
-        let expected = match status.contains("\nSeccomp:\t0\n") {
-            true => libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK,
-            false => libc::SCHED_OTHER,
+        let expected = if status.contains("\nSeccomp:\t0\n") {
+            libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK
+        } else {
+            libc::SCHED_OTHER
         };
         let passing = std::thread::spawn(|| {
             raise_priority();

@@ -136,10 +136,7 @@ pub fn both_directions(writer: &OwnedFd) -> io::Result<OwnedFd> {
 pub fn put(of: &OwnedFd, fd: RawFd) -> io::Result<()> {
     // SAFETY: any descriptor at this number was passed for the service, or is not used again before the exec.
     let done = unsafe {
-        match of.as_raw_fd() == fd {
-            true => libc::fcntl(fd, libc::F_SETFD, 0),
-            false => libc::dup2(of.as_raw_fd(), fd),
-        }
+        if of.as_raw_fd() == fd { libc::fcntl(fd, libc::F_SETFD, 0) } else { libc::dup2(of.as_raw_fd(), fd) }
     };
     if done < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
@@ -244,7 +241,8 @@ impl Manager {
             [b'@', name @ ..] => UnixAddr::new_abstract(name)?,
             path => UnixAddr::new(path)?,
         };
-        let (text, descriptors) = ([io::IoSlice::new(b"BARRIER=1")], [writer.as_raw_fd()]);
+        let text = [io::IoSlice::new(b"BARRIER=1")];
+        let descriptors = [writer.as_raw_fd()];
         let with = [ControlMessage::ScmRights(&descriptors)];
         sendmsg(self.socket.as_raw_fd(), &text, &with, MsgFlags::empty(), Some(&address))?;
         drop(writer);

@@ -51,7 +51,8 @@ fn send_verdict(daemon: &mut UnixStream, verdict: &Verdict) {
 /// as one remains, so the result is read back.
 fn set_cpu_affinity(cpus: &[usize]) -> Result<(), StageError> {
     let failed = |what: String, errno: Errno| StageError(Verdict::Own(what, errno as i32));
-    let (this, mut wanted) = (Pid::from_raw(0), CpuSet::new());
+    let this = Pid::from_raw(0);
+    let mut wanted = CpuSet::new();
     let set =
         cpus.iter().try_for_each(|cpu| wanted.set(*cpu)).and_then(|()| sched_setaffinity(this, &wanted));
     let granted = match set.and_then(|()| sched_getaffinity(this)) {

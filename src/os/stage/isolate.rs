@@ -47,7 +47,8 @@ pub(super) fn enter() -> Result<(), StageError> {
         check(libc::sigprocmask(libc::SIG_SETMASK, &all, &mut before)).map_err(failed())?;
         check(libc::unshare(libc::CLONE_NEWPID | libc::CLONE_NEWNS)).map_err(failed())?;
         let flags = libc::MS_REC | libc::MS_SLAVE;
-        let (none, root) = (std::ptr::null(), c"/".as_ptr());
+        let none = std::ptr::null();
+        let root = c"/".as_ptr();
         check(libc::mount(none, root, none, flags, std::ptr::null())).map_err(failed())?;
         let mut pipe = [0; 2];
         check(libc::pipe2(pipe.as_mut_ptr(), libc::O_CLOEXEC)).map_err(failed())?;

@@ -139,7 +139,8 @@ fn attach(tree: &OwnedFd, at: &Path) -> io::Result<()> {
     let at = c_path(at)?;
     // SAFETY: the strings are valid C strings, and the descriptor is open.
     check(unsafe {
-        let (empty, flags) = (c"".as_ptr(), MOVE_MOUNT_F_EMPTY_PATH);
+        let empty = c"".as_ptr();
+        let flags = MOVE_MOUNT_F_EMPTY_PATH;
         libc::syscall(libc::SYS_move_mount, tree.as_raw_fd(), empty, libc::AT_FDCWD, at.as_ptr(), flags)
     })?;
     Ok(())
@@ -157,7 +158,9 @@ fn set_read_only(path: &Path) -> io::Result<()> {
     let attributes = Attributes { set: MOUNT_ATTR_RDONLY, ..Attributes::default() };
     // SAFETY: the call only reads `attributes` and a valid C string.
     let set = check(unsafe {
-        let (at, flags, size) = (at.as_ptr(), libc::AT_RECURSIVE, size_of::<Attributes>());
+        let at = at.as_ptr();
+        let flags = libc::AT_RECURSIVE;
+        let size = size_of::<Attributes>();
         libc::syscall(libc::SYS_mount_setattr, libc::AT_FDCWD, at, flags, &raw const attributes, size)
     });
     match set {

@@ -68,7 +68,8 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
     }
     let mut sets = [CapSets::default(); 2];
     for capability in listed {
-        let (set, bit) = (&mut sets[usize::from(capability / 32)], 1 << (capability % 32));
+        let set = &mut sets[usize::from(capability / 32)];
+        let bit = 1 << (capability % 32);
         set.effective |= bit;
         set.permitted |= bit;
         set.inheritable |= bit;

@@ -55,7 +55,8 @@ impl Zone {
     /// Formats an instant, such as `Sun 2026-09-06 01:00:00 -03`.
     pub(super) fn show(&self, instant: i64) -> String {
         let Ok(instant) = Timestamp::from_second(instant) else { return instant.to_string() };
-        let (local, info) = (self.rules.to_datetime(instant), self.rules.to_offset_info(instant));
+        let local = self.rules.to_datetime(instant);
+        let info = self.rules.to_offset_info(instant);
         let weekday = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"]
             [usize::from(local.weekday().to_monday_zero_offset().unsigned_abs())];
         let date = format!("{}-{:02}-{:02}", local.year(), local.month(), local.day());
@@ -75,9 +76,10 @@ impl Zone {
 fn why_missing() -> &'static str {
     let has_database = std::env::var_os("TZDIR").is_some()
         || DATABASES.iter().any(|directory| std::path::Path::new(directory).is_dir());
-    match has_database {
-        true => "it is not in the time zone database",
-        false => "there is no time zone database in /usr/share/zoneinfo",
+    if has_database {
+        "it is not in the time zone database"
+    } else {
+        "there is no time zone database in /usr/share/zoneinfo"
     }
 }
 
@@ -113,7 +115,8 @@ impl Calendar {
     /// one that occurs twice matches the first time.
     pub(crate) fn next(&self, after: i64) -> Option<i64> {
         let rules = &self.zone.rules;
-        let (mut within, mut from) = (Timestamp::from_second(after).ok()?, after + 1);
+        let mut within = Timestamp::from_second(after).ok()?;
+        let mut from = after + 1;
         loop {
             let offset = i64::from(rules.to_offset(within).seconds());
             let local = self.expression.first_match(from + offset);
@@ -122,8 +125,8 @@ impl Calendar {
                 (_, Some(change))
                     if local.is_none_or(|local| local - offset >= change.timestamp().as_second()) =>
                 {
-                    let (at, new_offset) =
-                        (change.timestamp().as_second(), i64::from(change.offset().seconds()));
+                    let at = change.timestamp().as_second();
+                    let new_offset = i64::from(change.offset().seconds());
                     match local {
                         Some(local) if local < at + new_offset && !self.expression.is_hourly() => {
                             return Some(at);

@@ -208,11 +208,13 @@ impl Expression {
             let by_weekday = Expression { days, either_day: false, ..self.clone() };
             return [by_date.to_systemd(), by_weekday.to_systemd()].concat();
         }
-        let list =
-            |values: &Values, Field(_, least, most): Field| match values.len() as u32 == most + 1 - least {
-                true => "*".to_owned(),
-                false => values.iter().map(|value| format!("{value:02}")).collect::<Vec<_>>().join(","),
-            };
+        let list = |values: &Values, Field(_, least, most): Field| {
+            if values.len() as u32 == most + 1 - least {
+                "*".to_owned()
+            } else {
+                values.iter().map(|value| format!("{value:02}")).collect::<Vec<_>>().join(",")
+            }
+        };
         let names: Vec<&str> = self.weekdays.iter().map(|day| &WEEKDAYS[*day as usize % 7][..3]).collect();
         vec![format!(
             "{}{}-{}{}{} {}:{}:{}",

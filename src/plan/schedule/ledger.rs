@@ -106,9 +106,10 @@ impl Ledger {
         let mut decisions = Vec::new();
         if first < due {
             let last = schedule.latest(first, due - 1);
-            decisions.push(match self.queued {
-                true => Decision::Skipped { first, last },
-                false => Decision::Missed { first, last, why },
+            decisions.push(if self.queued {
+                Decision::Skipped { first, last }
+            } else {
+                Decision::Missed { first, last, why }
             });
             self.settled = last;
         }

@@ -14,7 +14,8 @@ fn at(expression: &str, zone: &str) -> Schedule {
 }
 
 fn every(seconds: i64) -> Schedule {
-    let (late, spread) = (Some(DEFAULT_LATE), Duration::ZERO);
+    let late = Some(DEFAULT_LATE);
+    let spread = Duration::ZERO;
     Schedule { times: Times::Every(seconds), late, overlap: Overlap::Skip, spread, offset: 0 }
 }
 
@@ -107,7 +108,8 @@ fn an_invalid_expression_is_explained() {
 
 #[test]
 fn an_early_timer_or_a_clock_that_is_set_back_causes_no_second_run() {
-    let (schedule, mut ledger) = (every(3600), Ledger::starting_at(100_000));
+    let schedule = every(3600);
+    let mut ledger = Ledger::starting_at(100_000);
     let mut runs = Vec::new();
     // The clock goes back by a second, by two hours, and by a day.
     for now in
@@ -120,7 +122,8 @@ fn an_early_timer_or_a_clock_that_is_set_back_causes_no_second_run() {
 
 #[test]
 fn a_clock_that_is_set_forward_causes_no_burst_and_its_correction_no_silence() {
-    let (schedule, mut ledger) = (every(60), Ledger::starting_at(0));
+    let schedule = every(60);
+    let mut ledger = Ledger::starting_at(0);
     let decades = 60 * 30_000_000;
     let decisions = advance(&mut ledger, &schedule, decades + 5, Availability::Ready);
     assert_eq!(decisions, [missed(60, decades - 60, "away"), Decision::Run(decades)]);
@@ -154,7 +157,8 @@ fn a_missed_time_runs_once_within_late_and_is_reported_otherwise() {
 #[test]
 fn overlap_skips_waits_or_replaces() {
     let play = |overlap| {
-        let (schedule, mut ledger) = (Schedule { overlap, ..every(600) }, Ledger::starting_at(0));
+        let schedule = Schedule { overlap, ..every(600) };
+        let mut ledger = Ledger::starting_at(0);
         let running = [600, 601, 1200].map(|now| advance(&mut ledger, &schedule, now, Availability::Running));
         [running.concat(), advance(&mut ledger, &schedule, 1500, Availability::Ready)].concat()
     };

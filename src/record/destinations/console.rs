@@ -142,7 +142,8 @@ impl Console {
             Format::Json => {
                 let line = String::from_utf8_lossy(line).into_owned();
                 let generation = batch.origin.generation;
-                let (path, stream) = (path.to_owned(), batch.source.stream());
+                let path = path.to_owned();
+                let stream = batch.source.stream();
                 push_json_line(&mut text, &Line { seq, at: batch.at, path, generation, text: line, stream });
             }
         });
@@ -209,7 +210,8 @@ impl Console {
 /// Returns whether standard output and standard error are the same file, pipe or terminal.
 pub(in crate::record) fn is_one_stream() -> bool {
     let identity = |fd| nix::sys::stat::fstat(fd).ok().map(|stat| (stat.st_dev, stat.st_ino));
-    let (output, errors) = (std::io::stdout(), std::io::stderr());
+    let output = std::io::stdout();
+    let errors = std::io::stderr();
     identity(output.as_fd()) == identity(errors.as_fd())
 }
 

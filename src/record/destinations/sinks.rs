@@ -76,9 +76,10 @@ impl Sinks {
             settings::Journal::On => true,
             settings::Journal::Off => false,
         };
-        let journal = match wanted {
-            true => Some(JournalWriter::open(&places.journal, unsent.clone(), back.clone())?),
-            false => None,
+        let journal = if wanted {
+            Some(JournalWriter::open(&places.journal, unsent.clone(), back.clone())?)
+        } else {
+            None
         };
         let journal = journal
             .map(|journal| SinkThread::start("journal", queue_capacity, journal, room()))
@@ -284,7 +285,8 @@ impl Sinks {
     /// Queues events for the history, the journal and the console. `lines` is their encoding for the history.
     /// Events that a queue refuses are still in memory. Losses on the console are not counted.
     pub(in crate::record) fn send_events(&self, facts: Vec<FactLine>, lines: Vec<u8>) {
-        let (count, bytes) = (facts.len() as u64, lines.len());
+        let count = facts.len() as u64;
+        let bytes = lines.len();
         if let Some(history) = &self.history {
             history.send(file_writer::Job::Facts(lines), bytes);
         }

@@ -121,7 +121,8 @@ impl FactLine {
     /// or a worker panic. `kind` is a snake_case name, and `text` is one clause in the style of the other
     /// events.
     pub fn note(at: u64, incident: u64, path: &str, generation: u64, kind: &str, text: String) -> FactLine {
-        let (path, kind) = (path.to_owned(), kind.to_owned());
+        let path = path.to_owned();
+        let kind = kind.to_owned();
         FactLine { seq: 0, at, incident, path, generation, kind, text, fields: Map::new() }
     }
 

@@ -84,7 +84,8 @@ pub(in crate::record) fn for_each_event(
 pub(in crate::record) fn open_all(path: &Path) -> io::Result<Vec<File>> {
     let places = || (files(path), std::fs::metadata(path).map(|file| (file.dev(), file.ino())).ok());
     loop {
-        let (before, mut found) = (places(), Vec::new());
+        let before = places();
+        let mut found = Vec::new();
         for path in &before.0 {
             match File::open(path) {
                 Ok(file) => found.push(file),
@@ -212,7 +213,8 @@ mod tests {
     fn encoding_from_json_gives_the_same_line() {
         let without_fields = FactLine::note(u64::MAX, 0, "t/\"ä\"", 0, "a\\b", "\u{1}\t☎".to_owned());
         for fact in [fact(1).with("changed", vec!["a", "b\n"]), without_fields] {
-            let (mut expected, mut line) = (Vec::new(), Vec::new());
+            let mut expected = Vec::new();
+            let mut line = Vec::new();
             encode_json(&serde_json::to_vec(&fact).expect("plain values"), &mut expected);
             assert_eq!(encode(&fact, &mut line), fact.fields_as_json());
             assert_eq!(line, expected);

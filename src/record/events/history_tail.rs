@@ -49,7 +49,8 @@ pub(crate) fn last_of_paths(
 ) -> io::Result<Vec<FactLine>> {
     let kinds: Vec<_> =
         kinds.iter().map(|kind| Finder::new(&format!(r#""kind":"{}""#, kind.name())).into_owned()).collect();
-    let (stored, mut facts) = (open(directory)?, Vec::new());
+    let stored = open(directory)?;
+    let mut facts = Vec::new();
     let mut take = |mark: Mark, json: &[u8]| {
         paths.retain(|_, since| mark.at >= *since);
         if kinds.iter().any(|kind| kind.find(json).is_some())
@@ -123,7 +124,8 @@ fn with_lengths(files: Vec<File>) -> io::Result<Files> {
 pub(in crate::record) fn backwards(files: &Files, each: Visitor<'_>) -> io::Result<ControlFlow<()>> {
     for (file, length) in files.iter().rev() {
         // `carried` is the end of a line whose beginning is in an earlier block.
-        let (mut end, mut carried) = (*length, Vec::new());
+        let mut end = *length;
+        let mut carried = Vec::new();
         while end > 0 {
             // The block grows with a long line, so that the line is not copied again and again.
             let start = end.saturating_sub(BLOCK_SIZE.max(carried.len() as u64));

@@ -109,7 +109,8 @@ impl PackedEvent<'_> {
     /// Decodes the whole event.
     pub(in crate::record) fn decode(self) -> Option<FactLine> {
         let mut rest = self.rest;
-        let (at, generation) = (read_varint(&mut rest)?, read_varint(&mut rest)?);
+        let at = read_varint(&mut rest)?;
+        let generation = read_varint(&mut rest)?;
         let kind = match read_varint(&mut rest)?.checked_sub(1) {
             None => utf8_string(read_bytes(&mut rest)?)?,
             Some(at) => KINDS.get(usize::try_from(at).ok()?)?.name.to_owned(),
@@ -123,7 +124,9 @@ impl PackedEvent<'_> {
             }
         };
         let fields = if rest.is_empty() { Default::default() } else { serde_json::from_slice(rest).ok()? };
-        let (seq, incident, path) = (self.seq, self.incident, self.path.to_owned());
+        let seq = self.seq;
+        let incident = self.incident;
+        let path = self.path.to_owned();
         Some(FactLine { seq, at, incident, path, generation, kind, text, fields })
     }
 }

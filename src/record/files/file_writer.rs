@@ -121,9 +121,10 @@ impl History {
     /// the event that reports it.
     fn append(&mut self, facts: Vec<u8>) -> Option<(&'static str, String)> {
         let mut lines = std::mem::take(&mut self.backlog);
-        match lines.is_empty() {
-            true => lines = facts,
-            false => lines.extend_from_slice(&facts),
+        if lines.is_empty() {
+            lines = facts;
+        } else {
+            lines.extend_from_slice(&facts);
         }
         let mut result = self.file.append(&lines);
         if result.as_ref().is_err_and(|unwritten| unwritten.error.kind() == io::ErrorKind::NotFound) {

@@ -90,7 +90,8 @@ impl LogFile {
         max_size: Option<u64>,
         keep: u32,
     ) -> Arc<LogFileHandle> {
-        let (access, stamp) = (Arc::new(LogPermissions::from_plan(worker)), worker.log_file.stamp);
+        let access = Arc::new(LogPermissions::from_plan(worker));
+        let stamp = worker.log_file.stamp;
         let share = Arc::new(LogFileHandle { log: self.clone(), max_size, keep, access, stamp });
         let mut shares = self.handles.locked();
         shares.retain(|share| share.strong_count() > 0);

@@ -123,7 +123,8 @@ impl LogPermissions {
 
     /// Sets the owner and mode of a file from an earlier run, but only if the file is certainly woodward's.
     pub(in crate::record) fn apply_to_existing(&self, path: &Path, file: &File) -> io::Result<()> {
-        let (there, named) = (file.metadata()?, std::fs::symlink_metadata(path)?);
+        let there = file.metadata()?;
+        let named = std::fs::symlink_metadata(path)?;
         let own = nix::unistd::geteuid().as_raw();
         let same = (there.dev(), there.ino()) == (named.dev(), named.ino());
         if self.preserve || !there.is_file() || !same || there.nlink() != 1 || there.uid() != own {

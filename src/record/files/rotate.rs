@@ -91,7 +91,10 @@ const BUFFER_SIZE: u64 = 64 << 10;
 impl RotatingFile {
     /// Creates an internal file, in a directory of woodward's own.
     pub(in crate::record) fn new(path: PathBuf, max_size: Option<u64>, keep: u32) -> RotatingFile {
-        let (access, file, previous, device_id) = (None, None, None, None);
+        let access = None;
+        let file = None;
+        let previous = None;
+        let device_id = None;
         RotatingFile {
             path,
             max_size,
@@ -182,7 +185,8 @@ impl RotatingFile {
             return None;
         }
         let file = File::open(&open.real_path).ok()?;
-        let (mut from, mut piece) = (open.size, Vec::new());
+        let mut from = open.size;
+        let mut piece = Vec::new();
         let begin = loop {
             if from == 0 {
                 break 0;
@@ -204,7 +208,8 @@ impl RotatingFile {
     /// Appends as many lines as fit into the current file, and at least one if it is empty. If none fits,
     /// rotates the file instead.
     fn append_some(&mut self, lines: &[u8], goes_on: bool) -> Result<usize, (usize, io::Error)> {
-        let (max_size, again_at) = (self.max_size, self.retry_at_size);
+        let max_size = self.max_size;
+        let again_at = self.retry_at_size;
         let index = self.index.clone();
         let waits = self.waits;
         let open = self.ensure_open(goes_on).map_err(|error| (0, error))?;
@@ -516,7 +521,8 @@ mod tests {
     #[test]
     fn logrotate_gets_time_to_create_the_new_file() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, moved) = (dir.path().join("x.log"), dir.path().join("x.log-1"));
+        let path = dir.path().join("x.log");
+        let moved = dir.path().join("x.log-1");
         let mut file = RotatingFile::for_service_log(path.clone());
         let text = |path: &Path| std::fs::read_to_string(path).expect("a file");
         file.append(b"one\n").expect("written");

@@ -212,7 +212,8 @@ fn write_manifest(path: &Path, moves: &[(u32, u32)]) -> io::Result<()> {
         }
     }
     // Replace the manifest atomically, because a file that is missing from it is never deleted.
-    let (list, new) = (manifest_path(path), hidden_sibling(path, ".rotated.new"));
+    let list = manifest_path(path);
+    let new = hidden_sibling(path, ".rotated.new");
     atomic_file::replace_unsynced_via(&new, &list, text.as_ref(), atomic_file::ORDINARY).map(drop)
 }
 

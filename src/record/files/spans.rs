@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_week_of_output_fits_and_keeps_its_precision() {
-        let (mut spans, seconds) = (Spans::default(), 7 * 86_400);
+        let mut spans = Spans::default();
+        let seconds = 7 * 86_400;
         (0..seconds).for_each(|second| spans.record(1, second * 10, second * 1000));
         assert!(spans.0.len() < CAPACITY.0 && spans.0[0].offset == 0);
         for span in &spans.0 {

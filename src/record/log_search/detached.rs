@@ -37,6 +37,7 @@ fn parse(text: &str) -> Option<Line> {
         return serde_json::from_value(value).ok();
     }
     let (time, rest) = text.split_once(' ')?;
-    let (at, (path, text)) = (from_rfc3339(time)?, rest.split_once(": ")?);
+    let at = from_rfc3339(time)?;
+    let (path, text) = rest.split_once(": ")?;
     Some(Line { seq: 0, at, path: path.to_owned(), generation: 0, text: text.to_owned(), stream: None })
 }

@@ -118,9 +118,10 @@ impl FileCursor {
             self.reading = None;
             self.block.clear();
             let Some(region) = self.regions.pop_front() else { return false };
-            let is_relevant = match self.has_time {
-                true => filter.overlaps(0, region.latest + CLOCK_SKEW),
-                false => filter.overlaps(region.earliest, region.latest),
+            let is_relevant = if self.has_time {
+                filter.overlaps(0, region.latest + CLOCK_SKEW)
+            } else {
+                filter.overlaps(region.earliest, region.latest)
             };
             if is_relevant {
                 let part = &self.parts[region.part];
@@ -307,7 +308,8 @@ mod tests {
     fn lines_stay_whole_across_blocks_and_huge_lines_are_split() {
         let text =
             [b"one\n\n\x1b[1mtwo\x1b[0m and more\n", &vec![b'x'; MAX_LINE + 2][..], b"\nlast"].concat();
-        let (mut reader, mut lengths) = (&text[..], Vec::new());
+        let mut reader = &text[..];
+        let mut lengths = Vec::new();
         let mut block = Block { buffer: vec![0; 8], ..Block::default() };
         let all = Filter { since: 0, until: u64::MAX, grep: None };
         while block.fill(&mut reader).unwrap() {

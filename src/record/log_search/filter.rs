@@ -118,7 +118,9 @@ pub fn displayed(text: &str) -> Cow<'_, str> {
 
 /// Removes the colour codes that [`format::printable`] does not display, and returns the new length of `block`.
 pub fn strip_colours(block: &mut [u8]) -> usize {
-    let (mut kept, mut from, mut search) = (0, 0, 0);
+    let mut kept = 0;
+    let mut from = 0;
+    let mut search = 0;
     while let Some(escape) = memchr::memchr(0x1b, &block[search..]).map(|at| search + at) {
         search = escape + 1;
         let Some(code) = block[search..].strip_prefix(b"[") else { continue };

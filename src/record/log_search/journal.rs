@@ -47,7 +47,8 @@ impl Record {
             Message::Text(text) => text,
             Message::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         };
-        let (seq, generation) = (number(self.woodward_seq)?, number(self.woodward_generation)?);
+        let seq = number(self.woodward_seq)?;
+        let generation = number(self.woodward_generation)?;
         Some(Line { seq, at, path: self.woodward_path?, generation, text, stream: self.woodward_stream })
     }
 }
@@ -106,7 +107,8 @@ impl JournalCursor {
         if filter.until < u64::MAX {
             args.push(format!("--until=@{}", filter.until / 1000 + 1));
         }
-        let (held, released) = (HashMap::new(), VecDeque::new());
+        let held = HashMap::new();
+        let released = VecDeque::new();
         Ok(JournalCursor { output: journalctl(uid, args)?, in_memory, held, released, is_finished: false })
     }
 

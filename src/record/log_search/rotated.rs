@@ -45,7 +45,8 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     // Rotation happens next to the target of a symbolic link.
     let current = fs::canonicalize(current).unwrap_or_else(|_| current.to_owned());
     let inode = || fs::metadata(&current).map(|file| file.ino()).ok();
-    let (mut parts, mut failures) = (Vec::new(), Vec::new());
+    let mut parts = Vec::new();
+    let mut failures = Vec::new();
     // A rotation while the files are being opened can hide one of them.
     for _ in 0..10 {
         let before = (list_file_names(&current), inode());
@@ -101,7 +102,8 @@ pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
     let born = |part: &LogFile| millis(part.metadata.created());
     let mut regions: Vec<Region> = Vec::new();
     for (index, part) in parts.iter().enumerate().filter(|(_, part)| part.metadata.len() > 0) {
-        let (length, is_plain) = (part.metadata.len(), part.decompressor.is_none());
+        let length = part.metadata.len();
+        let is_plain = part.decompressor.is_none();
         let modified = millis(part.metadata.modified());
         // A compressed file, or a copy made by `copytruncate`, was created after its lines were written.
         let is_original =
@@ -122,7 +124,9 @@ pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
                 let latest = if region.is_indexed { region.latest } else { span.earliest.saturating_sub(1) };
                 regions.push(Region { bytes: (region.bytes.0, span.offset), latest, ..region });
             }
-            let (bytes, earliest, latest) = ((span.offset, length), span.earliest, span.latest);
+            let bytes = (span.offset, length);
+            let earliest = span.earliest;
+            let latest = span.latest;
             region = Region { part: index, bytes, earliest, latest, is_indexed: true };
         }
         regions.push(region);

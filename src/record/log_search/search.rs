@@ -236,7 +236,8 @@ impl<'a> Search<'a> {
         let memory_from = streams.iter().map(Stream::memory_from).max().unwrap_or(u64::MAX);
         let (oldest, is_exact) = cursor.oldest();
         let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated_count() >= keep as usize);
-        let (oldest, delay) = (oldest.min(memory_from), if is_exact { 0 } else { WRITE_DELAY });
+        let oldest = oldest.min(memory_from);
+        let delay = if is_exact { 0 } else { WRITE_DELAY };
         if self.filter.since <= oldest
             && (is_full || streams.iter().any(|stream| past.has_output_before(stream.store, oldest, delay)))
         {

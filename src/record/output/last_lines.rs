@@ -54,7 +54,8 @@ fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
         return known;
     }
     let text = String::from_utf8_lossy(&bytes);
-    let (path, stream) = (source.path.to_string(), source.stream());
+    let path = source.path.to_string();
+    let stream = source.stream();
     let unread = Line { seq: 0, at: clock::wall(), path, generation, text: String::new(), stream };
     let mut lines = Vec::new();
     for text in text.strip_suffix('\n').unwrap_or(&text).rsplit('\n').take(COUNT) {
@@ -83,7 +84,8 @@ impl LineTimes {
 
     /// Adds the last lines of a pipe.
     pub(in crate::record) fn add(&mut self, pipe: &str, source: &Source) {
-        let (mut times, mut bytes) = (Vec::new(), 0);
+        let mut times = Vec::new();
+        let mut bytes = 0;
         for (_, line) in source.last(Self::BYTES, 0).iter().rev() {
             if bytes > Self::BYTES {
                 break;

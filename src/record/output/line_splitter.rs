@@ -419,7 +419,9 @@ impl LineSplitter {
 
     /// Numbers the lines of a new batch.
     fn next_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) -> Batch {
-        let (at, seq, origin) = (clock::wall(), self.seq, self.origin);
+        let at = clock::wall();
+        let seq = self.seq;
+        let origin = self.origin;
         let next_seq = seq + lines + dropped;
         self.seq = next_seq;
         let source = self.source.clone();

@@ -181,7 +181,8 @@ impl LoggerThread {
             }
             // A request is answered when the pipes are found empty, which a pause would prevent.
             let may_pause = self.draining.is_empty() && self.settling.is_empty();
-            let (began, mut fill) = (clock::precise(), 0.0f32);
+            let began = clock::precise();
+            let mut fill = 0.0f32;
             let is_paced = may_pause && pacing.is_continuous(began);
             for token in ready {
                 fill = fill.max(self.poll_pipe(token, is_paced));

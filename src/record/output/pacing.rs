@@ -78,7 +78,8 @@ mod tests {
 
     #[test]
     fn a_turn_without_output_ends_the_pauses() {
-        let (mut pacing, mut now) = (Pacing::default(), Duration::from_secs(1));
+        let mut pacing = Pacing::default();
+        let mut now = Duration::from_secs(1);
         simulate(&mut pacing, &mut now, Duration::from_secs(1));
         assert_eq!(pacing.pause_after(now, now + TURN, 0.0), Duration::ZERO);
         assert!(!pacing.is_continuous(now + MAX_GAP));
@@ -86,7 +87,8 @@ mod tests {
 
     #[test]
     fn the_pause_follows_the_rate_so_that_the_pipe_does_not_fill() {
-        let (mut pacing, mut now) = (Pacing::default(), Duration::from_secs(1));
+        let mut pacing = Pacing::default();
+        let mut now = Duration::from_secs(1);
         let slow = simulate(&mut pacing, &mut now, Duration::from_secs(1));
         assert!(slow[1..].iter().all(|(_, pause)| *pause == MAX_INTERVAL - TURN), "{slow:?}");
         let fast = simulate(&mut pacing, &mut now, Duration::from_micros(600));

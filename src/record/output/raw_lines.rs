@@ -86,7 +86,8 @@ mod tests {
 
     #[test]
     fn only_a_line_above_the_limit_is_split() {
-        let (mut lines, full) = (RawLines::default(), vec![b'x'; RAW_LINE.max]);
+        let mut lines = RawLines::default();
+        let full = vec![b'x'; RAW_LINE.max];
         assert!(lines.push(1, 0, &full).is_empty());
         assert!(lines.push(1, full.len() as u64, b"\n") == [&full[..], b"\n"].concat());
         assert!(lines.push(1, 0, &full).is_empty());

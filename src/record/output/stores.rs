@@ -70,7 +70,8 @@ impl Record {
             match &worker.output {
                 Output::File { file, max_size, keep } => {
                     writers.entry(file).or_default().insert(&worker.path);
-                    let (stamp, keep) = (worker.log_file.stamp.name().to_owned(), max_size.map(|_| *keep));
+                    let stamp = worker.log_file.stamp.name().to_owned();
+                    let keep = max_size.map(|_| *keep);
                     store.file =
                         Some(StoredFile { name: file.clone(), stamp, keep, ..StoredFile::default() });
                 }
@@ -93,7 +94,8 @@ impl Record {
         }
         for source in streams.within(paths) {
             let first_line = Some(source.first_line.load(Ordering::Relaxed)).filter(|at| *at > 0);
-            let (path, stream) = (source.path.to_string(), source.stream());
+            let path = source.path.to_string();
+            let stream = source.stream();
             let mut store = Store { path, stream, opened: source.opened, first_line, ..Store::default() };
             match source.sinks.first() {
                 Some(Sink::File(share, _)) => store.file = Some(share.describe()),

@@ -489,9 +489,10 @@ pub(in crate::record) fn split_lines(
             each(seq, &[&line[..MAX_LINE], CONTINUATION_MARK.as_bytes()].concat());
             line = &line[MAX_LINE..];
         }
-        match pieces && end == rest.len() {
-            true => each(seq, &[line, CONTINUATION_MARK.as_bytes()].concat()),
-            false => each(seq, line),
+        if pieces && end == rest.len() {
+            each(seq, &[line, CONTINUATION_MARK.as_bytes()].concat());
+        } else {
+            each(seq, line);
         }
         seq += 1;
         rest = rest.get(end + 1..).unwrap_or_default();

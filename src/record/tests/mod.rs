@@ -475,7 +475,8 @@ async fn a_hung_disk_does_not_delay_other_disks() {
         let output = Output::File { file: dir.join(name), max_size: None, keep: 0 };
         record.stream(&worker(output), &format!("t/{name}")).expect("a stream")
     };
-    let (hangs, lives) = (stream("hangs", shm.path()), stream("lives", dir.path()));
+    let hangs = stream("hangs", shm.path());
+    let lives = stream("lives", dir.path());
     let write = |stream: &Stream, text: &str| {
         stream.begin(1, 0);
         let mut child = File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
@@ -510,7 +511,8 @@ async fn the_next_daemon_inherits_events_and_continues_their_numbers() {
         let first = open_record(dir.path(), history);
         first.fact(FactLine::note(5, 0x7f3a, "t/a", 1, "ended", "ended: exit 1".to_owned()));
         first.keep();
-        let (last, seq) = (first.last_incident(), first.facts("").last().expect("a fact").seq);
+        let last = first.last_incident();
+        let seq = first.facts("").last().expect("a fact").seq;
         // Skip `close`, as if the daemon had been killed.
         drop(first);
         let second = open_record(dir.path(), history);
@@ -660,7 +662,8 @@ async fn closing_waits_for_lines_held_back_by_a_full_queue() {
     let address = dir.path().join("journal");
     let journal = UnixDatagram::bind(&address).expect("a socket");
     let reader = std::thread::spawn(move || {
-        let (mut record, mut lines) = (vec![0; 4096], 0);
+        let mut record = vec![0; 4096];
+        let mut lines = 0;
         loop {
             let len = journal.recv(&mut record).expect("a record");
             match &record[..len] {

@@ -281,7 +281,8 @@ impl Handle {
     pub(in crate::runtime) async fn candidates(&self, batch: &Batch) -> Result<Candidates, Refusal> {
         let mut trees: Vec<_> =
             batch.removals.iter().map(|(tree, _)| (tree.clone(), Candidate::Remove)).collect();
-        let (running, mut snapshots) = (self.plans(), Vec::new());
+        let running = self.plans();
+        let mut snapshots = Vec::new();
         for proposal in &batch.proposals {
             let tree = proposal.source.id.clone();
             if batch.changes_only_limits {

@@ -50,10 +50,7 @@ pub(super) fn publish(reloads: &mut [Reload]) {
 
 /// Fails unless the digests of `trees` add up to one of the digests that the client expects.
 pub(super) fn check_request(trees: &[String], expect: &[String]) -> Result<(), Refused> {
-    match expect.contains(&of_request(trees)) {
-        true => Ok(()),
-        false => Err(Refused::Outdated { applied: Vec::new() }),
-    }
+    if expect.contains(&of_request(trees)) { Ok(()) } else { Err(Refused::Outdated { applied: Vec::new() }) }
 }
 
 /// Fails if the digest of a tree is not the `expected` one. Otherwise returns the digest, if a dry run needs it.
@@ -63,8 +60,9 @@ pub(in crate::runtime) fn check_tree(
     digest: impl FnOnce() -> String,
 ) -> Result<Option<String>, Refused> {
     let digest = (dry || expected.is_some()).then(digest);
-    match expected.is_none() || expected == digest.as_deref() {
-        true => Ok(digest.filter(|_| dry)),
-        false => Err(Refused::Outdated { applied: Vec::new() }),
+    if expected.is_none() || expected == digest.as_deref() {
+        Ok(digest.filter(|_| dry))
+    } else {
+        Err(Refused::Outdated { applied: Vec::new() })
     }
 }

@@ -151,7 +151,8 @@ impl Handle {
         if dry {
             return Ok(Reload { forecast, done: None });
         }
-        let (handle, (removed, done)) = (self.clone(), oneshot::channel());
+        let handle = self.clone();
+        let (removed, done) = oneshot::channel();
         spawn(async move {
             // An operator may start the tree again between its stop and the moment it is forgotten.
             while handle.request(&tree, Verb::StopTree, who.clone()).await.is_ok() {
@@ -309,7 +310,8 @@ impl Handle {
         let Some(source) = source_of(&applied, path).cloned() else { return Ok(()) };
         let layer = set::layer_of(&source.file);
         // Write atomically, because a partial file on a full disk would make the tree unreadable.
-        let (file, text) = (layer.clone(), applied.override_layer(&source.file));
+        let file = layer.clone();
+        let text = applied.override_layer(&source.file);
         let write = move || {
             atomic_file::create_directory(file.parent().unwrap_or(Path::new("/")), 0o777)
                 .and_then(|()| atomic_file::replace(&file, &text, atomic_file::ORDINARY))

@@ -57,7 +57,8 @@ pub(crate) enum Purpose {
 
 impl Proposal {
     fn new(plan: Plan, source: Source, options: Options, keys: TreeKeys, purpose: Purpose) -> Proposal {
-        let (plan, keys) = (Arc::new(plan), Arc::new(keys));
+        let plan = Arc::new(plan);
+        let keys = Arc::new(keys);
         Proposal {
             plan,
             source,
@@ -91,12 +92,13 @@ impl Proposal {
     /// Unchanged files are not parsed a second time, which is slow for a large tree.
     pub(super) fn with_old_keys(self, applied: &Applied, running: &[Arc<Plan>]) -> Proposal {
         let old = running.iter().find(|old| old.tree.id == self.plan.tree.id);
-        let keys_before = match old.is_some_and(|old| self.has_same_input(applied, old)) {
-            true => Some(self.keys.clone()),
-            false => source_of(applied, &self.plan.tree.id).map(|source| {
+        let keys_before = if old.is_some_and(|old| self.has_same_input(applied, old)) {
+            Some(self.keys.clone())
+        } else {
+            source_of(applied, &self.plan.tree.id).map(|source| {
                 let options = Options { vars: source.vars.clone(), ..applied.options_as_seen() };
                 Arc::new(tree::read_for_apply(&source.file, &options).1)
-            }),
+            })
         };
         Proposal { keys_before, ..self }
     }
@@ -151,7 +153,8 @@ pub(super) fn restore(
     running: &[Arc<Plan>],
 ) -> Result<Proposal, Refused> {
     let Snapshot { source, .. } = snapshot;
-    let (mut options, mut overrides) = (applied.options_for(snapshot, limits), None);
+    let mut options = applied.options_for(snapshot, limits);
+    let mut overrides = None;
     let (mut reading, mut keys) = tree::read_for_apply(&source.file, &options);
     if reading.plan.is_none() {
         (options, overrides) = (applied.options_for(snapshot, None), Some(None));

@@ -202,7 +202,8 @@ impl Handle {
         if self.defer(interruption.clone(), false).over().await.is_err() {
             return;
         }
-        let (path, who) = (&interruption.path, interruption.who.clone());
+        let path = &interruption.path;
+        let who = interruption.who.clone();
         let verb = match interruption.operation {
             Operation::Restart { only } => Verb::Restart { only },
             Operation::Stop { save: false } => Verb::Stop { with_dependents: false },
@@ -220,6 +221,7 @@ impl Handle {
 
 /// Returns the event for an operation that has waited and does not take place.
 pub(super) fn cancelled(interruption: &Interruption, why: &str) -> FactLine {
-    let (path, text) = (&interruption.path, format!("{interruption} no longer waits: {why}"));
+    let path = &interruption.path;
+    let text = format!("{interruption} no longer waits: {why}");
     FactLine::note(crate::os::clock::wall(), 0, path, 0, "deferral_cancelled", text)
 }

@@ -13,7 +13,8 @@ use crate::runtime::worker::{WorkerEvent, WorkerState, probe_busy};
 /// Probes a service at its interval, and at once when `ask` is notified. The dispatcher gets only the answers that it has
 /// asked for or that differ from the previous one, so an unchanged service causes no turn.
 pub(in crate::runtime) async fn run(worker: Arc<WorkerState>, busy: Busy, ask: Arc<Notify>) {
-    let (mut was_busy, mut is_asked) = (false, false);
+    let mut was_busy = false;
+    let mut is_asked = false;
     loop {
         let probed_at = clock::now();
         // A probe would start a lazy service by connecting to it.

@@ -127,7 +127,8 @@ mod tests {
     fn an_operation_continues_only_on_fresh_idle_answers_in_any_order() {
         // Each pair of bits is the next event: which of two services answers, and whether it is busy.
         for events in 0..1_u32 << 12 {
-            let (mut wait, mut last_busy) = (Wait::new(Time(10)), 9);
+            let mut wait = Wait::new(Time(10));
+            let mut last_busy = 9;
             let mut services = [service("a", false, 0), service("b", false, 0)];
             for (n, now) in (10..17).enumerate() {
                 let step = wait.step(Time(now), &services);
@@ -149,7 +150,8 @@ mod tests {
     #[test]
     fn an_expiry_is_reported_once_and_other_services_are_still_awaited() {
         let patient = Service { max: Duration::from_secs(9), ..service("b", true, 0) };
-        let (mut wait, services) = (Wait::new(Time(0)), [service("a", true, 0), patient]);
+        let mut wait = Wait::new(Time(0));
+        let services = [service("a", true, 0), patient];
         assert_eq!(wait.step(Time(0), &services).new, [0, 1]);
         let step = Step { awaited: vec![1], expired: vec![0], ..Step::default() };
         assert_eq!(wait.step(Time(1000), &services), step);

@@ -114,7 +114,9 @@ impl Handle {
             keeps_environment: terms.keeps_environment,
             identities: batch.identities(),
         };
-        let (change, mut earlier, mut over) = (request.map(saved), earlier.into_iter(), Vec::new());
+        let change = request.map(saved);
+        let mut earlier = earlier.into_iter();
+        let mut over = Vec::new();
         for (path, stops) in self.stopped_by(batch).await? {
             let operation = busy::Operation::Apply { stops, change: change.clone() };
             let interruption = Interruption { operation, path, who: terms.who.clone() };
@@ -127,7 +129,8 @@ impl Handle {
 
     /// Passes the events of a wait to the client until it is over, or until the change is cancelled or superseded.
     async fn follow_deferral(&self, id: u64, batch: &Batch, deferral: &mut Deferral) -> Result<(), Refusal> {
-        let (mut examined, mut is_delayed) = (HashSet::new(), false);
+        let mut examined = HashSet::new();
+        let mut is_delayed = false;
         loop {
             match tokio::time::timeout(POLL_INTERVAL, deferral.next()).await {
                 Ok(busy::Update::Over(Err(why))) if why == busy::STOPPING => {

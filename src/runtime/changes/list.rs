@@ -197,8 +197,9 @@ impl Handle {
             }
             if let Some(earlier) = ledger.before(revision.number).next().filter(|_| number.is_some()) {
                 let [old, new] = [earlier, revision].map(Revision::clone);
-                let (store, applied, tree) =
-                    (self.changes.store.clone(), self.applied.load_full(), tree.to_owned());
+                let store = self.changes.store.clone();
+                let applied = self.applied.load_full();
+                let tree = tree.to_owned();
                 let compare = move || compare(&store, &applied, &tree, [&old, &new]);
                 listed.difference = hang::in_background("compare", &[], compare).await.unwrap_or_default();
             }

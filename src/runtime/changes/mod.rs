@@ -157,7 +157,8 @@ impl Following {
 
     /// Converts the change into the form of the released API.
     pub(crate) async fn into_reloads(mut self, dry: bool) -> Result<Vec<Reload>, Refused> {
-        let (mut reloads, mut answers) = (Vec::new(), HashMap::new());
+        let mut reloads = Vec::new();
+        let mut answers = HashMap::new();
         for forecast in self.switched().await? {
             let (answer, done) = oneshot::channel();
             answers.insert(forecast.tree.clone(), answer);
@@ -420,8 +421,8 @@ impl Handle {
                 spawn(async move { handle.time_out(id, finished).await });
             }
             Effect::Finish(change) => {
-                let (pending, machine) =
-                    (self.changes.pending.locked().remove(&change.id), self.changes.stored());
+                let pending = self.changes.pending.locked().remove(&change.id);
+                let machine = self.changes.stored();
                 spawn(async move { handle.finish(&change, pending.unwrap_or_default(), &machine).await });
             }
         }
@@ -484,7 +485,8 @@ impl Handle {
         let Some(batch) = self.changes.with_pending(id, |pending| pending.batch.take()) else { return };
         let stored = self.changes.stored();
         let Some(change) = stored.change(id) else { return };
-        let (facts, notices) = (self.record.follow_facts(), batch.notices());
+        let facts = self.record.follow_facts();
+        let notices = batch.notices();
         let all_notices = [&batch.announcements[..], &notices].concat();
         let warnings = batch.warnings();
         let forecasts = match self.switch(id, batch).await {

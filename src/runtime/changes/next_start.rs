@@ -27,8 +27,8 @@ fn differing_variables(
     next: &[(String, String)],
     stage: Stage,
 ) -> Vec<String> {
-    let (now, then) =
-        (running.vars(), next.iter().map(|(name, value)| (name, value)).collect::<BTreeMap<_, _>>());
+    let now = running.vars();
+    let then = next.iter().map(|(name, value)| (name, value)).collect::<BTreeMap<_, _>>();
     let mut names: BTreeSet<&String> = now.keys().chain(then.keys()).copied().collect();
     names.retain(|name| now.get(name) != then.get(name));
     if names.is_empty() {
@@ -65,7 +65,8 @@ fn differing_variables(
 }
 
 fn differing_files(running: &Snapshot) -> Option<String> {
-    let (file, files) = (&running.source.file, running.files());
+    let file = &running.source.file;
+    let files = running.files();
     let is_edited = |path: &str, content: &[u8]| {
         // The snapshot of a `supervisord.conf` has the converted text, which is never that of the file.
         Programs::from_text(content).is_none() && input::read(&to_path(path)).ok().as_deref() != Some(content)

@@ -188,7 +188,8 @@ impl Store {
 
     /// Like [`Store::read_ledger`], but on another thread.
     pub(super) async fn recall_ledger(&self, tree: &str) -> Option<Ledger> {
-        let (store, tree) = (self.clone(), tree.to_owned());
+        let store = self.clone();
+        let tree = tree.to_owned();
         hang::in_background("recall", &[], move || store.read_ledger(&tree)).await
     }
 

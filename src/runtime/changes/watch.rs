@@ -86,7 +86,8 @@ impl Handle {
     pub(super) fn watch(&self, watch: Watch) {
         let handle = self.clone();
         spawn(async move {
-            let (tree, subject) = (watch.reload.forecast.tree.clone(), watch.subject);
+            let tree = watch.reload.forecast.tree.clone();
+            let subject = watch.subject;
             let is_first_start = matches!(subject, Subject::Revision(number)
                 if handle.changes.stored().revision(&tree, number).is_some_and(|it| it.configuration.cause == Cause::Run));
             let verdict = if is_first_start {

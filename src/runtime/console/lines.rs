@@ -38,7 +38,8 @@ impl Lines {
             Token::Byte(byte @ (b'\t' | 0x20..=0x7e | 0x80..)) => self.put(byte),
             Token::Control(parameters, action) => {
                 let number = first_parameter(parameters).min(MAX_CELLS);
-                let (count, at) = (number.max(1), self.cursor.min(self.cells.len()));
+                let count = number.max(1);
+                let at = self.cursor.min(self.cells.len());
                 match action {
                     b'K' | b'J' if number == 0 => self.cells.truncate(at),
                     b'K' if number == 2 => self.cells.truncate(row_start(at)),
@@ -137,7 +138,8 @@ mod tests {
 
     /// Returns the log of these pieces of output. The terminal is idle after each piece.
     fn log(pieces: &[&[u8]]) -> Vec<u8> {
-        let (mut scanner, mut lines) = (Scanner::default(), Lines::default());
+        let mut scanner = Scanner::default();
+        let mut lines = Lines::default();
         for piece in pieces {
             for byte in piece.chunks(1) {
                 scanner.scan(byte, |token| drop(lines.push(token, 80)));

@@ -152,11 +152,13 @@ impl Console {
     ) -> (Attachment, Vec<u8>, broadcast::Receiver<ConsoleEvent>) {
         let mut state = self.state.locked();
         state.last_number += 1;
-        let (number, name) = (state.last_number, operator.name().to_owned());
+        let number = state.last_number;
+        let name = operator.name().to_owned();
         let displaced = state.typist().filter(|_| mode == AttachMode::Type).map(|typist| typist.name.clone());
-        let screen = match state.screen.is_empty() {
-            true => Vec::new(),
-            false => state.screen.replay(size.unwrap_or_default().rows.into()),
+        let screen = if state.screen.is_empty() {
+            Vec::new()
+        } else {
+            state.screen.replay(size.unwrap_or_default().rows.into())
         };
         let client = Client { number, name: name.clone(), may_type: mode != AttachMode::Watch, size };
         let at = if mode == AttachMode::Type { state.clients.len() } else { 0 };

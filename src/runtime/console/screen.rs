@@ -61,11 +61,10 @@ impl Screen {
     /// Returns the bytes that reproduce the screen on a terminal with this many rows.
     pub fn replay(&self, rows: usize) -> Vec<u8> {
         let is_on = |mode: &usize| self.modes.get(mode) == Some(&true);
-        let from = match ALTERNATE_SCREEN.iter().any(is_on) {
-            true => 0,
-            false => {
-                memchr::memrchr_iter(b'\n', &self.bytes).nth(rows.saturating_sub(1)).map_or(0, |at| at + 1)
-            }
+        let from = if ALTERNATE_SCREEN.iter().any(is_on) {
+            0
+        } else {
+            memchr::memrchr_iter(b'\n', &self.bytes).nth(rows.saturating_sub(1)).map_or(0, |at| at + 1)
         };
         // Only the cursor is on by default.
         let changed = self.modes.iter().filter(|(mode, on)| **on != (**mode == 25));

@@ -72,8 +72,10 @@ impl OpenTerminal {
         if pty.has_unfinished_line() {
             text.typed.assume_unfinished();
         }
-        let (text, closed) = (Mutex::new(text), watch::Sender::new(false));
-        let (keyboard, erasures) = (tokio::sync::Mutex::new(()), watch::Sender::new(()));
+        let text = Mutex::new(text);
+        let closed = watch::Sender::new(false);
+        let keyboard = tokio::sync::Mutex::new(());
+        let erasures = watch::Sender::new(());
         let terminal = Arc::new(Terminal { console, pty, generation, keyboard, erasures, log, text, closed });
         terminal.console.connect(&terminal);
         let pump = Task(spawn(terminal.clone().pump()).abort_handle());
@@ -132,7 +134,8 @@ impl Terminal {
         operator: &Arc<Operator>,
     ) {
         let mut text = self.text.locked();
-        let (before, was_unfinished) = (text.typed.count, text.typed.has_unfinished());
+        let before = text.typed.count;
+        let was_unfinished = text.typed.has_unfinished();
         let done = text.typed.push(keys, echo, operator);
         if text.typed.has_unfinished() != was_unfinished {
             self.pty.mark_unfinished_line(!was_unfinished);
@@ -189,10 +192,13 @@ impl Terminal {
         if length == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let (bytes, columns) = (&piece[..length], usize::from(self.pty.size().columns));
-        let (mut confirmed, mut erases) = (Vec::new(), false);
+        let bytes = &piece[..length];
+        let columns = usize::from(self.pty.size().columns);
+        let mut confirmed = Vec::new();
+        let mut erases = false;
         {
-            let (mut text, mut console) = (self.text.locked(), self.console.state.locked());
+            let mut text = self.text.locked();
+            let mut console = self.console.state.locked();
             let Text { scanner, lines, typed, .. } = &mut *text;
             scanner.scan(bytes, |token| {
                 console.screen.push(token);

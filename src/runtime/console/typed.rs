@@ -188,8 +188,10 @@ impl<T: Clone> Typed<T> {
     }
 
     fn enter(&mut self, typist: &T) -> Vec<TypedLine<T>> {
-        let (line, is_edited) = (std::mem::take(&mut self.line), std::mem::take(&mut self.is_edited));
-        let (typist, progress) = (typist.clone(), std::mem::take(&mut self.progress));
+        let line = std::mem::take(&mut self.line);
+        let is_edited = std::mem::take(&mut self.is_edited);
+        let typist = typist.clone();
+        let progress = std::mem::take(&mut self.progress);
         self.length = 0;
         match std::mem::take(&mut self.echo) {
             _ if line.trim_ascii().is_empty() && !is_edited => Vec::new(),

@@ -139,7 +139,8 @@ impl Dispatcher {
 
     /// Returns the digest of replacing the running tree with `new`, or of removing it.
     pub(super) fn digest(&self, forecast: &Forecast, new: Option<(&Plan, &Source)>) -> String {
-        let (plans, applied) = (self.configuration.plans.load(), self.configuration.applied.load());
+        let plans = self.configuration.plans.load();
+        let applied = self.configuration.applied.load();
         let version =
             plans.iter().find(|plan| *plan.tree.id == *forecast.tree).map(|plan| plan.header().version);
         let source = applied.sources().iter().find(|source| source.id == forecast.tree);
@@ -154,7 +155,8 @@ impl Dispatcher {
         forecast: &Forecast,
         revision: Option<&Revision>,
     ) -> oneshot::Receiver<Reply> {
-        let (plan, tree) = (renewal.plan().clone(), renewal.tree());
+        let plan = renewal.plan().clone();
+        let tree = renewal.tree();
         let id: Box<str> = tree.id.clone();
         self.table.commit(renewal);
         let mut keys = Vec::new();
@@ -201,9 +203,10 @@ impl Dispatcher {
             self.saved_changed();
         }
         let request = self.requests.register(ReplyChannel::Plain(answer));
-        let verb = match is_new {
-            true => Verb::AddTree(Box::new(tree)),
-            false => Verb::Apply(Box::new(Apply { tree, instances: keys })),
+        let verb = if is_new {
+            Verb::AddTree(Box::new(tree))
+        } else {
+            Verb::Apply(Box::new(Apply { tree, instances: keys }))
         };
         self.feed_engine(Event::Request { id: request, path: id, verb });
         done

@@ -158,7 +158,8 @@ impl Dispatcher {
             let ask = Arc::new(Notify::new());
             (Task(spawn(probe::run(worker.clone(), busy.clone(), ask.clone())).abort_handle()), ask)
         });
-        let (path, answer) = (worker.child.path.clone(), (false, Time(0)));
+        let path = worker.child.path.clone();
+        let answer = (false, Time(0));
         self.busy.services.insert(
             generation,
             Watched { path, busy, prober, answer, rolls_now, is_busy: false, delayed: None },
@@ -248,7 +249,8 @@ impl Dispatcher {
                 self.busy.services.remove(&generation);
                 self.step_engine(EngineInput::GuardRoll { generation, is_guarded: false });
             } else if self.engine.is_roll_waiting(generation) && !self.busy.is_waiting(&operation) {
-                let (path, who) = (watched.path.to_string(), Who::default());
+                let path = watched.path.to_string();
+                let who = Who::default();
                 self.busy.add(Interruption { operation, path, who }, None, None);
             }
         }
@@ -304,7 +306,8 @@ impl Dispatcher {
 
     /// Returns the generations with `busy` that an operation stops, or whose running dependencies it stops.
     fn interrupted_by(&self, interruption: &Interruption) -> Vec<Gen> {
-        let (engine, path) = (&self.engine, &interruption.path);
+        let engine = &self.engine;
+        let path = &interruption.path;
         let mut stops: Vec<String> = match &interruption.operation {
             Operation::Start => Vec::new(),
             Operation::Roll(generation) => {
@@ -336,7 +339,8 @@ impl Dispatcher {
     /// Describes a generation for the state machine. A service is never busy before it is ready, without a process, or
     /// while it is unhealthy.
     fn busy_service(&self, generation: Gen) -> Option<Service<'_>> {
-        let (watched, live) = (self.busy.services.get(&generation)?, self.live.get(&generation)?);
+        let watched = self.busy.services.get(&generation)?;
+        let live = self.live.get(&generation)?;
         let is_working = (self.state_of(generation)? == State::Up || live.worker.child.plan.oneshot)
             && (live.worker.pid().is_some() || live.worker.is_task())
             && !live.watched.as_ref().is_some_and(|health| health.is_unhealthy())
@@ -345,7 +349,8 @@ impl Dispatcher {
             Some(_) => watched.answer,
             None => (live.notified().is_some_and(|notified| notified.busy), Time(u64::MAX)),
         };
-        let (path, max) = (&*watched.path, watched.busy.max);
+        let path = &*watched.path;
+        let max = watched.busy.max;
         is_working.then_some(Service { path, generation: generation.0, max, is_busy, probed_at })
     }
 
@@ -363,7 +368,8 @@ impl Dispatcher {
             waiting.is_announced = true;
             step.new.clone_from(&step.awaited);
         }
-        let (what, wall) = (&waiting.interruption, clock::wall());
+        let what = &waiting.interruption;
+        let wall = clock::wall();
         let report = |service: &Service<'_>, kind: &str, text: String| {
             let event = FactLine::note(wall, 0, service.path, service.generation, kind, text);
             let event = if what.who.by.is_empty() { event } else { event.wanted_by(&what.who) };

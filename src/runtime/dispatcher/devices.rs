@@ -22,7 +22,8 @@ impl Dispatcher {
         else {
             return;
         };
-        let (details, inbox) = (live.details_mut(), self.inbox.clone());
+        let details = live.details_mut();
+        let inbox = self.inbox.clone();
         let report =
             move |event| inbox.post(Input::WorkerEvent { generation, event: WorkerEvent::Device(event) });
         details.device_watch =
@@ -32,7 +33,8 @@ impl Dispatcher {
     pub(super) fn handle_device_event(&mut self, generation: Gen, event: DeviceEvent) {
         let Some(live) = self.live.get_mut(&generation) else { return };
         let worker = live.worker.clone();
-        let (details, is_waiting) = (live.details_mut(), worker.awaits_provider());
+        let details = live.details_mut();
+        let is_waiting = worker.awaits_provider();
         let how = match event {
             DeviceEvent::Absent(why) | DeviceEvent::Unwatched(why) if is_waiting => {
                 return worker.mark_not_ready(&why);

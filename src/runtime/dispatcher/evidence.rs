@@ -53,7 +53,8 @@ impl Dispatcher {
             _ => return false,
         };
         (details.evidence.has_run, details.evidence.then) = (true, Some(ending));
-        let (incident, path) = (details.evidence.incident.0, worker.child.path.clone());
+        let incident = details.evidence.incident.0;
+        let path = worker.child.path.clone();
         let secrets = secrets(&self.configuration.plans.load(), &path).to_vec();
         let note = move |text: String| {
             FactLine::note(clock::wall(), incident, &path, generation.0, "evidence", text)
@@ -113,8 +114,10 @@ impl Dispatcher {
             What::Ended { .. } | What::StartFailed { .. } => {
                 let crash = live.details.as_mut().and_then(|details| details.evidence.crash.take());
                 let Some((pid, signal)) = crash else { return };
-                let (child, record) = (live.worker.child.clone(), self.record.clone());
-                let (incident, generation) = (fact.incident.0, fact.generation.0);
+                let child = live.worker.child.clone();
+                let record = self.record.clone();
+                let incident = fact.incident.0;
+                let generation = fact.generation.0;
                 let directory = child.plan.working_directory.clone();
                 spawn(async move {
                     let Some(found) = core_dump::locate(pid, signal, directory).await else { return };

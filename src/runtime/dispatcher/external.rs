@@ -256,7 +256,8 @@ impl Dispatcher {
             (follower.claim, follower.lost_since) = (Claim { stopping: uses.is_some(), uses }, None);
             return;
         };
-        let (worker, generation) = (live.worker.clone(), live.worker.generation);
+        let worker = live.worker.clone();
+        let generation = live.worker.generation;
         let is_over = |follower: &Follower| {
             follower.link.as_ref().is_some_and(|(of, link)| *of == generation && link.change.is_some())
         };
@@ -327,7 +328,9 @@ impl Dispatcher {
             _ if self.directory.is_unavailable => Assessment::Unknown(WITHOUT_ETCD.to_owned()),
             Some(Offers::Pending) | None => return,
         };
-        let (path, generation, now) = (&worker.child.path, worker.generation, clock::now());
+        let path = &worker.child.path;
+        let generation = worker.generation;
+        let now = clock::now();
         let note = |kind, text| {
             FactLine::note(clock::wall(), 0, path, generation.0, kind, text)
                 .with("provider", &*follower.provider)
@@ -384,7 +387,8 @@ impl Dispatcher {
             Some(why) => format!("{STATE_UNKNOWN}{why}"),
             None => format!("external: {} on {}", follower.provider, used.node),
         });
-        let (notified, used) = (&mut live.details_mut().notified, Some(used));
+        let notified = &mut live.details_mut().notified;
+        let used = Some(used);
         if (&notified.provider, &notified.status) != (&used, &status)
             || notified.unobserved.as_deref() != lost.as_deref()
         {
@@ -426,7 +430,8 @@ impl Dispatcher {
 }
 
 fn link(follower: &Follower, node: &str, offer: &Offer, change: Option<(Change, String)>) -> Link {
-    let (provider, node) = (follower.provider.clone(), node.to_owned());
+    let provider = follower.provider.clone();
+    let node = node.to_owned();
     let planned = offer.planned && matches!(change, Some((Change::Stopped | Change::Down, _)));
 
     Link { provider, node, incident: offer.incident, cause: offer.cause.clone(), change, planned }

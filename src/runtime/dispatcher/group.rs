@@ -117,7 +117,8 @@ impl Dispatcher {
     pub(super) fn deactivate(&mut self, group: &str, epoch: u64, kill: bool) {
         let Some(group_run) = self.active.0.get_mut(group).filter(|group_run| group_run.epoch == epoch)
         else {
-            let (how, words) = (TreeEnd::Stopped, String::new());
+            let how = TreeEnd::Stopped;
+            let words = String::new();
             return self.groups.report(group, epoch, Happening::Ended { how, by: None, words });
         };
         group_run.killing |= kill;

@@ -395,14 +395,16 @@ impl Dispatcher {
         again |= !self.queues.effects.is_empty();
         self.sync_directory();
         self.admit_waiting();
-        match self.should_exit() {
-            true => self.discard_unsaved(),
-            false => self.save_changes(),
+        if self.should_exit() {
+            self.discard_unsaved();
+        } else {
+            self.save_changes();
         }
         drop(together);
         self.save_passed_steps();
         self.record.keep();
-        let (now, next) = (clock::now(), self.last_published + MAX_VIEW_AGE);
+        let now = clock::now();
+        let next = self.last_published + MAX_VIEW_AGE;
         let defer_publishing =
             now < next && self.requests.answered.is_empty() && self.publisher.has_changes() && !all_ready;
         if defer_publishing {

@@ -71,8 +71,8 @@ impl Dispatcher {
                 monitor.stop_watch(row.generation, &watched);
             }
             if up && live.watched.is_none() {
-                let (plans, said) =
-                    (configuration.plans.load(), live.notified().and_then(NotifiedState::watchdog));
+                let plans = configuration.plans.load();
+                let said = live.notified().and_then(NotifiedState::watchdog);
                 let secrets = secrets(&plans, &live.worker.child.path);
                 live.watched = monitor.start_watch(row.generation, id, &worker.plan, said, secrets);
                 // A service that an earlier daemon reported as unhealthy stays degraded until a check succeeds.
@@ -107,8 +107,8 @@ impl Dispatcher {
                 if let Some((id, row)) = row.filter(|(_, row)| row.state == State::Up)
                     && let Some(worker) = row.key.and_then(|key| table.worker(key))
                 {
-                    let (plans, said) =
-                        (configuration.plans.load(), live.notified().and_then(NotifiedState::watchdog));
+                    let plans = configuration.plans.load();
+                    let said = live.notified().and_then(NotifiedState::watchdog);
                     let secrets = secrets(&plans, &live.worker.child.path);
                     live.watched = monitor.start_watch(generation, id, &worker.plan, said, secrets);
                 }
@@ -135,12 +135,14 @@ impl Dispatcher {
             std::iter::successors(id.and_then(|id| self.engine.row(id)), |row| self.engine.row(row.parent?));
         let is_held = rows.any(|row| row.hold.is_some());
         let Some(live) = self.live.get_mut(&generation) else { return };
-        let (worker, record) = (live.worker.clone(), live.health_record().cloned());
+        let worker = live.worker.clone();
+        let record = live.health_record().cloned();
         let details = live.details_mut();
         let (Some(watch), Some(record)) = (&mut details.memory_watch, record) else { return };
         let reading = watch.count(bytes);
         record.set_above_memory_mark(reading.clone());
-        let (path, reports_only) = (&worker.child.path, worker.plan().probing().reports_only);
+        let path = &worker.child.path;
+        let reports_only = worker.plan().probing().reports_only;
         let note = |kind, text| FactLine::note(clock::wall(), 0, path, generation.0, kind, text);
         let Some(reading) = reading else {
             if details.notified.reported_memory.take().is_some() {
@@ -154,9 +156,10 @@ impl Dispatcher {
             return;
         }
         if details.notified.reported_memory.replace(reading.clone()).is_none() {
-            self.record.fact(match reports_only {
-                true => note("health_failing", format!("its {reading}; it keeps running")),
-                false => note("memory_mark", format!("its {reading}")),
+            self.record.fact(if reports_only {
+                note("health_failing", format!("its {reading}; it keeps running"))
+            } else {
+                note("memory_mark", format!("its {reading}"))
             });
             self.notification_changed(generation);
         }

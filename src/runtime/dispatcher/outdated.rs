@@ -20,8 +20,8 @@ impl Dispatcher {
     pub(super) fn mark_outdated(&self, applied: &mut Applied, path: &str, generation: u64) {
         let was_current = !applied.outdated().contains(&(path.to_owned(), generation));
         if let Some(live) = self.live.get(&Gen(generation)).filter(|_| was_current) {
-            let (plans, command) =
-                (self.configuration.plans.load(), live.worker.child.plan.command.to_argv());
+            let plans = self.configuration.plans.load();
+            let command = live.worker.child.plan.command.to_argv();
             applied.remember_command(generation, hide_arguments(secrets(&plans, path), &command));
         }
         applied.mark_outdated(path, generation);

@@ -318,13 +318,12 @@ mod tests {
             [("t/w#1", true), ("t/w#2", false), ("t/w#1", true), ("t/w#1", false), ("t/w#2", true)]
         {
             let mut event = Unsaved::default();
-            match is_there {
-                true => {
-                    let mut saved = SavedPath::default();
-                    (saved.path, saved.generation) = (path.to_owned(), 1);
-                    event.record.paths.push(saved);
-                }
-                false => event.remove_path(path.to_owned()),
+            if is_there {
+                let mut saved = SavedPath::default();
+                (saved.path, saved.generation) = (path.to_owned(), 1);
+                event.record.paths.push(saved);
+            } else {
+                event.remove_path(path.to_owned());
             }
             turn.append(&mut event);
         }

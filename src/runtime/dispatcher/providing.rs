@@ -223,7 +223,8 @@ impl Dispatcher {
     /// Ends a wait if every host has stopped its dependents, is silent, or has run out of time.
     fn check_wait(&mut self, path: &str, provided: &mut Provided) {
         let Some(wait) = &provided.wait else { return };
-        let (silent, late) = (provided.hosts(&wait.life, false), provided.hosts(&wait.life, true));
+        let silent = provided.hosts(&wait.life, false);
+        let late = provided.hosts(&wait.life, true);
         let is_stopping = provided.offer.as_ref().is_some_and(|offer| offer.state == OfferState::Stopping);
         let end = match (late.is_empty(), silent.is_empty()) {
             _ if !is_stopping || self.directory.providing.lost.contains(root(path)) => wait.since,
@@ -238,11 +239,10 @@ impl Dispatcher {
         let missing = missing.iter().filter(|(_, hosts)| !hosts.is_empty());
         let missing: Vec<String> =
             missing.map(|(what, hosts)| format!("{what} {}", list_hosts(hosts))).collect();
-        let (kind, text) = match missing.is_empty() {
-            true => ("dependents_stopped", "its dependents on other hosts have stopped".to_owned()),
-            false => {
-                ("dependents_skipped", format!("stops before some of its dependents: {}", missing.join("; ")))
-            }
+        let (kind, text) = if missing.is_empty() {
+            ("dependents_stopped", "its dependents on other hosts have stopped".to_owned())
+        } else {
+            ("dependents_skipped", format!("stops before some of its dependents: {}", missing.join("; ")))
         };
         let event = FactLine::note(clock::wall(), wait.incident, path, provided.generation.0, kind, text);
         self.record.fact(event.with("silent", Vec::from_iter(silent)).with("late", Vec::from_iter(late)));

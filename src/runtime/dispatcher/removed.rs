@@ -38,7 +38,8 @@ impl Dispatcher {
         {
             return false;
         }
-        let (mut waiting, mut released) = (Vec::<Unplanned>::new(), 0);
+        let mut waiting = Vec::<Unplanned>::new();
+        let mut released = 0;
         while released < PER_TURN
             && let Some(child) = self.removed.stopping.pop()
         {

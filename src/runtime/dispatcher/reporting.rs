@@ -30,7 +30,10 @@ pub(super) struct PendingFact {
 /// Returns the event for processes that were killed after the main process exited. After a successful exit
 /// that was not requested, the service most likely daemonized, so the event explains that.
 fn leftovers_event(fact: &Fact, line: &FactLine, who: &str) -> FactLine {
-    let (at, incident, path, generation) = (line.at, line.incident, &line.path, line.generation);
+    let at = line.at;
+    let incident = line.incident;
+    let path = &line.path;
+    let generation = line.generation;
     let normal = matches!(
         fact.what,
         What::Ended { exit: Exit::Code(0), asked: false, .. }
@@ -208,12 +211,12 @@ impl Dispatcher {
             self.trees.not_ready.retain(|tree| *tree != fact.path);
         }
         self.report_group_fact(fact, &line.path);
-        let job_failure = match self.jobs.is_empty() {
-            true => None,
-            false => self
-                .jobs
+        let job_failure = if self.jobs.is_empty() {
+            None
+        } else {
+            self.jobs
                 .observe(fact.what, &line, self.annotations.cause(&line.path))
-                .or_else(|| self.report_run_cut_short(fact.what, &line)),
+                .or_else(|| self.report_run_cut_short(fact.what, &line))
         };
         self.record.fact(line);
         leftovers.into_iter().chain(job_failure).for_each(|fact| self.record.fact(fact));

@@ -121,9 +121,11 @@ impl Dispatcher {
         let Some(live) = live else {
             return Err((ServiceActionError::NotRunning { verb, path: owned() }, answer));
         };
-        let (worker, record) = (live.worker.clone(), self.record.clone());
+        let worker = live.worker.clone();
+        let record = self.record.clone();
         let by = if who.by.is_empty() { String::new() } else { format!(" by {who}") };
-        let (kind, generation) = (if verb == "reload" { "reloaded" } else { "signalled" }, row.generation.0);
+        let kind = if verb == "reload" { "reloaded" } else { "signalled" };
+        let generation = row.generation.0;
         let fact = {
             let path = owned();
             let who = who.clone();

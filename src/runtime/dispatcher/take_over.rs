@@ -175,7 +175,8 @@ impl Dispatcher {
             os.found_hooks().map(|hook| (&*hook.path, hook)).collect();
         let mut mains = Vec::new();
         for main in &found {
-            let (hook, saved) = (hooks.remove(&*main.path), memory.get(&*main.path).copied());
+            let hook = hooks.remove(&*main.path);
+            let saved = memory.get(&*main.path).copied();
             if main.ended.is_some() && saved.is_some_and(|saved| is_exit_logged(saved, main.generation)) {
                 // The exit is in the state log, but the earlier daemon died before acknowledging it.
                 os.discard_hook(&main.path);
@@ -220,7 +221,8 @@ impl Dispatcher {
                 let worker = WorkerState::adopted_listening(self.context.clone(), child, saved.generation);
                 self.register_worker(worker, key, Incident::default());
                 self.resume_worker(saved.generation);
-                let (path, generation) = (path.to_owned(), saved.generation);
+                let path = path.to_owned();
+                let generation = saved.generation;
                 mains.push(adopt::Found { path, generation, key: None, fate: Fate::Ready });
             }
         }
@@ -247,7 +249,8 @@ impl Dispatcher {
         saved: Option<&adopt::SavedPath>,
         stops: Option<&BTreeMap<u64, StopSent>>,
     ) -> adopt::Found {
-        let (path, generation) = (process.path.to_string(), Gen(process.generation));
+        let path = process.path.to_string();
+        let generation = Gen(process.generation);
         let saved = saved.filter(|saved| saved.generation == generation);
         let saved_child = saved.and_then(|saved| saved.child.as_ref());
         let planned = saved_child.and_then(|child| child.key).or_else(|| self.table.find(&path));
@@ -307,7 +310,9 @@ impl Dispatcher {
 
     /// Stops a process that is in no plan: with SIGTERM, and with SIGKILL after a timeout.
     fn evict(&self, path: &str, generation: Gen) {
-        let (path, generation, os) = (path.to_owned(), generation.0, self.context.os.clone());
+        let path = path.to_owned();
+        let generation = generation.0;
+        let os = self.context.os.clone();
         let (tell, mut gone) = oneshot::channel();
         let mut tell = Some(tell);
         let sink = move |event| {
@@ -319,9 +324,10 @@ impl Dispatcher {
         os.discard_hook(&path);
         os.adopt(&path, generation, KillMode::Mixed, Box::new(sink));
         os.signal(&path, generation, Role::Main, libc::SIGTERM, Scope::All);
-        let text = match self.is_inactive_group(root(&path)) {
-            true => "stopped: the lease of this node has expired".to_owned(),
-            false => "stopped: it is no longer in any tree".to_owned(),
+        let text = if self.is_inactive_group(root(&path)) {
+            "stopped: the lease of this node has expired".to_owned()
+        } else {
+            "stopped: it is no longer in any tree".to_owned()
         };
         self.record.fact(FactLine::note(clock::wall(), 0, &path, generation, "evicted", text));
         let within = self.evict_within;
@@ -406,7 +412,8 @@ impl Dispatcher {
         self.engine.reserve_generations(self.persistence.generation_bound.bound().max(last));
         self.engine.reserve_incidents(Incident(self.record.last_incident()));
         let found = |(&generation, live): (&Gen, &super::LiveGeneration)| {
-            let (path, fate) = (live.worker.child.path.to_string(), live.worker.fate());
+            let path = live.worker.child.path.to_string();
+            let fate = live.worker.fate();
             // Restoring the state has given the instances new keys.
             let key = (!path.contains('#')).then_some(live.key);
             adopt::Found { path, generation, key, fate }

@@ -197,7 +197,8 @@ impl Dispatcher {
                 details.is_out_of_memory = true;
             }
             WorkerEvent::Note(kind, text) => {
-                let (incident, path) = (live.incident.0, &live.worker.child.path);
+                let incident = live.incident.0;
+                let path = &live.worker.child.path;
                 self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, kind, text));
             }
             WorkerEvent::MainProcess(text) => {
@@ -286,13 +287,15 @@ impl Dispatcher {
     fn handle_worker_panic(&mut self, generation: Gen, why: &str) {
         let Some(live) = self.live.get_mut(&generation) else { return };
         live.panics += 1;
-        let (worker, given_up) = (live.worker.clone(), live.panics > MAX_PANICS);
+        let worker = live.worker.clone();
+        let given_up = live.panics > MAX_PANICS;
         let then = if given_up {
             "giving up and killing the service"
         } else {
             "woodward replaces that internal task"
         };
-        let (incident, path) = (live.incident.0, &worker.child.path);
+        let incident = live.incident.0;
+        let path = &worker.child.path;
         let text = format!("internal error in the task that manages it: {why}; {then}");
         self.record.fact(FactLine::note(clock::wall(), incident, path, generation.0, "worker_failed", text));
         if given_up {

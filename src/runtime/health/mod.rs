@@ -326,7 +326,8 @@ impl HealthMonitor {
                     outcomes.push(Outcome::Fact("starved", text));
                 }
                 WatchAction::Unhealthy => {
-                    let (why, times) = (watched.health_record.why(), health.misses);
+                    let why = watched.health_record.why();
+                    let times = health.misses;
                     let many = !matches!(health.check, Check::Watchdog(_)) && times > 1;
                     let times = if many { format!(", {times} times in a row") } else { String::new() };
                     let grace = watched.health_record.now().starved;
@@ -450,8 +451,10 @@ pub(crate) fn describe_failure(health: &Health, why: &str) -> String {
 
 /// Runs check number `n` in a task, which sends the result to the dispatcher.
 fn spawn_check(worker: &Arc<WorkerState>, watched: &Watched, n: u32) -> AbortHandle {
-    let (worker, check) = (worker.clone(), watched.health.check.clone());
-    let (options, last_look) = (watched.plan.probing().clone(), watched.last_observation.clone());
+    let worker = worker.clone();
+    let check = watched.health.check.clone();
+    let options = watched.plan.probing().clone();
+    let last_look = watched.last_observation.clone();
     let task = spawn(async move {
         let answer = match &check {
             Check::Probe(probe) => probe_once(&worker, options.for_health(probe)).await,
@@ -475,7 +478,8 @@ mod tests {
         let text = "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1\"\n";
         std::fs::write(file.path(), text).expect("it can be written");
         let mut plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
-        let (mut monitor, path) = (HealthMonitor::default(), PathId(1));
+        let mut monitor = HealthMonitor::default();
+        let path = PathId(1);
         let plan = WorkerRef::new(plan.workers.remove(0));
         let said = Some(Some(Duration::from_secs(1)));
         let mut watched = monitor.start_watch(Gen(1), path, &plan, said, &[]).expect("a watchdog");
@@ -495,8 +499,8 @@ mod tests {
             misses: 3,
             start_after: seconds(5),
         };
-        let (watchdog, tcp) =
-            (planned(Check::Watchdog(seconds(2))), planned(Check::Probe(Probe::Tcp("h:1".to_owned()))));
+        let watchdog = planned(Check::Watchdog(seconds(2)));
+        let tcp = planned(Check::Probe(Probe::Tcp("h:1".to_owned())));
         let found = |planned, announced| effective_check(planned, announced).map(|health| health.check);
         for (planned, announced, expected) in [
             (None, None, None),

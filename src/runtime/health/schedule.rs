@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn a_phase_always_yields_the_same_due_times() {
-        let (phase, every) = (Phase::nth(7), Duration::from_secs(20));
+        let phase = Phase::nth(7);
+        let every = Duration::from_secs(20);
         let first = phase.next(Time(1), every);
         assert_eq!(phase.next(first, every), first);
         assert_eq!(phase.next(Time(first.0 + 1), every), first + every);

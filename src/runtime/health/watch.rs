@@ -464,7 +464,8 @@ mod tests {
         const RESTART: Duration = Duration::from_millis(500);
         let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("supervisors/grid.toml");
         let plan = crate::tree::load(&file, &Default::default()).expect("it is a tree").0;
-        let (mut supervisors, mut checked) = (vec![&plan.tree.root], 0);
+        let mut supervisors = vec![&plan.tree.root];
+        let mut checked = 0;
         while let Some(supervisor) = supervisors.pop() {
             let children = crate::plan::outline::children(supervisor);
             for (child, group) in children.iter().zip(crate::plan::outline::groups(supervisor)) {

@@ -137,10 +137,7 @@ impl SharedProgress {
             }
             Ok(Answer::Claim { due, is_won }) => {
                 self.stored = Some(due);
-                match is_won {
-                    true => self.won = Some(due),
-                    false => ledger.settle(ledger.settled.max(due)),
-                }
+                if is_won { self.won = Some(due) } else { ledger.settle(ledger.settled.max(due)) }
             }
             Err(why) => {
                 ledger.unqueue(&why);

@@ -86,7 +86,8 @@ struct Job {
 
 impl Jobs {
     pub(super) fn new(run: Option<PathBuf>, history: Option<PathBuf>, is_successor: bool) -> Jobs {
-        let (by_path, files) = (BTreeMap::new(), JobFiles::new(run, history));
+        let by_path = BTreeMap::new();
+        let files = JobFiles::new(run, history);
         Jobs { by_path, files, plans: Weak::new(), is_successor, quiet: 0..0, is_waiting: false }
     }
 
@@ -149,7 +150,8 @@ impl Jobs {
             if !looks_at_all && !job.is_waiting(seconds(now)) {
                 continue;
             }
-            let (id, before) = (context.engine.find(path), job.saved.ledger.clone());
+            let id = context.engine.find(path);
+            let before = job.saved.ledger.clone();
             let decisions = job.advance(path, id, seconds(now), context);
             job.is_unsaved |= job.saved.ledger != before;
             for decision in &decisions {
@@ -390,9 +392,12 @@ impl Job {
 
     fn describe(&self, path: &str, decision: &Decision, now: u64) -> FactLine {
         let show = |due: i64| self.schedule.show(due);
-        let runs = |first: i64, last: i64| match first == last {
-            true => format!("the run due {}", show(last)),
-            false => format!("the runs due from {} to {}", show(first), show(last)),
+        let runs = |first: i64, last: i64| {
+            if first == last {
+                format!("the run due {}", show(last))
+            } else {
+                format!("the runs due from {} to {}", show(first), show(last))
+            }
         };
         let (kind, due, text) = match decision {
             Decision::Run(due) if seconds(now) > due + 1 => {

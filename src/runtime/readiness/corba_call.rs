@@ -141,11 +141,14 @@ impl<'a> Decoder<'a> {
     fn forward(&mut self) -> Option<Reply> {
         let _type_id = self.sequence()?;
         for _ in 0..self.number(4)? {
-            let (tag, bytes) = (self.number(4)?, self.sequence()?);
+            let tag = self.number(4)?;
+            let bytes = self.sequence()?;
             if tag == TAG_INTERNET_IOP {
                 // The profile starts with its own byte order and two bytes of version.
                 let mut profile = Decoder { bytes, at: 3, little: *bytes.first()? == 1 };
-                let (host, port, key) = (profile.text()?, profile.number(2)?, profile.sequence()?);
+                let host = profile.text()?;
+                let port = profile.number(2)?;
+                let key = profile.sequence()?;
                 let address =
                     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
                 return Some(Reply::Forward(address, key.to_vec()));

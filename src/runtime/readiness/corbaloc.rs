@@ -28,7 +28,8 @@ pub(crate) async fn corbaloc(reference: &str) -> Result<(), NotReady> {
     };
     let mut why = NotReady::new(format!("{reference}: no address"));
     // Try all addresses concurrently, so that an unresponsive one does not use up the timeout.
-    let (key, mut asked) = (Arc::new(key), JoinSet::new());
+    let key = Arc::new(key);
+    let mut asked = JoinSet::new();
     for address in addresses {
         let key = key.clone();
         asked.spawn(async move { locate(&address, &key).await });

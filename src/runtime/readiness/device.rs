@@ -127,7 +127,8 @@ impl Watcher {
 
     /// Watches the path as it is now. Returns the identity of the device, or the reason why there is none.
     async fn look(&mut self, path: &Path) -> io::Result<Result<String, &'static str>> {
-        let (inotify, path) = (self.inotify.clone(), path.to_owned());
+        let inotify = self.inotify.clone();
+        let path = path.to_owned();
         let (names, found) = tokio::task::spawn_blocking(move || {
             let mut names = Vec::new();
             let found = walk(&inotify, &path, &mut names);
@@ -177,7 +178,9 @@ fn walk(inotify: &Inotify, path: &Path, names: &mut Names) -> io::Result<Metadat
         | AddWatchFlags::IN_MOVE
         | AddWatchFlags::IN_ATTRIB;
     let reversed = |path: &Path| -> Vec<OsString> { path.iter().rev().map(ToOwned::to_owned).collect() };
-    let (mut rest, mut current, mut links) = (reversed(path), PathBuf::new(), 0);
+    let mut rest = reversed(path);
+    let mut current = PathBuf::new();
+    let mut links = 0;
     while let Some(name) = rest.pop() {
         if name == "/" || name == "." || name == ".." {
             current.push(name);

@@ -111,7 +111,8 @@ impl Target {
     /// the configured `Host` header, which the server uses as its own name.
     fn redirected(&self, location: &str, alias: Option<&str>) -> Option<Target> {
         let scheme = if self.is_https { "https" } else { "http" };
-        let (authority, path) = (&self.authority, self.path_without_query());
+        let authority = &self.authority;
+        let path = self.path_without_query();
         let has_scheme = location.split(['/', '?', '#']).next().is_some_and(|first| first.contains(':'));
         let url = match location.as_bytes() {
             _ if location.contains(char::is_control) => return None,
@@ -122,7 +123,8 @@ impl Target {
             _ => format!("{scheme}://{authority}{}/{location}", path.rsplit_once('/')?.0),
         };
         let next = Target::of(&url.replace(' ', "%20")).filter(|next| next.is_https == self.is_https)?;
-        let ((own_host, _), (host, port)) = (self.host_and_port(), next.host_and_port());
+        let (own_host, _) = self.host_and_port();
+        let (host, port) = next.host_and_port();
         let alias = alias.map(|alias| self.split(alias)).filter(|(name, _)| name.eq_ignore_ascii_case(host));
         let authority = match alias {
             _ if next.authority == self.authority => return Some(next),

@@ -31,9 +31,10 @@ pub(super) async fn connect(
     stream: TcpStream,
     options: &HttpOptions,
 ) -> io::Result<TlsStream<TcpStream>> {
-    let client = match options.skip_verify {
-        true => Arc::new(Tls::unverified().map_err(io::Error::other)?),
-        false => verifying_client(&options.ca_file).await?.latest().await,
+    let client = if options.skip_verify {
+        Arc::new(Tls::unverified().map_err(io::Error::other)?)
+    } else {
+        verifying_client(&options.ca_file).await?.latest().await
     };
     // The request follows the last message of the handshake, and must not wait for its acknowledgement.
     stream.set_nodelay(true)?;

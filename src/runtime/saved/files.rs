@@ -48,7 +48,8 @@ pub(super) fn trees(directory: &Path) -> io::Result<Vec<String>> {
 
 /// Replaces the decisions of a tree. When this returns, they survive a power failure.
 pub(super) async fn write(directory: &Path, tree: &str, decisions: &Decisions) -> Result<(), Failure> {
-    let (tree, decisions) = (tree.to_owned(), decisions.clone());
+    let tree = tree.to_owned();
+    let decisions = decisions.clone();
     in_directory(directory, move |directory| write_blocking(directory, &tree, &decisions)).await
 }
 
@@ -71,9 +72,10 @@ pub(super) async fn check(directory: &Path) -> Result<(), Failure> {
 fn require_disk(directory: &Path) -> io::Result<()> {
     // The disk may have been full when woodward started.
     atomic_file::create_directory(directory, 0o700)?;
-    match statfs(directory)?.filesystem_type() == TMPFS_MAGIC {
-        true => Err(io::Error::other("it is on tmpfs, which does not survive a reboot")),
-        false => Ok(()),
+    if statfs(directory)?.filesystem_type() == TMPFS_MAGIC {
+        Err(io::Error::other("it is on tmpfs, which does not survive a reboot"))
+    } else {
+        Ok(())
     }
 }
 
@@ -81,7 +83,8 @@ async fn in_directory(
     directory: &Path,
     call: impl Fn(&Path) -> io::Result<()> + Clone + Send + 'static,
 ) -> Result<(), Failure> {
-    let (owned, paths) = (directory.to_owned(), [directory]);
+    let owned = directory.to_owned();
+    let paths = [directory];
     let work = hang::in_background("save", &paths, move || call(&owned));
     let result = tokio::time::timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| Err(hang::timed_out()));
     result.map_err(|error| {

@@ -311,7 +311,8 @@ impl Handle {
         };
         let turn = self.saved.turn.lock().await;
         self.check_stop(path).map_err(cannot)?;
-        let (tree, epoch) = (root(path), self.groups.epoch(path));
+        let tree = root(path);
+        let epoch = self.groups.epoch(path);
         let stop = vec![(format!("stop/{path}"), Some(Decision::new(None, &who)))];
         self.store_decisions(tree, stop).await.map_err(cannot)?;
         // The next node may have read the store before the write arrived.

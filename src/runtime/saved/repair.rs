@@ -63,13 +63,10 @@ impl Saved {
         // Values that are valid one by one can still be invalid together.
         let names: Vec<String> =
             if wrong.is_empty() { saved } else { wrong }.into_iter().map(|(name, _)| name).collect();
-        let command = match cfg!(feature = "full") {
-            true => format!(
-                "woodward forget {tree} --var {} --state {}",
-                names.join(" --var "),
-                quoted(directory)
-            ),
-            false => format!("rm {}", quoted(&files::file(directory, &tree))),
+        let command = if cfg!(feature = "full") {
+            format!("woodward forget {tree} --var {} --state {}", names.join(" --var "), quoted(directory))
+        } else {
+            format!("rm {}", quoted(&files::file(directory, &tree)))
         };
         Some(format!(
             "the tree file does not accept the value of {} that was saved with --save; discard it with: {command}",
@@ -85,7 +82,8 @@ impl Saved {
         if stops.is_empty() {
             return;
         }
-        let (directory, own_run) = (history.map(Path::to_owned), run.to_owned());
+        let directory = history.map(Path::to_owned);
+        let own_run = run.to_owned();
         let search = move |_: &Path| {
             let kinds = [EventKind::Saved, EventKind::StoppedByHand, EventKind::StartedByHand];
             history_tail::last_of_paths(directory.as_deref(), &own_run, stops.clone(), &kinds)
@@ -134,10 +132,11 @@ impl Handle {
             let subject = format!("stop/{path}");
             loop {
                 let turn = self.saved.turn.lock().await;
-                let removed = match self.has_saved_stop(path) {
+                let removed = if self.has_saved_stop(path) {
                     // The stop has been saved again.
-                    true => break,
-                    false => self.store_decisions(root(path), vec![(subject.clone(), None)]).await,
+                    break;
+                } else {
+                    self.store_decisions(root(path), vec![(subject.clone(), None)]).await
                 };
                 let Err(failure) = removed else {
                     let who = Who { by: "woodward".to_owned(), text: None };

@@ -113,10 +113,12 @@ impl Handle {
         names: &[String],
         terms: Terms,
     ) -> Result<Following, Refused> {
-        let (dry, who) = (terms.dry, terms.who.clone());
+        let dry = terms.dry;
+        let who = terms.who.clone();
         let cannot = |why: String| Refused::Broken(format!("cannot unset {}: {why}", names.join(", ")));
         let _turn = self.saved.turn.lock().await;
-        let (mut sources, mut removals) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut removals = Vec::new();
         let mut unknown: Vec<&String> = names.iter().collect();
         for mut source in self.sources_of(file) {
             let mut keys: Vec<String> =

@@ -323,7 +323,8 @@ async fn inputs_before_a_panic_in_the_same_turn_take_effect() {
     bed.wait("all", is_up).await;
     let handle = bed.handle.clone();
     let who = Who { by: "ada".to_owned(), text: None };
-    let (path, verb) = (Box::from("t/w1"), Verb::Hold { until: None });
+    let path = Box::from("t/w1");
+    let verb = Verb::Hold { until: None };
     let (answer, answered) = oneshot::channel();
     // Nothing is awaited between these two inputs, so one turn handles both.
     handle.inbox.post(Input::Request { path, verb, who, answer });

@@ -61,14 +61,16 @@ impl WorkerState {
         let (sender, mut events) = mpsc::unbounded_channel();
         let mut variables = self.main_pid_variable();
         variables.push(("WOODWARD_KILL_REASON", reason.to_owned()));
-        let (number, writer) = (self.next_helper(), Arc::new(OwnedFd::from(writer)));
+        let number = self.next_helper();
+        let writer = Arc::new(OwnedFd::from(writer));
         // The receiver is gone after the timeout.
         self.launch_helper(number, &hook.command, variables, Some(writer), move |event| {
             drop(sender.send(event))
         });
         let timeout = tokio::time::sleep(hook.within);
         tokio::pin!(timeout);
-        let (mut piece, mut is_open) = (vec![0; 4096], true);
+        let mut piece = vec![0; 4096];
+        let mut is_open = true;
         let result = loop {
             tokio::select! {
                 biased;

@@ -70,7 +70,9 @@ impl Execution {
                 (Streams::Terminal(pty), slave.clone(), vec![(libc::STDIN_FILENO, slave)])
             }
             None => {
-                let ((stdin, input), (output, stdout), (errors, stderr)) = (pipe()?, pipe()?, pipe()?);
+                let (stdin, input) = pipe()?;
+                let (output, stdout) = pipe()?;
+                let (errors, stderr) = pipe()?;
                 let [input, output, errors] = [input, output, errors].map(Nonblocking::new);
                 let streams = Streams::Pipes { input: input?, output: output?, errors: errors? };
                 (streams, stdout, vec![(libc::STDIN_FILENO, stdin), (libc::STDERR_FILENO, stderr)])

@@ -87,7 +87,8 @@ impl WorkerState {
             }
             None => drop(progress),
         }
-        let (os, wanted) = (self.context.os.clone(), self.child.plan.listen.clone());
+        let os = self.context.os.clone();
+        let wanted = self.child.plan.listen.clone();
         let unfinished = match hang::try_now(os.open_sockets_of(self.child.program(true), wanted)) {
             Ok(result) => return Some(result),
             Err(unfinished) => unfinished,

@@ -36,7 +36,8 @@ pub(super) fn start_readiness_probe(
     before: Option<FileStamp>,
     newline: Option<pipe::Receiver>,
 ) -> Option<AbortHandle> {
-    let (worker, probe) = (worker.clone(), probe.clone());
+    let worker = worker.clone();
+    let probe = probe.clone();
     if probe == Probe::Notify {
         return None;
     }

@@ -73,7 +73,8 @@ impl InvariantChecker {
         if !is_within(&fact.path, &self.tree) || fact.generation == 0 || fact.flag("supervisor") {
             return;
         }
-        let (path, generation) = (&fact.path, fact.generation);
+        let path = &fact.path;
+        let generation = fact.generation;
         match fact.event_kind() {
             EventKind::Started if fact.number("pid").is_some() => {
                 if let Some(before) =

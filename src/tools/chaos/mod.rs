@@ -126,7 +126,8 @@ fn eligible_targets(rows: &[Row], on: &[String]) -> Vec<schedule::Target> {
         let above = || rows.iter().find(|other| Some(other.path.as_str()) == parent(&row.path));
         let account = Some(row).filter(|row| row.limit.is_some()).or_else(above)?;
         let limit = account.limit?;
-        let (path, budget_owner) = (row.path.clone(), account.path.clone());
+        let path = row.path.clone();
+        let budget_owner = account.path.clone();
         Some(schedule::Target { path, budget_owner, intensity: limit.intensity, period: limit.period })
     };
     let mut targets: Vec<_> = rows.iter().filter(wanted).filter_map(target).collect();
@@ -260,7 +261,8 @@ impl ChaosRun<'_> {
         }
         let PlannedFault { n, path, kind, time, pick, .. } = planned;
         let seed = self.printer.seed();
-        let (path, kind) = (encode(path), kind.name());
+        let path = encode(path);
+        let kind = kind.name();
         let uri = format!("/v1/chaos?path={path}&fault={kind}&time={time}&pick={pick}&seed={seed}&n={n}");
         let at = clock::now().0;
         match self.client.post::<Done>(self.endpoint, &uri) {
@@ -300,9 +302,10 @@ impl ChaosRun<'_> {
         let touches = |other: &str| is_within(other, &branch) || is_within(&branch, other);
         if let Some(case) = self.active_faults.iter().find(|case| touches(&case.branch)) {
             let kind = case.planned.kind != Kind::Daemon;
-            return Some(match kind {
-                true => format!("still recovering from fault {}", case.planned.n),
-                false => "the daemon has only just restarted".to_owned(),
+            return Some(if kind {
+                format!("still recovering from fault {}", case.planned.n)
+            } else {
+                "the daemon has only just restarted".to_owned()
             });
         }
         let down = self.expected_up.iter().filter(|path| is_within(path, &branch));
@@ -375,7 +378,8 @@ impl ChaosRun<'_> {
             })
             .map(|row| (row.path.clone(), case.generations_before[&row.path]))
             .collect();
-        let (n, kind) = (case.planned.n, case.planned.kind);
+        let n = case.planned.n;
+        let kind = case.planned.kind;
         if kind == Kind::Daemon {
             let affected = |path: &str| {
                 let meanwhile = |until: &Option<u64>| until.is_none_or(|until| until >= case.at);

@@ -74,7 +74,9 @@ impl ChaosPrinter {
             0 => String::new(),
             n => format!("; {n} more left out to stay within a restart limit"),
         };
-        let (seed, faults, time) = (plan.seed, planned.len(), span(plan.duration));
+        let seed = plan.seed;
+        let faults = planned.len();
+        let time = span(plan.duration);
         self.line(&format!("chaos on {}: seed {seed}, {faults} faults in {time}{limits}", plan.tree));
     }
 

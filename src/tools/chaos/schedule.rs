@@ -54,7 +54,9 @@ pub(crate) struct PlannedFault {
 pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFault>, u64) {
     let mut random = Random(plan.seed);
     let mut accounts: HashMap<&str, Vec<u64>> = HashMap::new();
-    let (mut planned, mut left_out, mut at) = (Vec::new(), 0, 0);
+    let mut planned = Vec::new();
+    let mut left_out = 0;
+    let mut at = 0;
     let every = u64::try_from(plan.mean_interval.as_millis()).unwrap_or(u64::MAX).max(1);
     let end = u64::try_from(plan.duration.as_millis()).unwrap_or(u64::MAX);
     loop {
@@ -65,7 +67,8 @@ pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFaul
         }
         let kind = plan.kinds[random.pick(plan.kinds.len())];
         let first = random.pick(targets.len());
-        let (length, pick) = (random.below(1000), random.next());
+        let length = random.below(1000);
+        let pick = random.next();
         let free = (0..targets.len()).map(|n| &targets[(first + n) % targets.len()]);
         let target = free.into_iter().find(|target| {
             let used = accounts.entry(&target.budget_owner).or_default();
@@ -151,7 +154,8 @@ mod tests {
     }
 
     fn plan(seed: u64) -> ChaosPlan {
-        let (duration, mean_interval) = (Duration::from_secs(600), Duration::from_secs(2));
+        let duration = Duration::from_secs(600);
+        let mean_interval = Duration::from_secs(2);
         ChaosPlan { seed, duration, mean_interval, kinds: Kind::ALL.to_vec(), tree: "t".to_owned() }
     }
 

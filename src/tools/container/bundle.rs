@@ -125,9 +125,10 @@ fn configure(
                 push(&mut spec["mounts"], mount);
             }
             "--env" => {
-                let pair = match value.contains('=') {
-                    true => value.to_owned(),
-                    false => format!("{value}={}", variable(value).unwrap_or_default()),
+                let pair = if value.contains('=') {
+                    value.to_owned()
+                } else {
+                    format!("{value}={}", variable(value).unwrap_or_default())
                 };
                 push(&mut spec["process"]["env"], json!(pair));
             }

@@ -34,9 +34,10 @@ impl Container {
         };
         own.extend(ulimit_options(self.engine).into_iter().filter(|option| !is_given(option)));
         if self.engine == Engine::Podman {
-            let output = match self.has_tty {
-                true => ["--sig-proxy=true", "--log-driver=none"],
-                false => ["--detach", "--log-driver=passthrough"],
+            let output = if self.has_tty {
+                ["--sig-proxy=true", "--log-driver=none"]
+            } else {
+                ["--detach", "--log-driver=passthrough"]
             };
             own.extend(
                 output.into_iter().chain(["--sdnotify=ignore", "--cgroups=no-conmon"]).map(str::to_owned),

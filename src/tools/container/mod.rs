@@ -161,11 +161,10 @@ pub fn run(args: Args) -> ExitCode {
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
     };
     let ended = runtime.block_on(async {
-        match args.end {
-            true => container.clean_up().await.map(|()| UnitExit::Success),
-            false => {
-                container.supervise(&args.words, args.shutdown.map(|time| (args.stop_signal, time))).await
-            }
+        if args.end {
+            container.clean_up().await.map(|()| UnitExit::Success)
+        } else {
+            container.supervise(&args.words, args.shutdown.map(|time| (args.stop_signal, time))).await
         }
     });
     // Do not wait for the thread that is blocked waiting for signals.
@@ -227,9 +226,10 @@ impl Container {
     fn failure(&self, what: &str, why: &str) -> Failure {
         let message = format!("cannot {what} the container {}: {}: {why}", self.name, self.engine.name());
         let failure = Failure::new(Code::Failed, message);
-        match self.is_runtime_installed() {
-            true => failure,
-            false => failure.hint("install it, or set another `engine` in `container`"),
+        if self.is_runtime_installed() {
+            failure
+        } else {
+            failure.hint("install it, or set another `engine` in `container`")
         }
     }
 

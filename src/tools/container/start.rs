@@ -154,9 +154,10 @@ impl Container {
         let pid = Pid::from_raw(engine.pid());
         let running = async {
             // A reused container has the labels of its first start, and `resume` has stopped it.
-            let (name, value) = match self.is_reused() {
-                true => (OWNER_LABEL, owner_id(None)),
-                false => (START_LABEL, START_ID.to_string()),
+            let (name, value) = if self.is_reused() {
+                (OWNER_LABEL, owner_id(None))
+            } else {
+                (START_LABEL, START_ID.to_string())
             };
             let query = self.running_query(&format!("eq {} {value:?}", label(name)));
             while !self.stays_attached()

@@ -61,11 +61,10 @@ impl Container {
         };
         let run = RunArguments::parse(&words[own_words(&words)..]);
         let has_input = run.is_on("--interactive", "-i");
-        let command = match is_resumed {
-            true => self.runtime_command(&["start", "--attach", &format!("--interactive={has_input}")]),
-            false => {
-                self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?
-            }
+        let command = if is_resumed {
+            self.runtime_command(&["start", "--attach", &format!("--interactive={has_input}")])
+        } else {
+            self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?
         };
         let command = with_sockets(command);
         if self.has_tty && has_input {
@@ -87,7 +86,8 @@ impl Container {
         let target = self.signal_target(process);
         tokio::pin!(target);
         let mut known = None;
-        let (lost, overdue) = (self.network_lost(&run), tokio::time::sleep(STOP_TIMEOUT));
+        let lost = self.network_lost(&run);
+        let overdue = tokio::time::sleep(STOP_TIMEOUT);
         tokio::pin!(lost, overdue);
         let mut is_cut_off = false;
         loop {

@@ -212,7 +212,8 @@ impl RunArguments {
             // Short options can be combined, as in `-itv /data` or `-v/data`.
             let mut letters = argument[1..].chars();
             while let Some(letter) = letters.next() {
-                let (name, attached) = (format!("-{letter}"), letters.as_str());
+                let name = format!("-{letter}");
+                let attached = letters.as_str();
                 if SHORT_SWITCHES.contains(&letter) && !attached.starts_with('=') {
                     options.push(RunOption::new(&name, None));
                     continue;

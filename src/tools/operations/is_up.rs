@@ -174,7 +174,8 @@ pub(crate) fn gave_up_failure(paths: &[&str], target: &Target, state: Option<&Pa
     let last = trees.iter().find(is_meant)?;
     let report = last.report();
     let root = report.iter().next()?;
-    let (tree, ago) = (&root.row.path, compact(clock::wall().saturating_sub(last.end_event()?.at)));
+    let tree = &root.row.path;
+    let ago = compact(clock::wall().saturating_sub(last.end_event()?.at));
     let message = format!("cannot reach {tree}: {}, {ago} ago", page::clause(&root.verdict.reason));
     let dir = state.map(Path::to_string_lossy);
     let option =
@@ -195,7 +196,8 @@ fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
     let client = target.client()?;
     let asked = locate(&client, paths)?;
 
-    let (mut reported, mut listed) = (HashSet::new(), HashSet::new());
+    let mut reported = HashSet::new();
+    let mut listed = HashSet::new();
     let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
     let mut found = UpCheck {
         up: Up { up: true, missing: Vec::new() },
@@ -269,7 +271,8 @@ impl UpCheck {
             return Some(problem.clone().into());
         }
 
-        let (now, style) = (clock::wall(), Style::for_stdout());
+        let now = clock::wall();
+        let style = Style::for_stdout();
         let rows: HashMap<&str, Status<'_>> =
             self.missing().map(|status| (status.row.path.as_str(), status)).collect();
         let describe = |path: &String| {

@@ -59,7 +59,8 @@ pub(crate) fn shut_down_with_progress(
     let no_wait = request.no_wait;
     let trees = endpoint.daemon.trees.join(", ");
     let daemon = i32::try_from(endpoint.daemon.pid).unwrap_or(0);
-    let (keeper, unit) = (keeper_of(daemon), restarting_unit(daemon));
+    let keeper = keeper_of(daemon);
+    let unit = restarting_unit(daemon);
     let started = clock::started(keeper);
     let mut services = if no_wait { Vec::new() } else { running_services(client, endpoint) };
 

@@ -297,7 +297,8 @@ impl Agent {
         let failed = |what: &str, error: &std::io::Error| {
             (OcfCode::Generic, format!("cannot start {}: {what}: {error}", self.id))
         };
-        let (gave_up, stopping) = (self.marker_file(&host, "gave-up"), self.marker_file(&host, "stopping"));
+        let gave_up = self.marker_file(&host, "gave-up");
+        let stopping = self.marker_file(&host, "stopping");
         let starting = self.marker_file(&host, "starting");
         let running = Target::any().client().is_ok_and(|client| self.daemon(&client).is_some());
         let mut child = None;
@@ -382,7 +383,8 @@ impl Agent {
             let daemon = self.daemon(&client)?;
             client.get::<Report>(daemon, &format!("/v1/status/{}", encode(&self.id))).ok()
         });
-        let (now, zone) = (clock::wall(), clock::zone(clock::wall()));
+        let now = clock::wall();
+        let zone = clock::zone(clock::wall());
         let is_left =
             |status: &Status<'_>| status.row.kind != Kind::Supervisor && status.row.state == State::Stopping;
         rows.iter().flat_map(Report::iter).find(is_left).map_or(
@@ -396,7 +398,8 @@ impl Agent {
     fn shut_down_and_sweep(&self) -> Outcome {
         let host = target::host();
         let failed = |failure: Failure| (OcfCode::Generic, failure.message);
-        let (gave_up, stopping) = (self.marker_file(&host, "gave-up"), self.marker_file(&host, "stopping"));
+        let gave_up = self.marker_file(&host, "gave-up");
+        let stopping = self.marker_file(&host, "stopping");
         // Tell the host process that the exit is requested and must not be reported as a failure.
         let _ = fs::write(&stopping, "");
         let end = clock::now() + MAX_DAEMON_ABSENCE;
@@ -451,7 +454,8 @@ impl Agent {
         self.vars.iter().for_each(|(name, value)| {
             command.arg("--var").arg(format!("{name}={value}"));
         });
-        let (begun, host) = (clock::wall(), target::host());
+        let begun = clock::wall();
+        let host = target::host();
         // See [`Agent::is_exit_reason_pending`]. The lock is shared, because the host process of the previous
         // start may still be running.
         let _alive =
@@ -462,7 +466,8 @@ impl Agent {
         }
         let why = self.failure_reason(begun).unwrap_or_else(|| format!("{} exited: {status}", self.id));
         // Write the file atomically, because a waiting action reads it as soon as it exists.
-        let (gave_up, new) = (self.marker_file(&host, "gave-up"), self.marker_file(&host, "gives-up"));
+        let gave_up = self.marker_file(&host, "gave-up");
+        let new = self.marker_file(&host, "gives-up");
         let kept = atomic_file::replace_unsynced_via(
             &new,
             &gave_up,
@@ -545,7 +550,8 @@ impl Agent {
 /// Maps the conditions of a running tree to the result of `monitor`. The result is at worst "degraded", because Pacemaker
 /// must not recover a tree while woodward is still within its restart limits.
 fn monitor_outcome(report: &Report) -> Outcome {
-    let (now, zone) = (clock::wall(), clock::zone(clock::wall()));
+    let now = clock::wall();
+    let zone = clock::zone(clock::wall());
     let troubled = |Status { row, verdict }: &Status<'_>| {
         row.kind != Kind::Supervisor
             && verdict.condition != Condition::Healthy

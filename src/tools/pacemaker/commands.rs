@@ -18,7 +18,8 @@ pub fn run_command(
     timeout: Option<Duration>,
 ) -> Result<(), Failure> {
     let text = |name: &str| get(name).unwrap_or_default();
-    let (group, node) = (text("group"), get("node"));
+    let group = text("group");
+    let node = get("node");
     let settled = || timeout.map_or(Ok(()), wait_until_idle);
     let attribute = |words: &[&str]| run("crm_attribute", words);
     let resource = |action: &str, more: &[&str]| {
@@ -67,7 +68,8 @@ pub fn run_command(
 /// Waits until Pacemaker has no actions left.
 fn wait_until_idle(timeout: Duration) -> Result<(), Failure> {
     // The tool counts in whole seconds, and takes 0 for its default of an hour.
-    let (began, seconds) = (clock::now(), timeout.as_secs().max(1));
+    let began = clock::now();
+    let seconds = timeout.as_secs().max(1);
     match run("crm_resource", &["--wait", &format!("--timeout={seconds}s")]) {
         // The tool's clock has a resolution of one second, so it may give up that much earlier.
         Err(_) if clock::now().since(began).as_secs() + 1 >= seconds => {

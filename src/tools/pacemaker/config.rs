@@ -103,9 +103,12 @@ impl Config {
         if !vars.is_empty() {
             let vars: Vec<String> = vars.iter().map(|(name, value)| format!("{name}={value}")).collect();
             let plain = |c: char| c.is_ascii_alphanumeric() || "_-./:,+@%=".contains(c);
-            let one = |word: &String| match word.chars().all(plain) {
-                true => word.clone(),
-                false => shlex::try_quote(word).unwrap_or_default().into_owned(),
+            let one = |word: &String| {
+                if word.chars().all(plain) {
+                    word.clone()
+                } else {
+                    shlex::try_quote(word).unwrap_or_default().into_owned()
+                }
             };
             let joined = vars.iter().map(one).collect::<Vec<_>>().join(" ");
             params.push(("vars".to_owned(), joined));

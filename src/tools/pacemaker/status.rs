@@ -40,7 +40,8 @@ pub fn unfenced_node(nodes: &[Node]) -> Option<&str> {
 fn add_bans(groups: &mut [Part], constraints: &str) {
     let Ok(document) = Document::parse(constraints) else { return };
     for location in document.descendants().filter(|element| element.has_tag_name("rsc_location")) {
-        let (id, group) = (location.attribute("id").unwrap_or_default(), location.attribute("rsc"));
+        let id = location.attribute("id").unwrap_or_default();
+        let group = location.attribute("rsc");
         let parts = groups.iter_mut().filter(|part| Some(part.group.as_str()) == group);
         for candidate in parts.flat_map(|part| &mut part.candidates) {
             if bars(location, &candidate.node) {

@@ -10,19 +10,14 @@ use std::process::{Command, Stdio};
 pub fn run_tool(program: &str, words: &[&str]) -> Result<String, String> {
     let finished = Command::new(program).args(words).stdin(Stdio::null()).output();
     let finished = finished.map_err(|error| format!("{program}: {error}"))?;
-    match finished.status.success() {
-        true => Ok(String::from_utf8_lossy(&finished.stdout).into_owned()),
-        false => {
-            let output = [finished.stderr, finished.stdout].concat();
-            let output = String::from_utf8_lossy(&output);
-            let why = output
-                .lines()
-                .map(str::trim)
-                .rfind(|line| !line.is_empty())
-                .unwrap_or("it failed")
-                .to_owned();
-            Err(format!("{program}: {why}"))
-        }
+    if finished.status.success() {
+        Ok(String::from_utf8_lossy(&finished.stdout).into_owned())
+    } else {
+        let output = [finished.stderr, finished.stdout].concat();
+        let output = String::from_utf8_lossy(&output);
+        let why =
+            output.lines().map(str::trim).rfind(|line| !line.is_empty()).unwrap_or("it failed").to_owned();
+        Err(format!("{program}: {why}"))
     }
 }
 
@@ -46,7 +41,8 @@ pub fn set_token(tree: &str, token: u64) -> Result<(), String> {
 /// Records who stopped a tree and why. The note carries the current fencing token, so it is void once the
 /// tree has been started again by any means.
 pub fn set_stop_note(tree: &str, note: &str) -> Result<(), String> {
-    let (name, value) = (stop_note_name(tree), format!("{} {note}", token(tree)?));
+    let name = stop_note_name(tree);
+    let value = format!("{} {note}", token(tree)?);
     run_tool("crm_attribute", &["--type", "crm_config", "--name", &name, "--update", &value]).map(drop)
 }
 

@@ -80,12 +80,14 @@ pub fn pcs(trees: &[Config]) -> String {
     for tree in trees {
         let group = &tree.group;
         for member in &tree.members {
-            let (id, agent) = (&member.id, &member.agent);
+            let id = &member.id;
+            let agent = &member.agent;
             // An update keeps the parameters that it does not name, so `vars` has to be cleared explicitly.
             if member.agent == AGENT && !member.params.iter().any(|(name, _)| name == "vars") {
                 let _ = writeln!(out, "has {id}-instance_attributes-vars && new resource update {id} vars=");
             }
-            let (params, operations) = (params(member), operations(member));
+            let params = params(member);
+            let operations = operations(member);
             let _ = writeln!(out, "resource {group} {id} {agent}{params}{operations}");
         }
         let meta: String = tree.meta.iter().map(|(name, value)| format!(" {name}={}", word(value))).collect();
@@ -182,8 +184,9 @@ fn write_primitive(out: &mut String, primitive: &Primitive, indent: usize) {
     let Primitive { id, agent, params, operations } = primitive;
     let blanks = " ".repeat(indent);
     let mut parts = agent.split(':');
-    let (class, second, third) =
-        (parts.next().unwrap_or_default(), parts.next().unwrap_or_default(), parts.next());
+    let class = parts.next().unwrap_or_default();
+    let second = parts.next().unwrap_or_default();
+    let third = parts.next();
     let kind = match third {
         Some(kind) => format!("class=\"{class}\" provider=\"{second}\" type=\"{kind}\""),
         None => format!("class=\"{class}\" type=\"{second}\""),

@@ -79,9 +79,10 @@ pub fn run(args: Args) -> ExitCode {
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
     };
     let ended = runtime.block_on(async {
-        match args.end {
-            true => kill_remaining(&args.unit).await.map(|()| UnitExit::Success),
-            false => start_and_watch(&args.unit, args.shutdown).await,
+        if args.end {
+            kill_remaining(&args.unit).await.map(|()| UnitExit::Success)
+        } else {
+            start_and_watch(&args.unit, args.shutdown).await
         }
     });
     // Do not wait for the thread that is blocked waiting for a signal.
@@ -271,7 +272,8 @@ impl UnitProperties {
     /// process exited.
     fn was_stopped(&self) -> bool {
         let time = |key| self.value(key).parse::<u64>().unwrap_or(0);
-        let (left, exited) = (time("ActiveExitTimestampMonotonic"), time("ExecMainExitTimestampMonotonic"));
+        let left = time("ActiveExitTimestampMonotonic");
+        let exited = time("ExecMainExitTimestampMonotonic");
         left > 0 && left < exited
     }
 

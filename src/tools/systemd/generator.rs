@@ -56,7 +56,8 @@ pub fn run(args: &Args) -> ExitCode {
         return Code::Done.into();
     }
     let release = systemctl::host_release();
-    let (mut code, mut taken) = (Code::Done, BTreeSet::new());
+    let mut code = Code::Done;
+    let mut taken = BTreeSet::new();
     for file in installed_tree_files(&settings.trees).unwrap_or_default() {
         let of_its_own =
             format!("woodward@{}.service", file.file_stem().unwrap_or_default().to_string_lossy());

@@ -69,7 +69,8 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     check_inside_tree_dir(&files, &source)?;
 
     let work = StagingDir::new()?;
-    let (root, about) = (work.0.join("root"), work.0.join("about"));
+    let root = work.0.join("root");
+    let about = work.0.join("about");
     let cannot =
         |error: std::io::Error| Failure::new(Code::Failed, format!("cannot assemble the package: {error}"));
     let own = Path::new("usr/share").join(&name);

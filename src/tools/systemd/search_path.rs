@@ -46,7 +46,8 @@ fn unit_directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<
         return SYSTEM_UNIT_DIRS.iter().map(PathBuf::from).collect();
     }
     let home = |variable: &str, default: &str| set(variable).or_else(|| Some(set("HOME")?.join(default)));
-    let (config, data) = (home("XDG_CONFIG_HOME", ".config"), home("XDG_DATA_HOME", ".local/share"));
+    let config = home("XDG_CONFIG_HOME", ".config");
+    let data = home("XDG_DATA_HOME", ".local/share");
     let run = set("XDG_RUNTIME_DIR");
     let below =
         |root: &Option<PathBuf>, name: &str| root.as_ref().map(|root| root.join("systemd").join(name));
@@ -102,7 +103,9 @@ impl UnitSelection {
             return Err(Failure::usage("cannot read units: none were given")
                 .hint("give unit files, directories or unit names"));
         }
-        let (mut search_path, mut asked, mut seen) = (SearchPath::default(), Vec::new(), BTreeSet::new());
+        let mut search_path = SearchPath::default();
+        let mut asked = Vec::new();
+        let mut seen = BTreeSet::new();
         for unit in &self.units {
             let metadata = fs::metadata(unit);
             let text = unit.display().to_string();

@@ -115,7 +115,8 @@ impl UnitDir {
         let mut staged = Vec::new();
         let written = steps.iter().filter(writes);
         for file in written.filter_map(|step| files.iter().find(|file| file.name == step.name)) {
-            let (path, access) = (self.dir.join(&file.name), Access::Exact(file.mode));
+            let path = self.dir.join(&file.name);
+            let access = Access::Exact(file.mode);
             let created = Staged::create(&hidden_temporary(&path), &path, file.text.as_bytes(), &access);
             staged.push((created.map_err(|error| file_error("write", &path, &error))?.0, path));
         }
@@ -147,9 +148,10 @@ impl UnitDir {
         let path = self.dir.join(manifest::FILE);
         let text = manifest.text();
         let mode = if manifest.is_secret() { 0o600 } else { 0o644 };
-        let shall = match manifest.trees.is_empty() {
-            true => Found::Nothing,
-            false => Found::File { text: Some(text.clone()), mode },
+        let shall = if manifest.trees.is_empty() {
+            Found::Nothing
+        } else {
+            Found::File { text: Some(text.clone()), mode }
         };
         self.manifest = manifest;
         if inspect_file(&path).is_ok_and(|found| found == shall) {
@@ -271,7 +273,9 @@ mod tests {
     #[test]
     fn group_writable_units_match_only_when_checking_read_only() {
         let dir = tempfile::tempdir().unwrap();
-        let (name, path, text) = ("t.service".to_owned(), "t".to_owned(), "[Unit]\n".to_owned());
+        let name = "t.service".to_owned();
+        let path = "t".to_owned();
+        let text = "[Unit]\n".to_owned();
         let check = |there: u32, shall: u32, place: UnitDir, expected: What| {
             let file = dir.path().join(&name);
             fs::write(&file, &text).unwrap();

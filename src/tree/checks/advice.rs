@@ -116,7 +116,8 @@ fn restart_limit_warning(spec: &spec::Supervisor, made: &PlannedChild, otp: bool
     let end = if parks { "be parked" } else { "give up" };
     let after = durations::about(patience.gives_up_after);
     if patience.never() {
-        let (crashes, period) = (patience.intensity + 1, durations::show(patience.period));
+        let crashes = patience.intensity + 1;
+        let period = durations::show(patience.period);
         return Some(format!(
             "would never {end}: with backoff, {crashes} crashes take {after}, but the restart limit only counts those within {period}"
         ));
@@ -240,7 +241,9 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
     user.groups.extend(named.filter_map(|name| name.parse().ok().or_else(|| accounts::group(name).ok()?)));
     if stat.st_uid != user.uid && !user.may_write(&stat) {
         let name = |uid: u32| accounts::user_numbered(uid).ok().flatten().map_or(uid.to_string(), |u| u.name);
-        let (directory, owner, user) = (directory.display(), name(stat.st_uid), name(user.uid));
+        let directory = directory.display();
+        let owner = name(stat.st_uid);
+        let user = name(user.uid);
         report
             .host_problem(
                 span,
@@ -277,15 +280,13 @@ struct Search {
 impl Programs {
     /// Like [`lacks`], for a program of a service. A program that only other users may execute is not missing.
     pub fn is_missing(&mut self, report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
-        let path = match program.contains('/') {
-            true => "",
-            false => plan
-                .environment
-                .iter()
-                .find(|(name, _)| name == "PATH")
-                .map_or(DEFAULT_PATH, |(_, path)| path),
+        let path = if program.contains('/') {
+            ""
+        } else {
+            plan.environment.iter().find(|(name, _)| name == "PATH").map_or(DEFAULT_PATH, |(_, path)| path)
         };
-        let (working_directory, user) = (plan.working_directory.clone(), plan.identity.user.clone());
+        let working_directory = plan.working_directory.clone();
+        let user = plan.identity.user.clone();
         let search = Search { program: program.to_owned(), path: path.to_owned(), working_directory, user };
         let is_missing = self.0.entry(search).or_insert_with(|| {
             let base = plan.working_directory.as_deref().unwrap_or(Path::new(""));

@@ -315,7 +315,8 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
     let next = |at: usize| {
         made[at].child.after.iter().filter_map(|id| place.get(&**id).copied()).collect::<Vec<usize>>()
     };
-    let (mut done, mut open) = (vec![false; made.len()], vec![false; made.len()]);
+    let mut done = vec![false; made.len()];
+    let mut open = vec![false; made.len()];
     let mut broken = Vec::new();
     for start in 0..made.len() {
         let mut trail: Vec<(usize, Vec<usize>)> = Vec::new();

@@ -133,7 +133,8 @@ fn read_inventory(
     context: &Context<'_>,
 ) -> Vec<Row> {
     let source = vars.report.sources.file(span.file);
-    let (path, scope) = (relative(&source.dir.join(encoding::to_path(file))), source.scope);
+    let path = relative(&source.dir.join(encoding::to_path(file)));
+    let scope = source.scope;
     let Some(table) = layers::read_file(vars, &path, scope, Some(span)) else {
         return Vec::new();
     };

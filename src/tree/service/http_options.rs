@@ -16,7 +16,8 @@ pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>
         vars.report.error(value.span, message).allowed("a table such as { Host = \"example.org\" }");
         return None;
     };
-    let (mut headers, mut names) = (Vec::new(), HashSet::new());
+    let mut headers = Vec::new();
+    let mut names = HashSet::new();
     for entry in &table.entries {
         if let Err(why) = check_header(&entry.key, "valid") {
             vars.report.error(entry.key_span, why);

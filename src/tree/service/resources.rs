@@ -68,7 +68,8 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
         say("io_weight", "the io controller is not available: the limit is not enforced");
     }
     for limit in LIMITS.iter().filter(|limit| limit.is_missing()) {
-        let (name, needs) = (limit.controller.name(), limit.missing_file_advice);
+        let name = limit.controller.name();
+        let needs = limit.missing_file_advice;
         say(
             limit.key,
             &format!(

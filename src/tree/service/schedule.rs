@@ -31,7 +31,8 @@ pub fn read(
     path: &str,
     mode: Mode,
 ) -> Option<Arc<Schedule>> {
-    let (table, span) = (settings.table("schedule")?, settings.span("schedule")?);
+    let table = settings.table("schedule")?;
+    let span = settings.span("schedule")?;
     if mode == Mode::Template {
         vars.report.error(span, format!("{path}: a template cannot have a `schedule`"));
         return None;

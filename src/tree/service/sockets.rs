@@ -167,7 +167,8 @@ pub fn twice(reader: &mut Reader) {
         before.push(second);
         if let Some(first) = first {
             let line = reader.report().sources.place(first.span).line;
-            let (path, key) = (&second.path, &second.key);
+            let path = &second.path;
+            let key = &second.key;
             let message = format!("{path} listens on {key}, and so does {} on line {line}", first.path);
             reader.report().error(second.span, message);
         }

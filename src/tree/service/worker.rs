@@ -143,7 +143,8 @@ fn specification(
     key: Key,
     plan: &WorkerPlan,
 ) -> spec::Child {
-    let (oneshot, job) = (plan.oneshot, plan.schedule.is_some());
+    let oneshot = plan.oneshot;
+    let job = plan.schedule.is_some();
     // The `after_ready` hooks are part of readiness, so the engine must wait until the worker reports that
     // they are done.
     let probe = plan.ready.is_some() || !plan.after_ready.is_empty();
@@ -395,7 +396,8 @@ const RESOURCES: &[(&str, Resource)] = &[
 
 /// Returns the destination that `stderr` names, if it names one.
 fn error_output(settings: &DecodedTable, at: impl Fn(&str) -> PathBuf) -> Option<Box<ErrorOutput>> {
-    let (table, keyword) = (settings.table("stderr"), settings.keyword("stderr"));
+    let table = settings.table("stderr");
+    let keyword = settings.keyword("stderr");
     let is_destination =
         table.is_some() || keyword.is_some_and(|keyword| !matches!(keyword, "joined" | "separate"));
     is_destination.then(|| {

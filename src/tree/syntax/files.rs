@@ -90,7 +90,8 @@ impl Files {
 
     /// Like [`Files::seen`], but without the parts of an earlier snapshot that have not been read again.
     pub(crate) fn used(&self) -> Seen {
-        let (mut seen, used) = (self.seen(), self.used.locked());
+        let mut seen = self.seen();
+        let used = self.used.locked();
         seen.retain(&|path| used.contains(path));
         seen
     }

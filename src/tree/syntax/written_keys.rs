@@ -98,7 +98,8 @@ impl ChildKeys {
 
     /// Formats the keys that are set, the defaults of those that are not, and the environment variables.
     pub(in crate::tree) fn written(&self, sources: &Sources) -> Vec<WrittenKey> {
-        let (path, mut list) = (&self.path, Vec::new());
+        let path = &self.path;
+        let mut list = Vec::new();
         push_written(&mut list, sources, path, &self.settings, "");
         for (key, value) in defaults(&self.settings, self.allowed, self.otp) {
             if !list.iter().any(|before| before.key == key) {
@@ -161,13 +162,15 @@ fn push_written(
             // Each header is a key of its own, so that only the secret ones are masked.
             TypedValue::Pairs(headers) if setting.key == "headers" => {
                 for (name, value) in headers {
-                    let (key, place) = (format!("{key}.{name}"), Some(sources.place(setting.span)));
+                    let key = format!("{key}.{name}");
+                    let place = Some(sources.place(setting.span));
                     list.push(WrittenKey { path: path.to_owned(), key, value: quoted(value), place });
                 }
             }
             TypedValue::Table(table) => push_written(list, sources, path, table, &format!("{key}.")),
             typed => {
-                let (value, place) = (typed.to_string(), Some(sources.place(setting.span)));
+                let value = typed.to_string();
+                let place = Some(sources.place(setting.span));
                 list.push(WrittenKey { path: path.to_owned(), key, value, place });
             }
         }

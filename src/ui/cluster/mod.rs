@@ -224,7 +224,8 @@ fn member_line(member: &sheet::Member, style: Style) -> String {
 }
 
 fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
-    let (sheet, verdict) = (&report.sheet, report.verdict(part));
+    let sheet = &report.sheet;
+    let verdict = report.verdict(part);
     let phase = part.phase.as_deref();
     let trouble = why_not_running(sheet, part);
     let mark = match verdict.condition {

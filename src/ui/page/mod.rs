@@ -269,7 +269,8 @@ impl Page<'_> {
     fn write_tree(&self, rows: &[ChildState], out: &mut String) {
         let top = &rows[0];
         let verdict = self.conditions.get(top);
-        let (word, count) = (verdict.condition.name(), Count::for_rows(rows));
+        let word = verdict.condition.name();
+        let count = Count::for_rows(rows);
         let host = if self.host.is_empty() { String::new() } else { format!(" on {}", self.host) };
         let head = |word: &str| {
             let summary = match self.leftover_processes {
@@ -281,7 +282,8 @@ impl Page<'_> {
             };
             format!("{}{host}: {summary}", top.path)
         };
-        let (left, shown) = (head(word), head(&self.style.paint(colour(verdict.condition), word)));
+        let left = head(word);
+        let shown = head(&self.style.paint(colour(verdict.condition), word));
         let since = format::from_rfc3339(&top.since)
             .filter(|_| top.state == State::Up && self.leftover_processes.is_none());
         let right = match since {

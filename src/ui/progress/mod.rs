@@ -35,7 +35,8 @@ pub(crate) struct ProgressPrinter {
 
 impl ProgressPrinter {
     pub(crate) fn new(verb: &'static str, path: &str, wait: bool, style: Style) -> ProgressPrinter {
-        let (in_progress, pids) = (HashMap::new(), HashMap::new());
+        let in_progress = HashMap::new();
+        let pids = HashMap::new();
         let outcomes = Vec::new();
         ProgressPrinter {
             verb,

@@ -130,9 +130,11 @@ fn draw_bars(picture: &mut Picture, why: &Why, top: usize) -> usize {
     let Some(names) = lanes.iter().map(|(path, _)| text_width(&name(path))).max() else { return top };
     let length = why.facts.iter().map(|step| step.after).max().unwrap_or(0).max(1);
     let left = MARGIN + names + 14;
-    let (zero, room) = (left + LEAD_IN, RIGHT - LEAD_OUT - left - LEAD_IN);
+    let zero = left + LEAD_IN;
+    let room = RIGHT - LEAD_OUT - left - LEAD_IN;
     let x = |after: u64| zero + (after as f64 / length as f64 * room as f64) as usize;
-    let (first_row, bottom) = (top + 20, top + 20 + lanes.len() * ROW_HEIGHT);
+    let first_row = top + 20;
+    let bottom = top + 20 + lanes.len() * ROW_HEIGHT;
     let distance = tick_distance(length);
     for tick in (0..=length / distance).map(|n| n * distance) {
         picture.path("line grid", &format!("M{} {}V{bottom}", x(tick), top + 15));

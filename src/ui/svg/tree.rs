@@ -65,8 +65,11 @@ pub fn plan(plan: &Plan) -> String {
     }
     let mut picture = Picture::default();
     for node in &layout.nodes {
-        let (left, width) = (lefts[node.depth], layout.columns[node.depth].width);
-        let (y, right, next) = (node.y, left + width, lefts[node.depth + 1]);
+        let left = lefts[node.depth];
+        let width = layout.columns[node.depth].width;
+        let y = node.y;
+        let right = left + width;
+        let next = lefts[node.depth + 1];
         if let (Some(&first), Some(&last)) = (node.children.first(), node.children.last()) {
             let trunk = next - GAP / 2;
             let (top, bottom) = (layout.nodes[first].y, layout.nodes[last].y);
@@ -125,7 +128,8 @@ impl Layout {
 
     /// Adds the children of a supervisor, and returns their indexes in start order.
     fn add_children(&mut self, supervisor: &Supervisor, depth: usize) -> Vec<usize> {
-        let (children, waves) = (supervisor.list(), outline::waves(supervisor));
+        let children = supervisor.list();
+        let waves = outline::waves(supervisor);
         let is_template = supervisor.strategy == Strategy::SimpleOneForOne;
         let mut order: Vec<usize> = (0..children.len()).collect();
         order.sort_by_key(|at| waves[*at]);
@@ -232,11 +236,15 @@ fn draw_arrow(picture: &mut Picture, edge: usize, lane: usize, target: usize, so
     if sources.is_empty() {
         return;
     }
-    let (x, color) = (edge + (lane + 1) * LANE_WIDTH + 4, ARROW_COLORS[lane % ARROW_COLORS.len()]);
+    let x = edge + (lane + 1) * LANE_WIDTH + 4;
+    let color = ARROW_COLORS[lane % ARROW_COLORS.len()];
     // Each source bends towards the target, which shows its lane where it crosses others.
-    let bend = |&y: &usize| match y > target {
-        true => format!("M{edge} {y}H{}q6 0 6 -6V{}q0 -6 -6 -6H{}", x - 6, target + 6, edge + 6),
-        false => format!("M{edge} {y}H{x}V{target}H{}", edge + 6),
+    let bend = |&y: &usize| {
+        if y > target {
+            format!("M{edge} {y}H{}q6 0 6 -6V{}q0 -6 -6 -6H{}", x - 6, target + 6, edge + 6)
+        } else {
+            format!("M{edge} {y}H{x}V{target}H{}", edge + 6)
+        }
     };
     picture.path(&format!("line {color}"), &sources.iter().map(bend).collect::<String>());
     picture.path(color, &format!("M{} {target}l8 -4v8z", edge + 1));

@@ -290,7 +290,8 @@ impl Board {
 
     fn handle_browsing_key(&mut self, key: KeyCode) -> Option<Action> {
         self.message.clear();
-        let (last, at) = (self.visible_children().len().saturating_sub(1), self.selected_index());
+        let last = self.visible_children().len().saturating_sub(1);
+        let at = self.selected_index();
         let to = match key {
             KeyCode::Up | KeyCode::Char('k') => at.saturating_sub(1),
             KeyCode::Down | KeyCode::Char('j') => at + 1,

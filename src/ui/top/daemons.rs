@@ -83,7 +83,8 @@ impl<'p> DaemonPoller<'p> {
         self.by_socket.retain(|socket, _| sockets.contains(socket));
         let DaemonPoller { runtime, by_socket, cpu_samples, .. } = self;
         runtime.block_on(async {
-            let (now, until) = (Instant::now(), Instant::now() + REFRESH_INTERVAL);
+            let now = Instant::now();
+            let until = Instant::now() + REFRESH_INTERVAL;
             let mut asked = Vec::new();
             for socket in &sockets {
                 let daemon = by_socket.entry(socket.clone()).or_default();

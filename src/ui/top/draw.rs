@@ -119,7 +119,9 @@ fn draw_output(frame: &mut Frame<'_>, area: Rect, board: &Board, path: &str) {
 
 /// Splits text into rows of at most `width` columns. Unlike wrapping at words, this keeps indentation and alignment.
 fn split_at_width(text: &str, width: usize) -> Vec<String> {
-    let (mut rows, mut row, mut used) = (Vec::new(), String::new(), 0);
+    let mut rows = Vec::new();
+    let mut row = String::new();
+    let mut used = 0;
     for letter in text.chars() {
         let columns = style::width(letter.encode_utf8(&mut [0; 4]));
         if used + columns > width {
@@ -163,7 +165,8 @@ fn summary(board: &Board, problems: usize) -> Line<'static> {
 }
 
 fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildRow]) {
-    let (width, height) = (usize::from(area.width), usize::from(area.height).saturating_sub(1).max(1));
+    let width = usize::from(area.width);
+    let height = usize::from(area.height).saturating_sub(1).max(1);
     // The names take precedence over all other columns. Each has a mark and a space before it.
     let name_width =
         shown.iter().map(|child| style::width(&board.label(child)) + 2).max().unwrap_or(0).max(6);

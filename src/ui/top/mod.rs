@@ -92,9 +92,10 @@ pub(crate) fn top(target: &Target) -> Result<Code, Failure> {
 fn exit_when_terminal_closes() {
     let input = std::io::stdin();
     // Choose the terminal in the same way as `crossterm`.
-    let terminal = match input.is_terminal() {
-        true => input.as_fd().try_clone_to_owned(),
-        false => File::open("/dev/tty").map(OwnedFd::from),
+    let terminal = if input.is_terminal() {
+        input.as_fd().try_clone_to_owned()
+    } else {
+        File::open("/dev/tty").map(OwnedFd::from)
     };
     let Ok(terminal) = terminal else { return };
     std::thread::spawn(move || {
@@ -119,15 +120,19 @@ fn run_event_loop(
         move || while news.send(Update::Terminal(event::read())).is_ok() {}
     });
     std::thread::spawn({
-        let (place, news) = (place.clone(), news.clone());
+        let place = place.clone();
+        let news = news.clone();
         move || poll_daemons(&place, &news, &wanted)
     });
     let (follow, followed) = channel();
     std::thread::spawn({
-        let (place, news) = (place.clone(), news.clone());
+        let place = place.clone();
+        let news = news.clone();
         move || poll_output(&place, &news, &followed)
     });
-    let (mut outcomes, mut following, mut confirming) = (VecDeque::new(), None, None);
+    let mut outcomes = VecDeque::new();
+    let mut following = None;
+    let mut confirming = None;
     while !board.should_quit() {
         if following != board.followed_path() {
             following = board.followed_path();
@@ -136,7 +141,8 @@ fn run_event_loop(
         if confirming.as_ref() != board.pending_interruption() {
             confirming = board.pending_interruption().cloned();
             if let Some(action) = confirming.clone() {
-                let (place, news) = (place.clone(), news.clone());
+                let place = place.clone();
+                let news = news.clone();
                 std::thread::spawn(move || {
                     let text = requests::consequences(&place, &action);
                     let _ = news.send(Update::Consequences(action, text));
@@ -160,7 +166,9 @@ fn run_event_loop(
                         "{} {}: waiting for the daemon",
                         action.command, action.path
                     )]);
-                    let (place, news, look_now) = (place.clone(), news.clone(), look_now.clone());
+                    let place = place.clone();
+                    let news = news.clone();
+                    let look_now = look_now.clone();
                     let unicode = board.unicode;
                     std::thread::spawn(move || {
                         // The receivers are gone once the user has quit.

@@ -55,7 +55,8 @@ fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, Problem
     if offer.actions.iter().any(|name| name == action.command) {
         return Ok(offer.job);
     }
-    let (command, others) = (action.command, offer.actions.join(", "));
+    let command = action.command;
+    let others = offer.actions.join(", ");
     let message = format!("cannot {command} {path}: in its present state, the commands are {others}");
     Err(Problem::with_code(Code::Failed, message))
 }
@@ -104,9 +105,12 @@ pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
     let above = parent(&path).unwrap_or(&path);
     let describe = |(verb, mut others): (&str, Vec<String>)| {
         others.retain(|other| *other != path);
-        let short = |other: &String| match is_within(other, above) {
-            true => other.get(above.len() + 1..).unwrap_or(other).to_owned(),
-            false => other.clone(),
+        let short = |other: &String| {
+            if is_within(other, above) {
+                other.get(above.len() + 1..).unwrap_or(other).to_owned()
+            } else {
+                other.clone()
+            }
         };
         let named = others.iter().take(MAX_NAMED).map(short).collect::<Vec<_>>().join(", ");
         match others.len() {

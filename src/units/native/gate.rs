@@ -36,7 +36,9 @@ pub(crate) struct Admission {
 
 impl Admission {
     pub fn parse<'w>(words: impl Iterator<Item = &'w str>) -> Result<Admission, String> {
-        let (mut terms, mut waits, mut skip) = (Vec::new(), Vec::new(), SKIP);
+        let mut terms = Vec::new();
+        let mut waits = Vec::new();
+        let mut skip = SKIP;
         for word in words {
             match (Wait::parse(word), word.strip_prefix("skip=").and_then(|status| status.parse().ok())) {
                 (Some(wait), _) => waits.push(wait),

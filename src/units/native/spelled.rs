@@ -59,7 +59,8 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                     let [first, max, reset] =
                         [backoff.first, backoff.max, backoff.reset_after].map(|time| time.as_millis());
                     let factor = (backoff.factor.clamp(1.0, 1e6) * 100.0).round();
-                    let (immediate, jitter) = (backoff.immediate, backoff.jitter_percent);
+                    let immediate = backoff.immediate;
+                    let jitter = backoff.jitter_percent;
                     let name = escape::word(name);
                     let waits = format!("{name} {immediate} {first} {factor} {max} {reset} {jitter}");
                     helper(stem, "delay", path, helper_service(&waits));

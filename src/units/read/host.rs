@@ -52,7 +52,8 @@ impl Default for Host {
 impl Host {
     /// Expands all specifiers in a value. Fails with the reason if one has no known value.
     pub fn fill(&self, loaded: &Loaded, text: &str) -> Result<String, String> {
-        let (mut out, mut at) = (String::new(), 0);
+        let mut out = String::new();
+        let mut at = 0;
         for (range, what) in loaded.name.expand(text).1 {
             out.push_str(&text[at..range.start]);
             let written = &text[range.clone()];

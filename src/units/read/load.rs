@@ -171,7 +171,8 @@ impl SearchPath {
     }
 
     fn links(&self, unit: &Loaded) -> Vec<(&'static str, String)> {
-        let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut seen = BTreeSet::new();
         let names = std::iter::once(&unit.name.full).chain(&unit.aliases);
         let names: Vec<String> =
             names.flat_map(|name| [Some(name.clone()), Name::of(name).template()]).flatten().collect();

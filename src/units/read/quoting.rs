@@ -185,7 +185,8 @@ pub fn dollars(text: &str) -> Vec<(Range<usize>, Dollar)> {
 /// Expands the variables in an argument, which may give zero, one or several words. `value` looks up a
 /// variable, and fails if its value is not known yet.
 pub fn filled<E>(text: &str, value: impl Fn(&str) -> Result<Option<String>, E>) -> Result<Vec<String>, E> {
-    let (mut out, mut at) = (String::new(), 0);
+    let mut out = String::new();
+    let mut at = 0;
     for (range, dollar) in dollars(text) {
         out.push_str(&text[at..range.start]);
         match dollar {
@@ -205,7 +206,9 @@ pub fn filled<E>(text: &str, value: impl Fn(&str) -> Result<Option<String>, E>) 
 /// Splits a variable's value into words. Quotes group words, a backslash escapes the next character, and an
 /// unclosed quote extends to the end.
 pub fn unquoted(value: &str) -> Vec<String> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let mut rest = value.chars();
     while let Some(c) = rest.next() {
         match c {

@@ -55,7 +55,9 @@ impl Name {
 
     /// Expands the name specifiers in `text`. Also returns the byte range and meaning of every `%`.
     pub fn expand(&self, text: &str) -> (String, Vec<(Range<usize>, Percent)>) {
-        let (mut out, mut found, mut at) = (String::new(), Vec::new(), 0);
+        let mut out = String::new();
+        let mut found = Vec::new();
+        let mut at = 0;
         while let Some(percent) = text[at..].find('%').map(|offset| at + offset) {
             out.push_str(&text[at..percent]);
             let Some(c) = text[percent + 1..].chars().next() else {
@@ -100,7 +102,8 @@ impl Name {
 
 /// Reverses `systemd-escape`: `-` becomes `/`, and `\x2d` becomes `-`.
 pub fn unescape(text: &str) -> String {
-    let (mut out, mut rest) = (Vec::new(), text);
+    let mut out = Vec::new();
+    let mut rest = text;
     while let Some(c) = rest.chars().next() {
         let byte = rest
             .strip_prefix("\\x")

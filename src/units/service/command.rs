@@ -119,7 +119,8 @@ impl Writer<'_> {
             );
             self.add_deviation(Deviation::NoBeforeKill, text);
         }
-        let (stop, shutdown) = (&self.plan.stop, self.child.shutdown);
+        let stop = &self.plan.stop;
+        let shutdown = self.child.shutdown;
         let brutal = shutdown == Shutdown::BrutalKill;
         if let Some(command) = super::waiting_stop_command(self.plan).filter(|_| !brutal) {
             let limit = self.wrapper_stop_timeout().map(|time| {

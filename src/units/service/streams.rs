@@ -37,7 +37,8 @@ pub(in crate::units) fn files_opened_by_systemd(plan: &WorkerPlan) -> Vec<(&Path
 /// `woodward run`. The subshell keeps the umask and `PATH` from reaching the service.
 fn creation(file: &Path) -> String {
     let quoted = |path: &Path| escape::shell(&path.display().to_string());
-    let (directory, file) = (quoted(file.parent().unwrap_or(file)), quoted(file));
+    let directory = quoted(file.parent().unwrap_or(file));
+    let file = quoted(file);
     format!("[ -e {file} ] || (umask 027; {SCRIPT_PATH}; mkdir -p {directory} && : >>{file}); ")
 }
 

@@ -51,9 +51,10 @@ static OVERDUE: AtomicUsize = AtomicUsize::new(0);
 
 /// Looks a path up in the kernel's caches only. `None`: a file system would have to be asked.
 fn lookup(path: &Path, follow: bool) -> Option<io::Result<FileStat>> {
-    let (open, stat) = match follow {
-        true => (OFlag::empty(), AtFlags::empty()),
-        false => (OFlag::O_NOFOLLOW, AtFlags::AT_SYMLINK_NOFOLLOW),
+    let (open, stat) = if follow {
+        (OFlag::empty(), AtFlags::empty())
+    } else {
+        (OFlag::O_NOFOLLOW, AtFlags::AT_SYMLINK_NOFOLLOW)
     };
     let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC | open).resolve(RESOLVE_CACHED);
     match openat2(AT_FDCWD, path, how) {
@@ -105,9 +106,8 @@ fn blocker(path: &Path) -> Blocker {
 
 /// Returns the attributes of a file if that is possible without blocking, and otherwise [`ErrorKind::WouldBlock`].
 pub(crate) fn cached_stat(path: &Path) -> io::Result<FileStat> {
-    lookup(path, true).unwrap_or_else(|| match is_safe(path) {
-        true => blocking_stat(path),
-        false => Err(ErrorKind::WouldBlock.into()),
+    lookup(path, true).unwrap_or_else(|| {
+        if is_safe(path) { blocking_stat(path) } else { Err(ErrorKind::WouldBlock.into()) }
     })
 }
 

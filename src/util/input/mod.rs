@@ -98,7 +98,8 @@ fn read_stream(mut stream: File, limit: Limit, timeout: Duration, silence: Silen
     let silent = || io::Error::new(ErrorKind::TimedOut, "it is a pipe, and no process writes to it");
     // A named pipe that has not had a writer yet reads as empty, but `poll` does not report it as closed.
     let mut may_lack_writer = stream.metadata()?.file_type().is_fifo();
-    let (mut bytes, mut part) = (Vec::new(), vec![0; 64 << 10]);
+    let mut bytes = Vec::new();
+    let mut part = vec![0; 64 << 10];
     let mut timed_out = false;
     loop {
         match stream.read(&mut part) {

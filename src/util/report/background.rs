@@ -40,7 +40,8 @@ impl Drop for FlushOnDrop {
 pub(crate) fn enable() -> FlushOnDrop {
     IS_ENABLED.store(true, Ordering::Relaxed);
     std::panic::set_hook(Box::new(|panic| {
-        let (thread, trace) = (std::thread::current(), Backtrace::capture());
+        let thread = std::thread::current();
+        let trace = Backtrace::capture();
         let trace =
             if trace.status() == BacktraceStatus::Captured { trace.to_string() } else { String::new() };
         queue(&format!("thread '{}' {panic}\n{trace}", thread.name().unwrap_or("<unnamed>")));
@@ -74,7 +75,8 @@ fn start_thread(queue: &mut Queue) {
 fn write_all() {
     loop {
         let mut queue = QUEUE.locked();
-        let (text, dropped) = (std::mem::take(&mut queue.text), std::mem::take(&mut queue.dropped));
+        let text = std::mem::take(&mut queue.text);
+        let dropped = std::mem::take(&mut queue.dropped);
         if text.is_empty() {
             queue.has_thread = false;
             return WRITTEN.notify_all();

@@ -19,7 +19,9 @@ const FRACTIONS: [(u32, &str); 3] = [(1_000_000, "ms"), (1000, "us"), (1, "ns")]
 
 /// Formats a duration exactly, down to nanoseconds: `1m30s`.
 pub fn show(time: Duration) -> String {
-    let (mut text, mut seconds, mut nanos) = (String::new(), time.as_secs(), time.subsec_nanos());
+    let mut text = String::new();
+    let mut seconds = time.as_secs();
+    let mut nanos = time.subsec_nanos();
     for (unit, name) in UNITS {
         if seconds >= unit {
             text += &format!("{}{name}", seconds / unit);

@@ -94,7 +94,8 @@ pub async fn read_all(Answers { endpoints, silent }: Answers) -> Told {
         }
     };
     let asked: Vec<_> = endpoints.into_iter().map(|endpoint| spawn(ask(endpoint))).collect();
-    let (mut all, mut missing) = (Vec::new(), Vec::from_iter(silent));
+    let mut all = Vec::new();
+    let mut missing = Vec::from_iter(silent);
     for answer in asked {
         match answer.await {
             Ok(Ok(answer)) => all.push(answer),

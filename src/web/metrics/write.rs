@@ -22,9 +22,10 @@ impl Format {
             let of = |parts: Vec<&str>| parts.iter().find_map(|part| part.strip_prefix("q=")?.parse().ok());
             matching.map(|parts| of(parts).unwrap_or(1.0)).fold(0.0, f32::max)
         };
-        match quality("text/plain") > quality("application/openmetrics-text") {
-            true => Format::Prometheus,
-            false => Format::Openmetrics,
+        if quality("text/plain") > quality("application/openmetrics-text") {
+            Format::Prometheus
+        } else {
+            Format::Openmetrics
         }
     }
 

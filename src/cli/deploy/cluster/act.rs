@@ -167,7 +167,8 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let mut progress = Progress::new(args.request.output.json);
     // The request appears in the status after a short delay. Once it has appeared and gone, it has been
     // carried out or refused.
-    let (asked, mut wished) = (clock::now(), false);
+    let asked = clock::now();
+    let mut wished = false;
     let after = poll_until(&mut member, args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         progress.update(part);
@@ -242,7 +243,8 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let Some(sheet) = done else { return timed_out(&node, "drain", args.wait.timeout) };
     let stays = |part: &&Part| part.node.as_deref() == Some(&node);
     if let Some(part) = sheet.groups.iter().filter(|part| moved.contains(&part.group)).find(stays) {
-        let (group, why) = (&part.group, why_nowhere_to_go(&sheet, part).unwrap_or_default());
+        let group = &part.group;
+        let why = why_nowhere_to_go(&sheet, part).unwrap_or_default();
         let message =
             format!("cannot drain {node}: {group} keeps running there, because it has nowhere to go ({why})");
         return Err(Failure::new(Code::Failed, message).hint(format!(
@@ -285,11 +287,10 @@ pub fn maintenance(args: &MaintenanceArgs) -> Result<Code, Failure> {
     let on = args.on == "on";
     let flag = if on { "true" } else { "false" };
     submit(&member, "maintenance", &[("on", Some(flag))], &args.request.message)?;
-    let text = match on {
-        true => {
-            "maintenance mode is on: automatic starts, moves and takeovers are suspended until `woodward cluster maintenance off`"
-        }
-        false => "maintenance mode is off",
+    let text = if on {
+        "maintenance mode is on: automatic starts, moves and takeovers are suspended until `woodward cluster maintenance off`"
+    } else {
+        "maintenance mode is off"
     };
     print_result(&mut member, &args.request.output, text)
 }

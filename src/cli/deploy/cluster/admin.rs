@@ -147,9 +147,10 @@ fn render(looks: &[Look], style: Style) -> String {
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
     let node = looks.first().map_or("", |look| look.node.as_str());
-    out.push_str(&match can_fence(looks) {
-        true => format!("{node} can be fenced\n"),
-        false => format!("{node} cannot be fenced: if it fails, an operator must power it off\n"),
+    out.push_str(&if can_fence(looks) {
+        format!("{node} can be fenced\n")
+    } else {
+        format!("{node} cannot be fenced: if it fails, an operator must power it off\n")
     });
     style.for_locale(&out)
 }
@@ -159,7 +160,8 @@ mod tests {
     use super::*;
 
     fn check_result(agent: &str, level: usize, on: Option<bool>, fault: Option<&str>) -> Look {
-        let (node, agent) = ("gas01".to_owned(), agent.to_owned());
+        let node = "gas01".to_owned();
+        let agent = agent.to_owned();
         Look { node, agent, level, on, fault: fault.map(str::to_owned) }
     }
 

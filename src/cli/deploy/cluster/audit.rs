@@ -89,13 +89,12 @@ fn load_logs(args: &Args) -> Result<Vec<NodeLog>, Failure> {
         all.extend(kept.values().filter_map(offline::read_events));
     }
     let records = nodes::merge_by_node(all);
-    match records.is_empty() {
-        true => {
-            let hint = "run `woodward events --since 30d --json > FILE` on each node, then `woodward cluster audit FILE...`";
-            let message = "cannot audit: none of these event logs contains cluster events";
-            Err(Failure::new(Code::Failed, message).hint(hint))
-        }
-        false => Ok(records),
+    if records.is_empty() {
+        let hint = "run `woodward events --since 30d --json > FILE` on each node, then `woodward cluster audit FILE...`";
+        let message = "cannot audit: none of these event logs contains cluster events";
+        Err(Failure::new(Code::Failed, message).hint(hint))
+    } else {
+        Ok(records)
     }
 }
 
@@ -153,7 +152,8 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
         }
     };
     let nodes: std::collections::BTreeSet<&str> = audit.lives.iter().map(|life| life.node.as_str()).collect();
-    let (lives, s) = (audit.lives.len(), if audit.lives.len() == 1 { "" } else { "s" });
+    let lives = audit.lives.len();
+    let s = if audit.lives.len() == 1 { "" } else { "s" };
     let verdict = match (audit.overlaps.len(), audit.unproved.len()) {
         (0, 0) => "no two overlapped".to_owned(),
         (0, n) => format!("no overlap found, but {n} could not be ruled out"),

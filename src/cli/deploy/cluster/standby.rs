@@ -40,7 +40,8 @@ fn summarize(sheet: &Sheet) -> Vec<String> {
     let (own, others): (Vec<&Part>, Vec<&Part>) = groups.partition(|part| !part.candidates.is_empty());
     let mut lines: Vec<String> = own.iter().map(|part| describe_location(part, sheet.at)).collect();
     if !others.is_empty() {
-        let (up, all) = (others.iter().filter(|part| sheet.is_up(part)).count(), others.len());
+        let up = others.iter().filter(|part| sheet.is_up(part)).count();
+        let all = others.len();
         lines.push(format!("groups of other nodes: {up} of {all} up"));
     }
     lines

@@ -75,7 +75,8 @@ impl<'m> Change<'m> {
         }
         let restarts = forecast.of(What::Restart);
         let is_alone = forecast.fates.iter().all(|fate| fate.what == What::Reread);
-        let (mut first, mut last) = (Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut last = Vec::new();
         for name in &active {
             let Some((old, new)) = old.unit(name).zip(new.unit(name)) else { continue };
             let migrates = crate::units::supervised::has_migration(new);

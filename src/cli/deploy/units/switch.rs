@@ -42,8 +42,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         args.units.iter().map(|name| read("/usr/lib/systemd/system", name)).collect::<Result<_, _>>()?;
     let [old, new] =
         [&old, &new].map(|files| files.iter().map(|(name, text)| (&**name, &**text)).collect::<Vec<_>>());
-    let (manager, wait) =
-        (Manager::new(Scope::System, None), WaitMonitor::for_systemd("upgrade the units", &args.timeout));
+    let manager = Manager::new(Scope::System, None);
+    let wait = WaitMonitor::for_systemd("upgrade the units", &args.timeout);
     let change = Change::predict(&manager, &old, &new, None)?;
     print_plan(&change.format("units", false)?);
     change.begin(&wait)?;

@@ -224,7 +224,8 @@ fn write(output: &Path, text: &str, force: bool) -> Result<(), Failure> {
 pub fn write_atomically(output: &Path, text: &str, mode: u32) -> io::Result<()> {
     let open = |path: &Path| File::options().write(true).create(true).truncate(true).mode(mode).open(path);
     let file = fs::canonicalize(output).unwrap_or_else(|_| output.to_owned());
-    let (new, access) = (atomic_file::hidden_temporary(&file), Access::Masked(mode).unless_existing(&file));
+    let new = atomic_file::hidden_temporary(&file);
+    let access = Access::Masked(mode).unless_existing(&file);
     let is_regular = fs::metadata(&file).ok().is_none_or(|there| there.is_file());
     match is_regular.then(|| Staged::write(&new, &file, text.as_bytes(), &access)) {
         Some(Ok(staged)) => staged.commit(),
@@ -258,7 +259,8 @@ mod tests {
     #[test]
     fn a_tree_is_replaced_atomically() {
         let directory = tempfile::tempdir().expect("a directory can be made");
-        let (file, link) = (directory.path().join("site.toml"), directory.path().join("link.toml"));
+        let file = directory.path().join("site.toml");
+        let link = directory.path().join("link.toml");
         fs::write(&file, "old").expect("written");
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("its own");
         std::os::unix::fs::symlink(&file, &link).expect("a link can be made");

@@ -41,7 +41,8 @@ fn supervisor_json(supervisor: &Supervisor) -> Value {
 
 fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<Value>) {
     let children = outline::children(supervisor);
-    let (waves, groups) = (outline::waves(supervisor), outline::groups(supervisor));
+    let waves = outline::waves(supervisor);
+    let groups = outline::groups(supervisor);
     let path_of = |at: usize| format!("{path}/{}", children[at].id);
     let is_temporary = |at: usize| children[at].restart == Restart::Temporary || children[at].is_job();
     for (at, child) in children.iter().enumerate() {

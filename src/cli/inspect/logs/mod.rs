@@ -66,7 +66,8 @@ pub fn run(args: Args) -> ExitCode {
 
 fn logs(args: &Args) -> Result<(), Failure> {
     let filter = Filter::new(&args.filter)?;
-    let (state, target) = (args.state.as_deref(), &args.target);
+    let state = args.state.as_deref();
+    let target = &args.target;
     let scope =
         Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
     let client = target.client();
@@ -182,7 +183,8 @@ fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Pri
     if !filter.is_set() {
         search.skip_to_last(most);
     }
-    let (mut last, mut omitted) = (VecDeque::<FoundLine>::new(), 0u64);
+    let mut last = VecDeque::<FoundLine>::new();
+    let mut omitted = 0u64;
     let warnings = search.run(|entry| {
         if last.len() < most {
             return last.push_back(entry.clone());

@@ -56,8 +56,8 @@ impl Printer {
         }
         let out = &mut self.buffer;
         out.push_str(self.time.as_ref().map_or("", |(_, time)| time));
-        let (has_path, is_error) =
-            (self.single.as_ref() != Some(&line.path), line.stream.as_deref() == Some("stderr"));
+        let has_path = self.single.as_ref() != Some(&line.path);
+        let is_error = line.stream.as_deref() == Some("stderr");
         if has_path {
             out.push(' ');
             out.push_str(&line.path);
@@ -70,8 +70,10 @@ impl Printer {
     }
 
     fn format_time(&self, at: u64) -> String {
-        let (now, zone) = ((self.now)(), (self.zone)(at));
-        let (clock, day) = (format::line_clock(at, zone), format::day(at, zone));
+        let now = (self.now)();
+        let zone = (self.zone)(at);
+        let clock = format::line_clock(at, zone);
+        let day = format::day(at, zone);
         if at == 0 || day == format::day(now, (self.zone)(now)) { clock } else { format!("{day} {clock}") }
     }
 }

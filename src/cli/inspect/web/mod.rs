@@ -74,12 +74,13 @@ fn web(mut args: Args) -> Result<Code, Failure> {
     if args.list_users || args.add_user.is_some() || args.remove_user.is_some() {
         return users::manage(&args, &file);
     }
-    let entry = match named || file.exists() {
-        true => Entry::Accounts(Arc::new(
+    let entry = if named || file.exists() {
+        Entry::Accounts(Arc::new(
             Accounts::open(&file)
                 .map_err(|error| users::failure(error).hint("woodward web --add-user NAME --role admin"))?,
-        )),
-        false => Entry::Link { key: new_key(), name: current_user_name() },
+        ))
+    } else {
+        Entry::Link { key: new_key(), name: current_user_name() }
     };
     serve(&settings, entry, &file, args.target.socket(), args.state)
 }
@@ -94,7 +95,8 @@ fn serve(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime
         .map_err(|error| Failure::new(Code::Failed, format!("cannot start the web console: {error}")))?;
-    let (listen, certificate) = (settings.web_listen, certificate(settings)?);
+    let listen = settings.web_listen;
+    let certificate = certificate(settings)?;
     if !is_loopback(listen) && certificate.is_none() {
         let message = format!("cannot listen on {listen} without HTTPS: passwords would be sent unencrypted");
         return Err(Failure::new(Code::Config, message)

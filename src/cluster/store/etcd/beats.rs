@@ -25,7 +25,8 @@ use super::{Shared, credentials};
 pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction) -> Answer {
     credentials::check_if_due(shared);
     let now = Instant::now();
-    let (timeout, until) = (now + shared.beat() / 4, now + shared.beat() * 2);
+    let timeout = now + shared.beat() / 4;
+    let until = now + shared.beat() * 2;
     let (Some(_), Some(base)) = (shared.common.cluster(), shared.common.base()) else {
         // A node reads the cluster state before its first heartbeat, and that read determines both values.
         return Answer::Unknown;
@@ -33,7 +34,9 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
     let Some(body) = gateway::transaction(&shared.prefix, base, transaction) else { return Answer::Refused };
     let (answers, mut heard) = unbounded_channel();
     let send = |member: &Arc<Member>| {
-        let (member, body, answers) = (member.clone(), body.clone(), answers.clone());
+        let member = member.clone();
+        let body = body.clone();
+        let answers = answers.clone();
         // Each request has its own task, so that the first response does not cancel the others and close
         // connections that the next heartbeat needs.
         spawn(async move {

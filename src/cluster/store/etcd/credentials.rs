@@ -146,7 +146,9 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
     let Some(candidate) = tls.candidate().await else { return };
     let mut asked = JoinSet::new();
     for member in shared.members.iter().filter(|member| member.is_secure()).cloned() {
-        let (new, old, timeout) = (candidate.value.clone(), tls.current(), shared.request_timeout());
+        let new = candidate.value.clone();
+        let old = tls.current();
+        let timeout = shared.request_timeout();
         asked.spawn(async move {
             let Err(why) = member.accepts_certificates(&new, timeout).await else { return Ok(()) };
             // A member that also fails with the old certificates is down, which does not count as a
@@ -155,7 +157,9 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
             Err((refuses, format!("{}: {why}", member.name)))
         });
     }
-    let (mut taken, mut refused, mut reason) = (0, 0, String::new());
+    let mut taken = 0;
+    let mut refused = 0;
+    let mut reason = String::new();
     while let Some(answer) = asked.join_next().await {
         match answer {
             Ok(Ok(())) => taken += 1,
@@ -168,8 +172,9 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
             Err(_) => {}
         }
     }
-    match taken > refused {
-        true => tls.adopt(candidate),
-        false => tls.refuse(&format!("cannot use the renewed certificates for etcd: {reason}")),
+    if taken > refused {
+        tls.adopt(candidate)
+    } else {
+        tls.refuse(&format!("cannot use the renewed certificates for etcd: {reason}"))
     }
 }

@@ -34,7 +34,8 @@ impl Fault {
 
     /// Converts the fault into the error that the caller sees.
     pub(super) fn into_store_error(self, member: &Member) -> StoreError {
-        let (member, why) = (member.name.clone(), self.why);
+        let member = member.name.clone();
+        let why = self.why;
         if self.refused { StoreError::Refused { member, why } } else { StoreError::Away { member, why } }
     }
 }

@@ -39,7 +39,8 @@ impl Etcd {
         let mut last =
             StoreError::Away { member: "any member".to_owned(), why: "no member responds".to_owned() };
         for (_, member) in self.0.members_by_preference() {
-            let (body, until) = (request.to_string().into(), Instant::now() + self.0.request_timeout());
+            let body = request.to_string().into();
+            let until = Instant::now() + self.0.request_timeout();
             match member.request::<TxnResponse>(Pool::General, gateway::TXN, body, until).await {
                 Ok(answer) => return Ok(answer.succeeded),
                 Err(fault) => last = fault.into_store_error(&member),

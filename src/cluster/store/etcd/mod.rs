@@ -365,7 +365,8 @@ impl Shared {
         let mut clusters: Vec<u64> = answers.iter().map(|(cluster, _)| *cluster).collect();
         clusters.sort();
         clusters.dedup();
-        let (of, members) = (self.members.len(), "members");
+        let of = self.members.len();
+        let members = "members";
         Err(match faults.into_iter().next() {
             _ if clusters.len() > 1 => StoreError::Refused {
                 member: "all its members".to_owned(),
@@ -624,9 +625,10 @@ impl Store for Etcd {
     fn commit(&self, transaction: Transaction, beat: bool) -> Later<Answer> {
         let shared = self.0.clone();
         Box::pin(async move {
-            match beat {
-                true => beats::send_hedged(&shared, &transaction).await,
-                false => shared.commit(&transaction, &serde_json::Value::Null).await,
+            if beat {
+                beats::send_hedged(&shared, &transaction).await
+            } else {
+                shared.commit(&transaction, &serde_json::Value::Null).await
             }
         })
     }
@@ -670,7 +672,8 @@ impl Store for Etcd {
     }
 
     fn lead(&self, member: &str) -> Later<Result<(), StoreError>> {
-        let (shared, member) = (self.0.clone(), member.to_owned());
+        let shared = self.0.clone();
+        let member = member.to_owned();
         Box::pin(async move { shared.lead(&member).await })
     }
 }

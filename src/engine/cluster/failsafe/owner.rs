@@ -112,9 +112,10 @@ impl Cluster {
     pub(in crate::cluster) fn failsafe_deadline(&self) -> Option<Time> {
         self.active_term().filter(|_| self.may_ask())?;
         let timing = self.config.timing;
-        let (last, interval) = match self.needs_promises() {
-            true => (self.failsafe.asked, (timing.hold / QUESTIONS_PER_LEASE).max(Duration::from_millis(1))),
-            false => (self.failsafe.tested, timing.hold),
+        let (last, interval) = if self.needs_promises() {
+            (self.failsafe.asked, (timing.hold / QUESTIONS_PER_LEASE).max(Duration::from_millis(1)))
+        } else {
+            (self.failsafe.tested, timing.hold)
         };
         Some(last.map_or(self.now, |last| self.now.max(last + interval)))
     }
@@ -226,9 +227,10 @@ impl Cluster {
             }
         }
         let reason = "no heartbeat was confirmed in time";
-        match missing.is_empty() {
-            true => reason.into(),
-            false => format!("{reason}, and no failsafe promise came from {}", missing.join(", ")),
+        if missing.is_empty() {
+            reason.into()
+        } else {
+            format!("{reason}, and no failsafe promise came from {}", missing.join(", "))
         }
     }
 }

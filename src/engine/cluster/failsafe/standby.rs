@@ -13,8 +13,9 @@ impl Cluster {
         }
         self.failsafe.contacts.insert(question.owner.clone(), self.now);
         if !question.hold.is_zero() {
-            let (key, epoch, sent) =
-                ((question.group.clone(), question.owner.clone()), question.epoch, question.sent);
+            let key = (question.group.clone(), question.owner.clone());
+            let epoch = question.epoch;
+            let sent = question.sent;
             let last = self.failsafe.given.get(&key);
             // A replayed question must not renew the promise, or it could block the takeover from a dead owner.
             if last.is_some_and(|last| last.epoch == epoch && last.sent >= sent)

@@ -311,7 +311,8 @@ impl World {
 
     /// Gives a node a read of the store while its watch continues, as the daemon does for a partial watch.
     pub fn read(&mut self, node: &str) {
-        let (now, Register { revision, entries }) = (self.now, self.register.clone());
+        let now = self.now;
+        let Register { revision, entries } = self.register.clone();
         let entries = entries.into_iter().map(|(key, (at, value))| (key, at, value)).collect();
         let node = self.node(node);
         node.inbox

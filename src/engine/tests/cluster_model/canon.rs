@@ -65,7 +65,9 @@ impl Digest {
     fn of_text(text: &[u8]) -> Digest {
         let mut rest = Vec::with_capacity(text.len());
         let mut numbers = Vec::new();
-        let (mut word, mut field, mut i) = (0..0, 0..0, 0);
+        let mut word = 0..0;
+        let mut field = 0..0;
+        let mut i = 0;
         let mut quoted = false;
         while i < text.len() {
             let byte = text[i];

@@ -179,7 +179,8 @@ impl State {
         epoch: woodward_engine::cluster::Epoch,
         term: woodward_engine::cluster::Term,
     ) {
-        let (now, me) = (self.clock(n), &world.names[n]);
+        let now = self.clock(n);
+        let me = &world.names[n];
         let node = self.nodes[n].make_mut();
         let waking = node.woke && node.keeper.due(now);
         let double = node.keeper.runs.contains_key(group);

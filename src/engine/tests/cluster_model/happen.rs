@@ -48,7 +48,8 @@ impl State {
             }
             Action::Commit(n, f) => {
                 let flight = &self.node(*n).flights[*f];
-                let (transaction, given_up) = (flight.transaction.clone(), flight.given_up);
+                let transaction = flight.transaction.clone();
+                let given_up = flight.given_up;
                 let answer = self.commit_and_check(world, *n, &transaction, seen);
                 let flights = &mut self.nodes[*n].make_mut().flights;
                 if given_up {
@@ -88,7 +89,8 @@ impl State {
             }
             Action::Read(n) => {
                 let store = self.store.get();
-                let (revision, mut entries) = (store.register.revision, store.entries());
+                let revision = store.register.revision;
+                let mut entries = store.entries();
                 let node = self.nodes[*n].make_mut();
                 node.reading = false;
                 node.watch = Some(Revision(revision));

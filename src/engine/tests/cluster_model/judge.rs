@@ -67,7 +67,8 @@ impl State {
     /// Checks that a group is not running on its previous owner when the owner changes.
     pub(super) fn require_stopped(&mut self, world: &World, group: &Name, was: Option<&Name>) {
         let Some(n) = world.names.iter().position(|name| Some(name) == was) else { return };
-        let (node, now) = (self.node(n), self.clock(n));
+        let node = self.node(n);
+        let now = self.clock(n);
         let able =
             node.power && !node.frozen && node.keeper.runs.contains_key(group) && !node.keeper.due(now);
         self.require(!able, || format!("{group} is given away from {} while it runs there", world.names[n]));
@@ -85,7 +86,8 @@ impl State {
         for group in &world.groups {
             let at_work: Vec<usize> = (0..self.nodes.len())
                 .filter(|n| {
-                    let (node, now) = (self.node(*n), self.clock(*n));
+                    let node = self.node(*n);
+                    let now = self.clock(*n);
                     let waking = node.woke && node.keeper.due(now);
                     node.awake() && !waking && node.keeper.runs.contains_key(&group.name)
                 })

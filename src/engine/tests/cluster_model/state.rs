@@ -286,7 +286,8 @@ impl State {
     /// Returns the action that a node performs immediately. For a node that has just woken, the search tries
     /// all orders instead.
     fn immediate_action(&self, n: usize) -> Option<Action> {
-        let (node, now) = (self.node(n), self.clock(n));
+        let node = self.node(n);
+        let now = self.clock(n);
         if !node.awake() {
             return None;
         }

@@ -53,7 +53,8 @@ impl State {
     pub fn describe(&self, world: &World) -> String {
         let start = 100 * TICK;
         let hosts = (0..self.nodes.len()).map(|n| {
-            let (node, now) = (self.node(n), self.clock(n));
+            let node = self.node(n);
+            let now = self.clock(n);
             let left = match node.keeper.deadline {
                 Some(deadline) if node.keeper.term.is_some() => {
                     format!("{:+}", (deadline.0 as i64 - now.0 as i64) / TICK as i64)

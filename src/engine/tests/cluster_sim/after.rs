@@ -49,7 +49,8 @@ pub fn check_recovery(world: &mut World) {
         world.checker.report_violation(|| format!("I8: groups still move in the end: {last:?}"));
     }
     check_placement(world, None, true);
-    let (faults, seconds) = (world.plan.faults.len(), world.plan.end / 1000);
+    let faults = world.plan.faults.len();
+    let seconds = world.plan.end / 1000;
     world.checker.check_moves_are_bounded(faults, seconds);
     if world.checker.violation.is_some() {
         return;

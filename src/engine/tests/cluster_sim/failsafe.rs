@@ -51,10 +51,12 @@ pub fn random_plan(seed: u64) -> Plan {
     // A backup has an outdated list, which no longer keeps other nodes away.
     let lists_may_differ = plan.faults.iter().all(|fault| fault.what != Restored);
     for _ in 0..1 + r.below(3) {
-        let (at, owner) = (5000 + r.below(plan.heal as usize - 9000) as u64, r.below(nodes));
+        let at = 5000 + r.below(plan.heal as usize - 9000) as u64;
+        let owner = r.below(nodes);
         let mut faults = vec![(at, r.pick(&[StoreAway, Away(owner), Away(owner), Deaf(owner), Mute(owner)]))];
         for _ in 0..r.below(5) {
-            let (other, g) = ((owner + 1 + r.below(nodes - 1)) % nodes, r.below(groups));
+            let other = (owner + 1 + r.below(nodes - 1)) % nodes;
+            let g = r.below(groups);
             let is_current = |n| plan.failsafe.earlier_release != Some(n);
             let what = match r.below(9) {
                 0 => Cut(owner, other),

@@ -74,7 +74,8 @@ impl World {
                     if let Some(run) =
                         self.hosts[n].keeper.runs.get(group).filter(|r| r.phase != Phase::Stopping)
                     {
-                        let (epoch, life) = (run.epoch, self.hosts[n].keeper_incarnation);
+                        let epoch = run.epoch;
+                        let life = self.hosts[n].keeper_incarnation;
                         let how = Progress::Down(Down::GaveUp("too many restarts".into()));
                         self.schedule_within(MS, SimEvent::Tree(n, life, g, epoch, how));
                     }

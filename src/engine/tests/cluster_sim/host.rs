@@ -67,7 +67,8 @@ impl World {
         if !self.hosts[n].power {
             return;
         }
-        let (config, now) = (self.config(n), self.clock(n));
+        let config = self.config(n);
+        let now = self.clock(n);
         let host = &mut self.hosts[n];
         let found = (host.keeper.term, host.keeper.deadline);
         let mut kept = false;
@@ -96,7 +97,8 @@ impl World {
     }
 
     pub(super) fn deliver(&mut self, n: usize, mut event: Event) {
-        let (now, wall) = (self.clock(n), self.wall(n));
+        let now = self.clock(n);
+        let wall = self.wall(n);
         if !self.hosts[n].power || self.hosts[n].daemon.is_none() {
             return;
         }
@@ -130,7 +132,8 @@ impl World {
     }
 
     pub(super) fn carry_out(&mut self, n: usize, effect: Effect) {
-        let (life, keeper_life) = (self.hosts[n].daemon_incarnation, self.hosts[n].keeper_incarnation);
+        let life = self.hosts[n].daemon_incarnation;
+        let keeper_life = self.hosts[n].keeper_incarnation;
         if !matches!(&effect, Effect::Commit { beat: true, .. } | Effect::Arm { .. }) {
             self.note(|| format!("n{} > {}", n + 1, short_effect(&effect)));
         }
@@ -218,7 +221,8 @@ impl World {
     }
 
     pub(super) fn handle_keeper_request(&mut self, n: usize, order: KeeperRequest) {
-        let (now, life) = (self.clock(n), self.hosts[n].daemon_incarnation);
+        let now = self.clock(n);
+        let life = self.hosts[n].daemon_incarnation;
         let hold = self.plan.timing.hold;
         self.check_keeper_deadline(n);
         let host = &mut self.hosts[n];
@@ -265,8 +269,9 @@ impl World {
     /// Simulates the daemon's monitoring of its keeper. If the keeper does not respond, the daemon kills the
     /// groups itself.
     pub(super) fn ping(&mut self, n: usize) {
-        let (now, life, keeper_life) =
-            (self.clock(n), self.hosts[n].daemon_incarnation, self.hosts[n].keeper_incarnation);
+        let now = self.clock(n);
+        let life = self.hosts[n].daemon_incarnation;
+        let keeper_life = self.hosts[n].keeper_incarnation;
         let hold = self.plan.timing.hold.as_micros() as u64;
         let silent = self.now - self.hosts[n].pong;
         let overdue = self.hosts[n].keeper.due(now) && self.hosts[n].keeper_stalls > 0;

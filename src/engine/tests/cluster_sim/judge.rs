@@ -178,7 +178,9 @@ impl Checker {
                         });
                     }
                     if was != owner.node {
-                        let (group, to, why) = (group.clone(), owner.node.clone(), owner.why.clone());
+                        let group = group.clone();
+                        let to = owner.node.clone();
+                        let why = owner.why.clone();
                         self.moves.push(Move { at, group, from: was, to, why });
                     }
                 }
@@ -221,7 +223,8 @@ impl Checker {
         }
         for g in 0..self.groups.len() {
             for a in 0..self.groups[g].apart.len() {
-                let (one, other) = (&self.groups[g].name, &self.groups[g].apart[a]);
+                let one = &self.groups[g].name;
+                let other = &self.groups[g].apart[a];
                 let (Some(mine), Some(theirs)) = (at_work.get(one), at_work.get(other)) else { continue };
                 if let Some(n) = mine.iter().find(|n| theirs.contains(n)) {
                     let text = format!("{one} and {other} shall be apart, and are both on n{}", n + 1);

@@ -28,7 +28,8 @@ impl World {
                 continue;
             }
             let at = self.now + self.delay(n);
-            let (transaction, store) = (transaction.clone(), (self.store.life, self.hosts[n].base));
+            let transaction = transaction.clone();
+            let store = (self.store.life, self.hosts[n].base);
             self.schedule_at(at, SimEvent::Arrive { node: n, life, id, transaction, beat, store });
         }
     }
@@ -111,7 +112,8 @@ impl World {
     pub(super) fn schedule_watch_delivery(&mut self, n: usize) {
         if self.hosts[n].watch.is_some() && !self.hosts[n].news_under_way {
             self.hosts[n].news_under_way = true;
-            let (at, life) = (self.now + self.delay(n), self.hosts[n].daemon_incarnation);
+            let at = self.now + self.delay(n);
+            let life = self.hosts[n].daemon_incarnation;
             self.schedule_at(at, SimEvent::WatchDelivery(n, life));
         }
     }
@@ -149,7 +151,8 @@ impl World {
             self.schedule_within(400 * MS, SimEvent::ReadStore(n, life));
             return;
         }
-        let (revision, entries) = (self.store.register.revision, self.store.entries());
+        let revision = self.store.register.revision;
+        let entries = self.store.entries();
         self.hosts[n].base = self.store.base;
         let at = self.now + self.delay(n);
         self.schedule_at(at, SimEvent::Input(n, life, Event::Read { revision, entries }));

@@ -191,7 +191,8 @@ fn random_fault(
     groups: &[Name],
     nodes: &[Name],
 ) -> Fault {
-    let (node, g) = (r.below(n), r.below(groups.len()));
+    let node = r.below(n);
+    let g = r.below(groups.len());
     let at = 3000 + r.below(heal as usize - 3000) as u64;
     let lasts = if r.chance(60) { r.below(6000) as u64 } else { r.below(25_000) as u64 };
     let lasts = lasts.min(heal - at.min(heal));
@@ -253,7 +254,8 @@ fn random_fault(
 }
 
 fn random_request(r: &mut Random, groups: &[Name], nodes: &[Name]) -> Request {
-    let (group, node) = (r.pick(groups), r.pick(nodes));
+    let group = r.pick(groups);
+    let node = r.pick(nodes);
     let order = Order { by: "somebody".into(), text: None };
     match r.below(12) {
         10 => Request::Pause { lasts: Duration::from_millis(1000 + r.below(9000) as u64), order },

@@ -45,7 +45,9 @@ impl World {
             self.failsafe_faults.remove(at);
         }
         if let FaultKind::Unlisted(n, ..) | FaultKind::FailsafeOff(n, _) = what {
-            let (config, now, life) = (self.config(n), self.clock(n), self.hosts[n].daemon_incarnation);
+            let config = self.config(n);
+            let now = self.clock(n);
+            let life = self.hosts[n].daemon_incarnation;
             if let Some(cluster) = &mut self.hosts[n].daemon {
                 cluster.configure(now, config);
             }

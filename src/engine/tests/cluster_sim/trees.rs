@@ -6,7 +6,8 @@ use woodward_engine::cluster::{Down, Epoch, Event, Name, Term};
 
 impl World {
     pub(super) fn start(&mut self, n: usize, group: &Name, epoch: Epoch, term: Term) {
-        let (now, life) = (self.clock(n), self.hosts[n].keeper_incarnation);
+        let now = self.clock(n);
+        let life = self.hosts[n].keeper_incarnation;
         if self.hosts[n].keeper.runs.contains_key(group) {
             self.checker
                 .report_violation(|| format!("I1: {group} is started on n{} over what runs of it", n + 1));
@@ -32,7 +33,8 @@ impl World {
     }
 
     pub(super) fn stop(&mut self, n: usize, group: &Name, epoch: Epoch) {
-        let (life, keeper_life) = (self.hosts[n].daemon_incarnation, self.hosts[n].keeper_incarnation);
+        let life = self.hosts[n].daemon_incarnation;
+        let keeper_life = self.hosts[n].keeper_incarnation;
         let g = self.group_index(group);
         match self.hosts[n].keeper.runs.get_mut(group) {
             Some(run) => {
@@ -50,7 +52,8 @@ impl World {
 
     pub(super) fn advance_tree(&mut self, n: usize, g: usize, epoch: Epoch, progress: Progress) {
         let group = self.plan.groups[g].name.clone();
-        let (life, keeper_life) = (self.hosts[n].daemon_incarnation, self.hosts[n].keeper_incarnation);
+        let life = self.hosts[n].daemon_incarnation;
+        let keeper_life = self.hosts[n].keeper_incarnation;
         let stuck = self.stuck[g] > 0;
         let Some(run) = self.hosts[n].keeper.runs.get_mut(&group).filter(|run| run.epoch == epoch) else {
             return;

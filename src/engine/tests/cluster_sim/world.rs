@@ -216,7 +216,8 @@ impl World {
         }
         for f in 0..world.plan.faults.len() {
             let fault = &world.plan.faults[f];
-            let (at, until) = (fault.at * MS, (fault.at + fault.lasts) * MS);
+            let at = fault.at * MS;
+            let until = (fault.at + fault.lasts) * MS;
             world.schedule_at(at, SimEvent::FaultBegins(f));
             world.schedule_at(until, SimEvent::FaultEnds(f));
         }

@@ -324,7 +324,8 @@ impl World {
     fn request(&mut self) {
         let path = self.random.pick(&self.names.clone());
         let (above, id) = path.rsplit_once('/').unwrap_or(("t", "c0"));
-        let (above, id) = (above.to_owned(), Box::<str>::from(id));
+        let above = above.to_owned();
+        let id = Box::<str>::from(id);
         let time = self.now + Duration::from_millis(self.random.next() % 3000);
         let (to, verb) = match self.random.below(if self.mix.otp_only { 11 } else { 22 }) {
             0 => {
@@ -380,7 +381,8 @@ impl World {
         let apply = Apply { tree: tree.clone(), instances: Vec::new() };
         let prospects = self.engine.foresee("t", &apply);
         assert!(prospects.is_ok_and(|prospects| !prospects.is_empty()), "a sound plan");
-        let (orders, after) = (self.orders.clone(), self.after.clone());
+        let orders = self.orders.clone();
+        let after = self.after.clone();
         self.register_supervisor("t", &tree.root);
         for (path, was) in orders {
             if self.orders.get(&path).is_some_and(|now| now.0 != was.0) {

@@ -111,7 +111,8 @@ impl Cgroups {
     pub fn previous(state: &Path) -> Option<Cgroups> {
         let note = fs::read_to_string(state.join(LOCATION_FILE)).ok()?;
         let mut lines = note.lines();
-        let (root, name) = (PathBuf::from(lines.next()?), lines.next()?.to_owned());
+        let root = PathBuf::from(lines.next()?);
+        let name = lines.next()?.to_owned();
         (!Group::new(root.clone()).is_empty()).then_some(Cgroups { root, name })
     }
 

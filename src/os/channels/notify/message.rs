@@ -31,7 +31,9 @@ impl Message {
         let mut buffer = [const { MaybeUninit::<u8>::uninit() }; MAX_MESSAGE];
         let mut control = ControlBuffer([0; CONTROL_SIZE]);
         let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
-        let (mut pid, mut uid, mut descriptors) = (0, 0, Vec::new());
+        let mut pid = 0;
+        let mut uid = 0;
+        let mut descriptors = Vec::new();
         // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is
         // new and gets exactly one owner.
         let (length, flags) = unsafe {

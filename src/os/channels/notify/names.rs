@@ -206,7 +206,8 @@ fn link_publicly(file: &Path) -> Option<PathBuf> {
     let run = fs::canonicalize(file.parent()?).ok()?;
     // With `--state DIR`, the run state is in DIR/ID/run, and DIR/ID is private too.
     let private = if run.ends_with("run") { run.parent()? } else { &run };
-    let (dir, name) = (private.parent()?, private.file_name()?);
+    let dir = private.parent()?;
+    let name = private.file_name()?;
     if !is_owned_and_public(dir) {
         return None;
     }
@@ -244,7 +245,8 @@ mod tests {
             (plan.identity.user, plan.sandbox.private_tmp) = (user.map(str::to_owned), private_tmp);
             plan
         };
-        let (system, beside) = ("/run/woodward/1-2.notify", "/tmp/state/t.notify");
+        let system = "/run/woodward/1-2.notify";
+        let beside = "/tmp/state/t.notify";
         for (open, user, private_tmp, expected) in [
             ([Some(beside), Some(system)], Some("nobody"), false, beside),
             ([Some(beside), Some(system)], None, true, system),

@@ -229,7 +229,8 @@ impl Lease {
         if full(&self.tracker().lock().groups) {
             return Err(LeaseError::Full(group.to_owned()));
         }
-        let (tree, mut descriptors) = (self.tree(group), Vec::new());
+        let tree = self.tree(group);
+        let mut descriptors = Vec::new();
         let mut kill = None;
         if let Some(tree) = &tree {
             let file = tree.kill_file().map_err(wrong)?;

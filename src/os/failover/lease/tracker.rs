@@ -119,7 +119,8 @@ impl LeaseTracker {
             emit(LeaseEvent::Began { term, means: decode_means(standing.means) });
         }
         if standing.armed > 0 && (standing.term, standing.armed) != (before.term, before.armed) {
-            let (messages, errno) = (standing.refused, standing.errno);
+            let messages = standing.refused;
+            let errno = standing.errno;
             let refused = (messages > 0).then_some(Refusal { messages, errno });
             emit(LeaseEvent::Armed { term, number: standing.armed, refused });
         }

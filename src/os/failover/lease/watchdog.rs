@@ -56,7 +56,8 @@ impl Lease {
         let timeout = u32::try_from(watchdog.timeout.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         match File::options().write(true).open(&watchdog.path) {
             Ok(device) => {
-                let (path, wanted) = (watchdog.path.display().to_string(), watchdog.timeout);
+                let path = watchdog.path.display().to_string();
+                let wanted = watchdog.timeout;
                 if let Some(actual) = set_device_timeout(&device, timeout).filter(|actual| *actual > wanted) {
                     let text = format!(
                         "the watchdog {path} resets this host {} s after the lease expires, but other nodes take over after {} ms: `wait` must exceed `hold` by at least the watchdog's timeout",

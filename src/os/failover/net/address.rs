@@ -346,9 +346,13 @@ fn list(kernel: &NetlinkSocket) -> io::Result<Vec<AssignedAddress>> {
 }
 
 fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
-    let (prefix, index) = (*body.get(1)?, u32::from_ne_bytes(body.get(4..8)?.try_into().ok()?));
-    let (mut local, mut peer, mut ours) = (None, None, false);
-    let (mut flags, mut times) = (0, [INFINITE_LIFETIME; 2]);
+    let prefix = *body.get(1)?;
+    let index = u32::from_ne_bytes(body.get(4..8)?.try_into().ok()?);
+    let mut local = None;
+    let mut peer = None;
+    let mut ours = false;
+    let mut flags = 0;
+    let mut times = [INFINITE_LIFETIME; 2];
     let number = |value: &[u8], at: usize| {
         value.get(at..at + 4).and_then(|four| four.try_into().ok()).map_or(0, u32::from_ne_bytes)
     };

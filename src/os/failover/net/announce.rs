@@ -120,7 +120,8 @@ fn set_ipv6_option(socket: &OwnedFd, option: i32, value: &i32) -> io::Result<()>
 }
 
 fn send<A>(socket: &OwnedFd, bytes: &[u8], to: &A) -> io::Result<()> {
-    let (at, length) = (bytes.as_ptr().cast(), bytes.len());
+    let at = bytes.as_ptr().cast();
+    let length = bytes.len();
     // SAFETY: the lengths are those of `bytes` and of the socket address `A`.
     let sent = unsafe {
         let to = std::ptr::from_ref(to).cast();

@@ -296,7 +296,8 @@ impl UdpWriter<'_> {
     /// Returns how many datagrams reach the peer while `inside` of them arrive over loopback.
     fn count_delivered(&self, inside: usize) -> usize {
         self.discard_received();
-        let (mut out, mut done) = (0, 0);
+        let mut out = 0;
+        let mut done = 0;
         until("a writer that writes", || {
             done += drain_count(&self.inside);
             out += drain_count(&self.outside.sink);
@@ -325,7 +326,8 @@ fn renew(renewals: &[Renewal], left: Duration) -> io::Result<()> {
 #[test]
 fn a_group_thawed_after_its_deadline_cannot_send_packets() {
     in_network_namespace(|| {
-        let (outside, place) = (Peer::new(), Instance::new());
+        let outside = Peer::new();
+        let place = Instance::new();
         let net = place.net();
         let presence =
             net.presence(&place.group, &[address("10.9.0.50/24 dev v0")], true).expect("there is one");
@@ -362,7 +364,8 @@ fn a_group_thawed_after_its_deadline_cannot_send_packets() {
 #[test]
 fn the_gate_filters_only_the_group_and_its_addresses() {
     in_network_namespace(|| {
-        let (outside, place) = (Peer::new(), Instance::new());
+        let outside = Peer::new();
+        let place = Instance::new();
         let net = place.net();
         let addresses = [address("10.9.0.50/24 dev v0"), address("fd09::50/64 dev v0")];
         let presence = net.presence(&place.group, &addresses, true).expect("there is one");
@@ -402,7 +405,8 @@ fn the_gate_filters_only_the_group_and_its_addresses() {
 #[test]
 fn the_gate_is_restored_after_the_ruleset_is_flushed() {
     in_network_namespace(|| {
-        let (outside, place) = (Peer::new(), Instance::new());
+        let outside = Peer::new();
+        let place = Instance::new();
         let net = place.net();
         let presence = net.presence(&place.group, &[], true).expect("there is one");
         let writer = UdpWriter::new(&place, &outside);
@@ -462,7 +466,8 @@ fn no_address_is_added_if_one_of_them_fails() {
 #[test]
 fn neighbours_learn_the_new_location_of_an_address() {
     in_network_namespace(|| {
-        let (outside, place) = (Peer::new(), Instance::new());
+        let outside = Peer::new();
+        let place = Instance::new();
         let addresses = [address("10.9.0.50/24 dev v0"), address("fd09::50/64 dev v0")];
         let presence = place.net().presence(&place.group, &addresses, false).expect("there is one");
         let former = "lladdr 02:00:00:00:00:07 dev v1 nud stale";

@@ -32,10 +32,14 @@ impl Client {
         // SAFETY: an `OwnedFd` keeps its descriptor open and unchanged.
         let channel = Arc::new(unsafe { AsyncFd::register(channel) }?);
         let mut buffer = vec![0; wire::MESSAGE];
-        let (mut keeper, mut page, mut ended) = (0, None, false);
+        let mut keeper = 0;
+        let mut page = None;
+        let mut ended = false;
         let mut table = Table::default();
-        let (mut found, mut held) = (Vec::new(), Vec::new());
-        let (mut standing, mut bound) = (None, Vec::new());
+        let mut found = Vec::new();
+        let mut held = Vec::new();
+        let mut standing = None;
+        let mut bound = Vec::new();
         while !ended {
             let (length, descriptors) = receive(&channel, &mut buffer).await?;
             let mut descriptors = descriptors.into_iter();

@@ -92,8 +92,9 @@ impl Client {
             self.send_request(&mut table, &Order::Ack { slot, generation }, Vec::new());
             return;
         };
-        let (path, role, was_requested) =
-            (place.path.clone(), place.role, place.stage == SlotState::Requested);
+        let path = place.path.clone();
+        let role = place.role;
+        let was_requested = place.stage == SlotState::Requested;
         if !place.accept_report(state, pid) {
             return;
         }
@@ -232,11 +233,13 @@ impl Client {
         let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
             return;
         };
-        let (before, pid) = (std::mem::take(&mut place.staging), place.pid);
+        let before = std::mem::take(&mut place.staging);
+        let pid = place.pid;
         match outcome {
             Outcome::Executed if matches!(before, Staging::Watched) => {
                 place.stage = SlotState::Running;
-                let (path, role) = (place.path.clone(), place.role);
+                let path = place.path.clone();
+                let role = place.role;
                 drop(table);
                 self.call_sink(slot, generation, ProcessEvent::Started { pid });
                 if role == Role::Main {
@@ -299,7 +302,8 @@ impl Client {
             let callback = self.leftovers.locked().clone();
             callback.inspect(|callback| callback(generation, description));
         }
-        let (inbox, path) = (self.inbox.clone(), path.clone());
+        let inbox = self.inbox.clone();
+        let path = path.clone();
         spawn(async move {
             left.wait_until_empty(kill).await;
             let _ = inbox.send(LocalEvent::Emptied(path, generation));

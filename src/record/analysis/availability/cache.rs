@@ -105,7 +105,9 @@ fn advance(
         shifts = corrections(files, &[])?;
     }
     let (mut builder, read) = earlier.map_or((None, Vec::new()), |cache| (Some(cache.builder), cache.read));
-    let (mut shifts, mut by, mut is_complete) = (shifts.into_iter().peekable(), 0, true);
+    let mut shifts = shifts.into_iter().peekable();
+    let mut by = 0;
+    let mut is_complete = true;
     let read = forwards(files, &read, &mut |json| {
         let Ok(mut fact) = serde_json::from_slice::<FactLine>(json) else { return ControlFlow::Continue(()) };
         let mark = Mark { seq: fact.seq, at: fact.at };
@@ -121,9 +123,10 @@ fn advance(
             before.iter().for_each(|earlier| builder.handle_event(earlier));
             builder
         });
-        match fact.at <= now {
-            true => builder.handle_event(&fact),
-            false => is_complete = false,
+        if fact.at <= now {
+            builder.handle_event(&fact);
+        } else {
+            is_complete = false;
         }
         ControlFlow::Continue(())
     })?;
@@ -136,7 +139,8 @@ fn corrections(files: &Files, read: &[(u64, u64)]) -> io::Result<Vec<(Option<Mar
     // All times are replaced by this one, so that the correction is the difference from it.
     const BASE: u64 = 1 << 62;
     let kinds = [Finder::new(r#""kind":"clock_set""#), Finder::new(r#""kind":"daemon_started""#)];
-    let (mut marks, mut facts) = (vec![None], vec![FactLine::note(BASE, 0, "", 0, "", String::new())]);
+    let mut marks = vec![None];
+    let mut facts = vec![FactLine::note(BASE, 0, "", 0, "", String::new())];
     forwards(files, read, &mut |json| {
         if kinds.iter().any(|kind| kind.find(json).is_some())
             && let Ok(fact) = serde_json::from_slice::<FactLine>(json)
@@ -156,9 +160,11 @@ fn forwards(
     read: &[(u64, u64)],
     each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
 ) -> io::Result<Vec<(u64, u64)>> {
-    let (mut position, mut block) = (Vec::new(), Vec::new());
+    let mut position = Vec::new();
+    let mut block = Vec::new();
     for (n, (file, length)) in files.iter().enumerate() {
-        let (mut start, mut size) = (read.get(n).map_or(0, |(_, bytes)| *bytes), BLOCK_SIZE);
+        let mut start = read.get(n).map_or(0, |(_, bytes)| *bytes);
+        let mut size = BLOCK_SIZE;
         while start < *length {
             block.resize(size.min(length - start) as usize, 0);
             file.read_exact_at(&mut block, start)?;

@@ -8,8 +8,10 @@ use super::{Figures, GOALS, Share};
 /// Sums the spans between `since` and `until`.
 pub(super) fn summarize(path: &str, spans: &[Span], since: u64, until: u64) -> Figures {
     let mut sums = Figures { path: path.to_owned(), ..Figures::default() };
-    let (mut repaired, mut repair_ms) = (0u64, 0u64);
-    let (mut causes, mut planned) = (BTreeMap::new(), BTreeMap::new());
+    let mut repaired = 0u64;
+    let mut repair_ms = 0u64;
+    let mut causes = BTreeMap::new();
+    let mut planned = BTreeMap::new();
     for (at, span) in spans.iter().enumerate() {
         let ms = span.until.min(until).saturating_sub(span.from.max(since));
         if ms == 0 && (span.until <= since || span.from >= until) {

@@ -40,7 +40,8 @@ fn slots(spans: &[Span], since: u64, until: u64) -> String {
     let mut worst = [Condition::Absent; SLOTS];
     let slot_at = |at: u64| ((at - since) * SLOTS as u64 / (until - since)) as usize;
     for span in spans {
-        let (from, end) = (span.from.max(since), span.until.min(until));
+        let from = span.from.max(since);
+        let end = span.until.min(until);
         // Every start is planned downtime, which would hide the uptime in its slot.
         let is_negligible = span.condition == Condition::Planned
             && span.until.saturating_sub(span.from) < (until - since) / SLOTS as u64 / NEGLIGIBLE_PART;

@@ -123,7 +123,8 @@ where
         if text.len() > 1 {
             text.push(b',');
         }
-        let (verdict, external) = (conditions.get(&row), externals.get(&row.path));
+        let verdict = conditions.get(&row);
+        let external = externals.get(&row.path);
         // Writing plain data into memory cannot fail.
         let _ = match encoding {
             Encoding::Full => {
@@ -164,7 +165,8 @@ impl<'de> Visitor<'de> for RowReader {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut rows: A) -> Result<Report, A::Error> {
-        let (mut report, mut has_conditions) = (Report::default(), true);
+        let mut report = Report::default();
+        let mut has_conditions = true;
         while let Some(received) = rows.next_element::<FlatRow>()? {
             let (row, verdict, external) = received.into_parts();
             if external != ExternalStatus::default() {

@@ -219,7 +219,8 @@ impl<'a> Forest<'a> {
         let is_recent = row.age(self.now) < STABLE_AFTER;
         (limit.used >= many && row.restarts >= many && is_recent).then(|| {
             let period = span(Duration::from_secs(limit.period.into()));
-            let (used, allowed) = (limit.used, limit.intensity);
+            let used = limit.used;
+            let allowed = limit.intensity;
             let text =
                 format!("It restarts often ({used} restarts so far; the limit is {allowed} in {period})");
             Verdict::new(Degraded, sentence(&text, cause(row)))
@@ -421,7 +422,8 @@ impl<'a> Forest<'a> {
                 let found = self.verdicts[below].condition;
                 let condition = if found == Starting { Starting } else { Degraded };
                 if condition.urgency() >= self.verdicts[at].condition.urgency() {
-                    let (path, why) = (&self.nodes[below].row.path, &self.verdicts[below].reason);
+                    let path = &self.nodes[below].row.path;
+                    let why = &self.verdicts[below].reason;
                     let text = match found {
                         Starting => format!("{path} is starting."),
                         Failed => format!("{path} has failed. {why}"),
@@ -432,7 +434,9 @@ impl<'a> Forest<'a> {
                     worst = below;
                 }
             }
-            let (services, parent, manual) = (node.services, node.parent, node.row.manual);
+            let services = node.services;
+            let parent = node.parent;
+            let manual = node.row.manual;
             if node.row.kind == Kind::Supervisor {
                 self.verdicts[at].services = Some(services);
             }

@@ -34,8 +34,9 @@ fn a_crash_loop_is_one_incident_until_the_service_has_stayed_up_for_a_minute() {
 #[test]
 fn failures_that_were_seen_before_that_of_their_dependency_join_its_incident() {
     let blame = |at, number, path| event(at, number, path, 0, "dependency_down");
-    let ([web, web_ready], [api, api_ready], [db, db_ready]) =
-        (crash(1000, "t/web"), crash(1010, "t/api"), crash(1020, "t/db"));
+    let [web, web_ready] = crash(1000, "t/web");
+    let [api, api_ready] = crash(1010, "t/api");
+    let [db, db_ready] = crash(1020, "t/db");
     let found = all([
         web,
         api,

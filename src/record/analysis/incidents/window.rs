@@ -23,9 +23,11 @@ impl Window {
     /// Reads a history directory, and the events of the run state that have not reached the history.
     pub(super) fn read(directory: Option<&Path>, run: Option<&Path>, since: u64) -> io::Result<Window> {
         let stored = history_tail::open(directory)?;
-        let (clock_set, started) =
-            (Finder::new(r#""kind":"clock_set""#), Finder::new(r#""kind":"daemon_started""#));
-        let (mut events, mut correction, mut is_complete) = (Vec::new(), 0i64, false);
+        let clock_set = Finder::new(r#""kind":"clock_set""#);
+        let started = Finder::new(r#""kind":"daemon_started""#);
+        let mut events = Vec::new();
+        let mut correction = 0i64;
+        let mut is_complete = false;
         let mut take = |Mark { at, .. }: Mark, json: &[u8]| {
             if is_complete {
                 return ControlFlow::Break(());

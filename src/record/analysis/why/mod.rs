@@ -373,9 +373,10 @@ impl<'a> Chain<'a> {
         let ends = |fact: &&&FactLine| matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed);
         // Use the start that still fails, else the cause if it is an exit, else the path's last exit.
         let Some(cause) = self.cause() else { return Vec::new() };
-        let ended = match ends(&&cause) {
-            true => Some(cause),
-            false => self.events.iter().filter(ends).rfind(|fact| fact.path == self.path).copied(),
+        let ended = if ends(&&cause) {
+            Some(cause)
+        } else {
+            self.events.iter().filter(ends).rfind(|fact| fact.path == self.path).copied()
         };
         let Some(ended) = self.unresolved_start_failure().or(ended) else { return Vec::new() };
         let lines = lines(&ended.path);

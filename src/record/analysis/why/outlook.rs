@@ -109,9 +109,10 @@ fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
     if row.schedule().is_some() {
         let due = from_rfc3339(row.next.as_deref()?)?;
         let when = crate::record::format::stamp(due, known.zone);
-        return Some(match due > known.now {
-            true => format!("runs at {when}, in {}", time_left(known, row)?),
-            false => format!("the run due at {when} is pending and starts as soon as possible"),
+        return Some(if due > known.now {
+            format!("runs at {when}, in {}", time_left(known, row)?)
+        } else {
+            format!("the run due at {when} is pending and starts as soon as possible")
         });
     }
     if matches!(row.state, State::Parked | State::Stopped | State::Done) {

@@ -268,7 +268,8 @@ impl Ledger {
 
     /// Adds a revision in the stage `Preparing`, and returns its number.
     pub(super) fn add(&mut self, configuration: Configuration, origin: Origin) -> u64 {
-        let (number, stage) = (self.last_number() + 1, Stage::Preparing);
+        let number = self.last_number() + 1;
+        let stage = Stage::Preparing;
         let revision = Revision {
             number,
             configuration,

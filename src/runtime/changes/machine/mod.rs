@@ -326,7 +326,9 @@ impl Machine {
 
     fn new_change(&mut self, order: Order, reverts: Option<(String, u64)>) -> Change {
         self.last_id += 1;
-        let (id, phase, parts) = (self.last_id, Phase::Queued, Vec::new());
+        let id = self.last_id;
+        let phase = Phase::Queued;
+        let parts = Vec::new();
         Change {
             id,
             order,
@@ -429,7 +431,8 @@ impl Machine {
         let Some(part) = change.parts.iter_mut().find(|part| part.tree == tree && !part.is_switched) else {
             return;
         };
-        let (role, reverts) = (part.role, change.reverts.clone());
+        let role = part.role;
+        let reverts = change.reverts.clone();
         self.prepare_undo(id, tree, role);
         match role {
             Role::Creates(number) => self.put_into_effect(tree, Some(number)),

@@ -163,8 +163,8 @@ impl World {
         let verdict = verdict.expect("a finished change has an outcome");
         let revision =
             change.parts.first().and_then(Part::revision).and_then(|number| self.ledger().get(number));
-        let (was_live, has_failed) =
-            (revision.is_none_or(Revision::has_served), revision.is_some_and(|it| it.stage == Stage::Failed));
+        let was_live = revision.is_none_or(Revision::has_served);
+        let has_failed = revision.is_some_and(|it| it.stage == Stage::Failed);
         let Some(client) = self.clients.iter_mut().find(|client| client.id == Some(change.id)) else {
             return;
         };
@@ -193,9 +193,10 @@ impl World {
                     self.migrations.push(wanted.identity.clone());
                 }
                 let fault = Fault::Refused { code: 1, error: String::new() };
-                match is_due && (wanted.identity == "broken" || self.aborted.contains(&id)) {
-                    true => self.feed(Event::Refused { id, fault, invalid: None }),
-                    false => self.feed(Event::Prepared { id }),
+                if is_due && (wanted.identity == "broken" || self.aborted.contains(&id)) {
+                    self.feed(Event::Refused { id, fault, invalid: None })
+                } else {
+                    self.feed(Event::Prepared { id })
                 }
             }
             Work::Switch(id) => {
@@ -260,7 +261,8 @@ impl World {
             step(&mut next);
             next
         };
-        let (mut steps, mut disturbances) = (Vec::new(), Vec::new());
+        let mut steps = Vec::new();
+        let mut disturbances = Vec::new();
         for work in &self.work {
             match work {
                 Work::Timer(_) if self.timeouts == 0 => {}
@@ -317,7 +319,8 @@ impl World {
 
 fn search(clients: [(&'static str, bool); 2]) {
     let mut open = vec![World::new(clients)];
-    let (mut seen, mut ends) = (HashSet::new(), 0);
+    let mut seen = HashSet::new();
+    let mut ends = 0;
     while let Some(world) = open.pop() {
         let (steps, disturbances) = world.successors();
         if steps.is_empty() {
@@ -357,7 +360,8 @@ fn every_order_of_a_hanging_release_and_a_failing_migration_keeps_the_rules() {
 
 /// Deploys a release from start to end.
 fn deploy(machine: &mut Machine, configuration: Configuration, verdict: Verdict) {
-    let (id, tree) = (machine.next_id(), || TREE.to_owned());
+    let id = machine.next_id();
+    let tree = || TREE.to_owned();
     machine.step(Event::Submit(Order::default()));
     let candidate = Candidate::Configure { configuration, differs: true, retries: false };
     machine.step(Event::Checked { id, trees: vec![(tree(), candidate)] });

@@ -70,7 +70,8 @@ impl Snapshot {
 
     /// Returns the variables and the names of the files that differ from `earlier`.
     pub(in crate::runtime) fn summary(&self, earlier: Option<&Snapshot>) -> String {
-        let (vars, old_vars) = (self.vars(), earlier.map(Snapshot::vars).unwrap_or_default());
+        let vars = self.vars();
+        let old_vars = earlier.map(Snapshot::vars).unwrap_or_default();
         let changed = vars.iter().filter(|(name, value)| old_vars.get(*name) != Some(*value));
         let mut parts = vec![format_vars(changed.map(|(name, value)| (*name, *value)))];
         parts.extend(

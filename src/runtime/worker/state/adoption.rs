@@ -88,9 +88,12 @@ impl WorkerState {
         adoption: &Adoption,
         is_ready: bool,
     ) -> Arc<WorkerState> {
-        let (generation, step) = (adoption.generation, adoption.step(is_ready));
+        let generation = adoption.generation;
+        let step = adoption.step(is_ready);
         let worker = WorkerState::new(context, child, generation, adoption.is_first, Incident::default());
-        let (os, path, plan) = (&worker.context.os, &worker.child.path, &worker.child.plan);
+        let os = &worker.context.os;
+        let path = &worker.child.path;
+        let plan = &worker.child.plan;
         {
             let mut progress = worker.lock();
             progress.step = step;
@@ -149,8 +152,10 @@ impl WorkerState {
     }
 
     fn adopt_main(self: &Arc<WorkerState>, main: &Found, step: Step) {
-        let (os, path, plan, generation) =
-            (&self.context.os, &self.child.path, &self.child.plan, main.generation);
+        let os = &self.context.os;
+        let path = &self.child.path;
+        let plan = &self.child.plan;
+        let generation = main.generation;
         let is_running = main.pid > 0 && main.ended.is_none();
         self.lock().main =
             if is_running { MainProcess::Running { pid: main.pid } } else { MainProcess::Launched };

@@ -212,7 +212,8 @@ impl WorkerState {
         self: &Arc<WorkerState>,
         number: u32,
     ) -> Box<dyn FnMut(ProcessEvent) + Send> {
-        let (worker, requested) = (self.clone(), clock::now());
+        let worker = self.clone();
+        let requested = clock::now();
         Box::new(move |event| {
             if let ProcessEvent::Started { .. } = event {
                 return worker.refund_launch_time(number, clock::now().since(requested));
@@ -308,7 +309,8 @@ impl WorkerState {
 
     /// Kills one helper process.
     pub(in crate::runtime::worker) fn kill_helper(&self, number: u32) {
-        let (path, generation) = (&self.child.path, self.generation.0);
+        let path = &self.child.path;
+        let generation = self.generation.0;
         self.context.os.signal(path, generation, Role::Helper(number), libc::SIGKILL, Scope::Main);
     }
 
@@ -324,7 +326,8 @@ impl WorkerState {
     pub(super) fn listen_for_notify(self: &Arc<WorkerState>) {
         let Some(server) = &self.context.notify else { return };
         let worker = self.clone();
-        let (is_container, mut is_pulling) = (self.child.plan.container.is_some(), false);
+        let is_container = self.child.plan.container.is_some();
+        let mut is_pulling = false;
         server.listen(&self.child.path, self.generation.0, move |notice| match notice {
             Notice::Ready => {
                 if worker.uses_notify_readiness() {

@@ -335,7 +335,8 @@ impl WorkerState {
             #[cfg(test)]
             panic_next: false,
         };
-        let (updated_plan, progress) = (Mutex::new(None), Mutex::new(initial));
+        let updated_plan = Mutex::new(None);
+        let progress = Mutex::new(initial);
         let reload_lock = OnceLock::new();
         Arc::new(WorkerState {
             context,

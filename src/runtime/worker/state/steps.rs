@@ -277,7 +277,9 @@ impl WorkerState {
             KillMode::Group => Scope::All,
             KillMode::Mixed | KillMode::Process => Scope::Main,
         };
-        let (os, path, generation) = (&self.context.os, &self.child.path, self.generation.0);
+        let os = &self.context.os;
+        let path = &self.child.path;
+        let generation = self.generation.0;
         os.signal(path, generation, Role::Main, stop.signal, scope);
         // A paused process handles the stop signal only when it continues.
         if !matches!(stop.signal, libc::SIGKILL | libc::SIGCONT) {
@@ -332,7 +334,8 @@ impl WorkerState {
 
     /// Sets the timeouts of the `after_stop` hooks.
     pub(super) fn begin_after_stop(self: &Arc<WorkerState>) {
-        let (plan, mut progress) = (self.plan(), self.lock());
+        let plan = self.plan();
+        let mut progress = self.lock();
         let hooks = !plan.after_stop.is_empty();
         let own = plan.after_stop.iter().any(|command| is_internal_hook(command));
         if own || progress.rare.is_some() {
@@ -510,7 +513,8 @@ fn hook_result(
         }
         Err(error) => {
             let StartError { text, short, .. } = StartError::from(&*error);
-            let (text, short) = (format!("{which} {text}"), format!("{which} {short}"));
+            let text = format!("{which} {text}");
+            let short = format!("{which} {short}");
             Err(StartError { text, short, status: None })
         }
     }

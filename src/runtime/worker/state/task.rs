@@ -41,7 +41,8 @@ impl WorkerState {
     }
 
     pub(super) fn launch_task(self: &Arc<WorkerState>, body: Body) {
-        let (worker, words) = (Arc::downgrade(self), Arc::downgrade(self));
+        let worker = Arc::downgrade(self);
+        let words = Arc::downgrade(self);
         let words = Notifier::new(move |word| {
             let Some(worker) = words.upgrade() else { return };
             match word {
@@ -66,7 +67,8 @@ impl WorkerState {
         };
         // Hold the lock until the handle is stored, so that the exit of a very short task is not overwritten.
         let mut progress = self.lock();
-        let (path, arguments) = (self.child.path.clone(), self.child.plan.environment.clone());
+        let path = self.child.path.clone();
+        let arguments = self.child.plan.environment.clone();
         let place = TaskIdentity { path, generation: self.generation.0, arguments };
         progress.main = MainProcess::Task(task::start(&self.context.tasks, body, place, words, over));
     }

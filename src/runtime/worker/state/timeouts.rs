@@ -56,7 +56,8 @@ impl WorkerState {
     /// Starts the timeout of the `after_stop` hooks after an unrequested exit. `began` identifies the run of a
     /// lazy service, whose later hooks have their own timeout.
     pub(super) fn start_hook_timeout(self: &Arc<WorkerState>, time: Duration, began: Time) {
-        let (worker, mut end) = (Arc::downgrade(self), clock::now() + time);
+        let worker = Arc::downgrade(self);
+        let mut end = clock::now() + time;
         spawn(async move {
             tokio::time::sleep(time).await;
             while let Some(worker) = worker.upgrade() {

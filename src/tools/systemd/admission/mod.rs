@@ -521,7 +521,8 @@ fn parse_unit_state(text: &str) -> Option<(String, Look)> {
     let lives = !matches!(value("ActiveState"), "inactive" | "failed");
     // A stopped unit leaves the active state before its process exits. If it exits on its own, the order is
     // reversed.
-    let (exited, left) = (micros("ExecMainExitTimestampMonotonic"), micros("ActiveExitTimestampMonotonic"));
+    let exited = micros("ExecMainExitTimestampMonotonic");
+    let left = micros("ActiveExitTimestampMonotonic");
     let by_itself = value("RemainAfterExit") != "yes" && exited > 0 && exited <= left;
     let look = Look {
         restart: match value("Restart") {

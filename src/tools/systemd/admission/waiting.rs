@@ -180,9 +180,10 @@ impl Supervisor {
             _ if state.0.is_empty() => Sibling::Starting,
             Rule::After | Rule::Behind if state.is_changing() => Sibling::Starting,
             _ if state.is("active") || state.is("reloading") => {
-                match self.is_starting_below(&wait.unit, state) {
-                    true => Sibling::Starting,
-                    false => Sibling::Ready,
+                if self.is_starting_below(&wait.unit, state) {
+                    Sibling::Starting
+                } else {
+                    Sibling::Ready
                 }
             }
             Rule::First => Sibling::Ready,
@@ -204,9 +205,12 @@ impl Supervisor {
         let children: Vec<&str> =
             state.get("Wants").split_whitespace().filter(|name| name.ends_with(".service")).collect();
         is_over
-            || self.unit_states(&children).iter().any(|(name, child)| match child.is("active") {
-                true => self.is_starting_below(name, child),
-                false => child.is_changing() && child.active_since() < state.active_since(),
+            || self.unit_states(&children).iter().any(|(name, child)| {
+                if child.is("active") {
+                    self.is_starting_below(name, child)
+                } else {
+                    child.is_changing() && child.active_since() < state.active_since()
+                }
             })
     }
 

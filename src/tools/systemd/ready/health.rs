@@ -49,14 +49,16 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         return arm_watchdog(prober, health.start_after, every).await;
     }
     let detection_time = health.start_after + health.every * health.misses + health.timeout + LEEWAY;
-    let (reports_only, mut is_reported) = (prober.options.reports_only, false);
+    let reports_only = prober.options.reports_only;
+    let mut is_reported = false;
     if !reports_only {
         prober.notify(&format!("WATCHDOG_USEC={}", detection_time.as_micros()));
     }
     let mut watch = Watch::new(health, std::process::id(), clock::now()).retrying(prober.options.retry_every);
     let last_observation = LastObservation::default();
     let mut open: Option<(u32, CheckFuture<'_>)> = None;
-    let (mut why, mut suspended) = (String::new(), false);
+    let mut why = String::new();
+    let mut suspended = false;
     let dependencies = Dependencies::from_environment();
     loop {
         let due = Duration::from_millis(watch.next_due().0.saturating_sub(clock::now().0));
@@ -86,13 +88,14 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
             || watch.is_failing()
             || suspended
             || open.is_some();
-        let others = match bad {
-            true => tokio::select! {
+        let others = if bad {
+            tokio::select! {
                 biased;
                 () = prober.main_exited() => return,
                 others = dependencies.query(prober) => others,
-            },
-            false => DependencyState::default(),
+            }
+        } else {
+            DependencyState::default()
         };
         let actions = match next {
             HealthInput::CheckResult(n, answer) => {

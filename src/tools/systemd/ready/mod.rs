@@ -209,7 +209,8 @@ struct HealthArgs {
 impl ReadinessArgs {
     fn probe(self) -> Option<Probe> {
         let ProbeArgs { tcp, unix, http, exec, file, corbaloc, log, fd } = self.kinds;
-        let (status, contains) = (self.status, self.contains);
+        let status = self.status;
+        let contains = self.contains;
         tcp.map(Probe::Tcp)
             .or(unix.map(Probe::Unix))
             .or(http.map(|url| Probe::Http { url, status }))
@@ -293,7 +294,8 @@ pub fn run(args: Args) -> ExitCode {
         Ok(options) => options,
         Err(failure) => return crate::util::report::end(Err(failure)),
     };
-    let (probe, health) = (condition.probe(), checks.health());
+    let probe = condition.probe();
+    let health = checks.health();
     let secrets = secrets::collect(probe.as_ref(), health.as_ref(), &secret);
     let settle = settle.unwrap_or_default();
     let file_before_start = match &probe {
@@ -396,7 +398,8 @@ fn run_command(mut prober: Prober, health: Option<Health>, command: &[OsString])
 /// Runs the sidecar of a command: forwards its output, reports readiness and runs the health checks.
 fn run_sidecar(prober: Prober, taps: ProbePipes, meeting: Option<UnixListener>, health: Option<Health>) {
     let Ok(runtime) = runtime() else { return };
-    let (signalled, over) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let signalled = Arc::new(Notify::new());
+    let over = Arc::new(Notify::new());
     let (states, newline) = taps.start_reading(&prober, &signalled, &over);
     runtime.block_on(async {
         if let Some(meeting) = meeting.and_then(|meeting| tokio::net::UnixListener::from_std(meeting).ok()) {
@@ -502,7 +505,9 @@ impl ProbePipes {
         let started = self.readers.into_iter().filter_map(|(reader, to)| {
             let main = prober.main.as_ref().map_or(0, Process::pid);
             let passing = Passing::new(reader, to, main).ok()?;
-            let (state, signalled, over) = (passing.state(), found.clone(), closed.clone());
+            let state = passing.state();
+            let signalled = found.clone();
+            let over = closed.clone();
             let mut lines = probe::TextScanner::containing(text);
             let thread = std::thread::Builder::new().name("passing".to_owned()).spawn(move || {
                 passing.run(|piece| {

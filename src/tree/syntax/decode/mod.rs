@@ -138,10 +138,13 @@ pub fn value(
         Kind::HttpAddress => decoder.address(addresses::http, addresses::HTTP),
         Kind::Corbaloc => decoder.address(addresses::corbaloc, addresses::CORBALOC),
         Kind::Boolean => decoder.boolean().map(TypedValue::Boolean),
-        Kind::OnlyTrue => match decoder.boolean()? {
-            true => Some(TypedValue::Boolean(true)),
-            false => decoder.invalid("can only be true", "leave it out"),
-        },
+        Kind::OnlyTrue => {
+            if decoder.boolean()? {
+                Some(TypedValue::Boolean(true))
+            } else {
+                decoder.invalid("can only be true", "leave it out")
+            }
+        }
         Kind::Integer(least, most) => decoder.integer(least, most),
         Kind::Number(least, most) => decoder.number(least, most),
         Kind::Duration | Kind::Seconds | Kind::DurationOrInfinity | Kind::Shutdown => decoder.duration(),

@@ -57,7 +57,8 @@ pub struct Activation<'g> {
 
 /// Returns the units that a relation leads to from `from`, in one or more steps.
 fn reachable(relation: &Relation, from: impl IntoIterator<Item = usize>) -> Units {
-    let (mut found, mut left) = (Units::new(), Vec::from_iter(from));
+    let mut found = Units::new();
+    let mut left = Vec::from_iter(from);
     while let Some(next) = left.pop() {
         left.extend(relation.get(&next).into_iter().flatten().copied().filter(|to| found.insert(*to)));
     }
@@ -66,7 +67,9 @@ fn reachable(relation: &Relation, from: impl IntoIterator<Item = usize>) -> Unit
 
 impl<'g> Activation<'g> {
     pub fn new(graph: &'g UnitGraph, members: &'g [usize]) -> Activation<'g> {
-        let (mut pulls, mut needs, mut roots) = (Relation::new(), Relation::new(), Units::new());
+        let mut pulls = Relation::new();
+        let mut needs = Relation::new();
+        let mut roots = Units::new();
         let trigger_of = |at: usize| match &*graph.units[at].loaded.name.kind {
             "socket" => socket::service_of(graph, at),
             _ => timer::started_by(graph, at),
@@ -282,7 +285,8 @@ impl<'g> Activation<'g> {
     /// Reports the starts that systemd makes and the tree does not. `starters` are the services that pull this
     /// one in at each of their activations.
     fn report_activations(&self, service: &mut ServiceImporter<'_>, starters: &Units) {
-        let (at, names) = (service.at, self.names(starters.iter().copied()));
+        let at = service.at;
+        let names = self.names(starters.iter().copied());
         let mut leave =
             |why: String| service.ledger.left.push(Left::of_unit(self.graph.name(at), "Unit", &why));
         if self.jobs.contains(&at) {

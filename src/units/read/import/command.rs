@@ -167,7 +167,8 @@ pub fn kill_signal(argv: &[String]) -> Option<String> {
     let script = argv.last().filter(|_| argv.len() == 3 && argv[1] == "-c");
     let text = script.map_or_else(|| argv.join(" "), |script| script.replace("$$", "$"));
     let words: Vec<&str> = text.split_whitespace().filter(|word| *word != "exec").collect();
-    let (program, pid) = (words.first()?, words.last()?);
+    let program = words.first()?;
+    let pid = words.last()?;
     let main = matches!(pid.trim_matches('"'), "$MAINPID" | "${MAINPID}");
     if !main || program.rsplit('/').next() != Some("kill") {
         return None;
@@ -228,7 +229,9 @@ fn without_variables(mut words: Vec<String>) -> Vec<String> {
 
 /// Parses a simple `sh` command with single quotes. Returns its words and the text after its `;`.
 fn shell_words(text: &str) -> Option<(Vec<String>, &str)> {
-    let (mut words, mut word, mut at) = (Vec::new(), None::<String>, 0);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut at = 0;
     while let Some(c) = text[at..].chars().next() {
         at += c.len_utf8();
         match c {
@@ -265,7 +268,8 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     if !ours {
         return None;
     }
-    let (mut keys, mut at) = (Vec::new(), 2);
+    let mut keys = Vec::new();
+    let mut at = 2;
     let string = crate::tree::write::string;
     let health = |keys: &[(String, String)]| keys.iter().any(|(key, _)| key.starts_with("health."));
     while let Some(word) = argv.get(at).filter(|word| *word != "--") {

@@ -105,9 +105,10 @@ impl Tree<'_> {
         });
         let mut shutdown = None;
         for (child, child_at) in &children {
-            let mut below = match self.anchors.contains_key(child) {
-                true => self.node(child, imported),
-                false => self.worker(child, *child_at, imported),
+            let mut below = if self.anchors.contains_key(child) {
+                self.node(child, imported)
+            } else {
+                self.worker(child, *child_at, imported)
             };
             if !listed {
                 let before = children.iter().filter(|(_, other)| after[child_at].contains(other));

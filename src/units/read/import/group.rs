@@ -67,7 +67,8 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
     let restarts = service.is_some_and(|service| service.restarts());
     let direct = service.is_some_and(|service| service.direct);
     let at_once = service.is_some_and(|service| service.delay.is_zero());
-    let (mut restarted, mut lost) = (Vec::new(), Vec::new());
+    let mut restarted = Vec::new();
+    let mut lost = Vec::new();
     if restarts {
         fates.restarted.insert(at);
     }
@@ -102,7 +103,9 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
 pub fn after(graph: &UnitGraph, members: &[usize]) -> BTreeMap<usize, BTreeSet<usize>> {
     let among: BTreeSet<usize> = members.iter().copied().collect();
     let one = |late: usize| {
-        let (mut found, mut seen, mut left) = (BTreeSet::new(), BTreeSet::from([late]), vec![late]);
+        let mut found = BTreeSet::new();
+        let mut seen = BTreeSet::from([late]);
+        let mut left = vec![late];
         while let Some(next) = left.pop() {
             for (elder, _) in graph.elders(next) {
                 if !seen.insert(elder) {

@@ -279,9 +279,10 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         if let [at] = group.members[..] {
             let mut child = node(at, imported);
             child.after = foreign(&at, &[at]).into_iter().collect();
-            match hooks.contains(&at) {
-                true => root.comments.push(child.comments.join("\n")),
-                false => root.children.push(child),
+            if hooks.contains(&at) {
+                root.comments.push(child.comments.join("\n"));
+            } else {
+                root.children.push(child);
             }
             continue;
         }

@@ -108,7 +108,8 @@ pub fn account_for_other_units(
     imported: &mut Imported,
 ) {
     for (at, unit) in graph.units.iter().enumerate() {
-        let (name, kind) = (graph.name(at), &*unit.loaded.name.kind);
+        let name = graph.name(at);
+        let kind = &*unit.loaded.name.kind;
         let is_read_elsewhere = match kind {
             "service" => converted.contains(&at) || unit.loaded.name.is_template(),
             "socket" => is_inside(graph, at, members),

@@ -78,11 +78,14 @@ impl Timers {
     /// Converts all timers that start the service at `at`.
     pub fn of(graph: &UnitGraph, at: usize, members: &[usize]) -> Timers {
         let mut timers = Timers::default();
-        let (mut calendars, mut intervals, mut delays) = (Vec::new(), Vec::new(), Vec::new());
+        let mut calendars = Vec::new();
+        let mut intervals = Vec::new();
+        let mut delays = Vec::new();
         let mut pairs: Vec<(&str, String)> = Vec::new();
         let mut overlap = Some("wait");
         for trigger in (0..graph.units.len()).filter(|trigger| started_by(graph, *trigger) == Some(at)) {
-            let (name, loaded) = (graph.name(trigger), &graph.units[trigger].loaded);
+            let name = graph.name(trigger);
+            let loaded = &graph.units[trigger].loaded;
             let is_generated = super::generated::path(graph, trigger).is_some();
             let mut ledger = Ledger::new(loaded);
             for key in TRIGGER_KEYS {
@@ -128,14 +131,16 @@ impl Timers {
                 let _ = ledger.parse("Timer", key, |text| values::boolean(text).filter(|is_on| !is_on));
             }
             for key in ["AccuracySec", "FixedRandomDelay", "RemainAfterElapse"] {
-                match is_generated {
-                    true => ledger.take_derived("Timer", key),
-                    false => ledger.note("Timer", key, "a `schedule` does not need this setting"),
+                if is_generated {
+                    ledger.take_derived("Timer", key)
+                } else {
+                    ledger.note("Timer", key, "a `schedule` does not need this setting")
                 }
             }
-            match is_generated {
-                true => ["Description", "SourcePath"].iter().for_each(|key| ledger.take_derived("Unit", key)),
-                false => ledger.note_descriptions(),
+            if is_generated {
+                ["Description", "SourcePath"].iter().for_each(|key| ledger.take_derived("Unit", key));
+            } else {
+                ledger.note_descriptions();
             }
             // `started_by` has read the name of the service.
             let is_path = loaded.name.kind == "path";

@@ -160,7 +160,8 @@ impl fmt::Display for Level {
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (level, name) = (self.pitfall.level, self.pitfall.name);
+        let level = self.pitfall.level;
+        let name = self.pitfall.name;
         let mut plain = self.said.clone();
         plain.hint = None;
         plain.message = format!("{name}: {}", plain.message);

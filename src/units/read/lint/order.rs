@@ -73,7 +73,8 @@ fn check_network_online(findings: &mut Findings<'_>, at: usize) {
         return;
     }
     let pulls = ["Wants", "Requires", "Requisite", "BindsTo", "Upholds"];
-    let (mut seen, mut left) = (BTreeSet::from([at]), vec![at]);
+    let mut seen = BTreeSet::from([at]);
+    let mut left = vec![at];
     while let Some(next) = left.pop() {
         for pulled in graph.edges_from(next, &pulls) {
             if pulled.name == ONLINE {
@@ -111,7 +112,8 @@ fn check_missing_order(findings: &mut Findings<'_>, at: usize) {
 /// Returns a unit and all units that restart with it.
 fn restart_group(findings: &Findings<'_>, of: usize) -> BTreeSet<usize> {
     let graph = findings.graph;
-    let (mut group, mut left) = (BTreeSet::from([of]), vec![of]);
+    let mut group = BTreeSet::from([of]);
+    let mut left = vec![of];
     while let Some(next) = left.pop() {
         for edge in graph.naming(next, &["PartOf", "Requires", "Requisite", "BindsTo"]) {
             if group.insert(edge.from) {
@@ -152,7 +154,8 @@ fn check_after_gap(findings: &mut Findings<'_>, at: usize) {
 
 /// Returns whether `late` is ordered after `early` through a chain of units in `over`.
 fn is_ordered_through(findings: &Findings<'_>, late: usize, early: usize, over: &BTreeSet<usize>) -> bool {
-    let (mut seen, mut left) = (BTreeSet::from([late]), vec![late]);
+    let mut seen = BTreeSet::from([late]);
+    let mut left = vec![late];
     while let Some(next) = left.pop() {
         for (elder, _) in findings.graph.elders(next) {
             if elder == early {

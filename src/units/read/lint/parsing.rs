@@ -71,7 +71,8 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
 }
 
 fn check_key(findings: &mut Findings<'_>, at: usize, assignment: &Assignment) {
-    let (release, loaded) = (findings.graph.release, &findings.unit(at).loaded);
+    let release = findings.graph.release;
+    let loaded = &findings.unit(at).loaded;
     let Some(wrong) = keys::wrong(&loaded.name.kind, assignment, release) else { return };
     let Some(mut diagnostic) = keys::check(&loaded.name.kind, assignment, release) else { return };
     let pitfall = match wrong {
@@ -107,7 +108,8 @@ const BOOLEANS: &[&str] = &[
 ];
 
 fn check_value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
-    let (release, loaded) = (findings.graph.release, &findings.unit(at).loaded);
+    let release = findings.graph.release;
+    let loaded = &findings.unit(at).loaded;
     let value = loaded.name.expand(&a.value).0;
     if value.is_empty() || value.contains('%') || keys::wrong(&loaded.name.kind, a, release).is_some() {
         return;
@@ -186,9 +188,10 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
         {
             let message = format!("systemd ignores {}={}: that is not a unit name", edge.key, edge.name);
             let mut diagnostic = assignment.at_value(Severity::Error, range.clone(), message);
-            diagnostic.hint = Some(match edge.name.contains(',') {
-                true => "separate the names with spaces only".to_owned(),
-                false => format!("write the whole name with its type, such as {}.service", edge.name),
+            diagnostic.hint = Some(if edge.name.contains(',') {
+                "separate the names with spaces only".to_owned()
+            } else {
+                format!("write the whole name with its type, such as {}.service", edge.name)
             });
             findings.report(&BAD_VALUE, at, diagnostic);
             continue;

@@ -178,7 +178,8 @@ const EXEC_KEYS: &[&str] = &[
 
 fn check_stop(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let graph = findings.graph;
-    let (loaded, own) = (&graph.units[at].loaded, graph.name(at));
+    let loaded = &graph.units[at].loaded;
+    let own = graph.name(at);
     let timeout = loaded
         .assignments
         .iter()
@@ -214,7 +215,8 @@ fn check_stop(findings: &mut Findings<'_>, at: usize, service: &Service) {
 
 fn check_start(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let graph = findings.graph;
-    let (loaded, own) = (&graph.units[at].loaded, graph.name(at));
+    let loaded = &graph.units[at].loaded;
+    let own = graph.name(at);
     let guesses = values::boolean(&loaded.text("Service", "GuessMainPID", "yes")) != Some(false);
     if service.kind == "forking" && loaded.last("Service", "PIDFile").is_none() && service.restart != "no" {
         let message = if guesses {

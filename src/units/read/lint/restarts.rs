@@ -103,7 +103,8 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
     check_triggered_once(findings, at);
     let Some(service) = &graph.units[at].service else { return };
-    let (loaded, own) = (&graph.units[at].loaded, graph.name(at));
+    let loaded = &graph.units[at].loaded;
+    let own = graph.name(at);
     check_start_limit(findings, at);
     let old = |key: &&str| loaded.last("Service", key).is_some();
     if let Some(key) = ["StartLimitBurst", "StartLimitInterval"].into_iter().find(old) {
@@ -216,7 +217,8 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
 
 fn check_kill_signal(findings: &mut Findings<'_>, at: usize) {
     let graph = findings.graph;
-    let (loaded, own) = (&graph.units[at].loaded, graph.name(at));
+    let loaded = &graph.units[at].loaded;
+    let own = graph.name(at);
     let Some(service) = &graph.units[at].service else { return };
     let kill = loaded.last("Service", "KillSignal").and_then(|a| values::signal(&a.value));
     let listed =

@@ -296,7 +296,8 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             plain("[Service]\nType=oneshot\nExecStart=/bin/a") + timer,
         ),
     ];
-    let (mut named, mut wrong) = (BTreeSet::new(), Vec::new());
+    let mut named = BTreeSet::new();
+    let mut wrong = Vec::new();
     for (release, with, expected, without) in cases {
         let got = lint_text(*release, with);
         if !got.contains(&(*expected).to_owned()) {

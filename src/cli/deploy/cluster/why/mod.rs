@@ -48,9 +48,10 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         return Err(Failure::usage(format!("cannot find {group}: there is no group with that name")));
     };
     let (facts, earlier) = select_events(part, &facts);
-    let text = match args.json {
-        true => as_json(&Explanation { group: part, facts: &facts, earlier: &earlier })?,
-        false => page(&member.status, part, &facts, &earlier, clock::zone, Style::for_stdout()),
+    let text = if args.json {
+        as_json(&Explanation { group: part, facts: &facts, earlier: &earlier })?
+    } else {
+        page(&member.status, part, &facts, &earlier, clock::zone, Style::for_stdout())
     };
     report::print(&text);
     Ok(Code::Done)

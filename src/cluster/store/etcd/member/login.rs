@@ -53,7 +53,8 @@ impl Member {
         {
             return Err(Fault::refused(false, why));
         }
-        let (this, login) = (self.clone(), login.clone());
+        let this = self.clone();
+        let login = login.clone();
         let login = spawn(async move {
             let _alone = alone;
             this.log_in(&login, until).await

@@ -221,7 +221,8 @@ async fn a_transaction_does_not_wait_for_a_dead_member() {
         dies.fetch_or(path == TXN, std::sync::atomic::Ordering::Relaxed);
         if dies.load(std::sync::atomic::Ordering::Relaxed) { Reply::Hang } else { healthy_reply(path) }
     });
-    let (one, other) = (one.await, Fake::new(|path, _, _| healthy_reply(path)).await);
+    let one = one.await;
+    let other = Fake::new(|path, _, _| healthy_reply(path)).await;
     let store = store(&[&one, &other]);
     store.read().await.expect("it can be read");
     let before = one.count(STATUS);
@@ -296,10 +297,8 @@ async fn garbage_responses_give_a_readable_error_and_never_a_panic() {
 #[tokio::test]
 async fn a_hung_member_does_not_make_heartbeats_fail() {
     let hangs = Fake::new(|path, _, _| if path == TXN { Reply::Hang } else { healthy_reply(path) }).await;
-    let (one, other) = (
-        Fake::new(|path, _, _| healthy_reply(path)).await,
-        Fake::new(|path, _, _| healthy_reply(path)).await,
-    );
+    let one = Fake::new(|path, _, _| healthy_reply(path)).await;
+    let other = Fake::new(|path, _, _| healthy_reply(path)).await;
     let store = store(&[&hangs, &one, &other]);
     store.read().await.expect("it can be read");
     for _ in 0..12 {
@@ -342,7 +341,8 @@ async fn a_login_that_outlasts_its_request_serves_the_next_one() {
     });
     let busy = busy.await;
     let user = Some(User { name: "woodward".to_owned(), password: "secret".to_owned() });
-    let (members, beat) = (vec![busy.url.clone()], Timing::FAST.beat);
+    let members = vec![busy.url.clone()];
+    let beat = Timing::FAST.beat;
     let store = Etcd::open(Settings { members, cluster: "c".into(), beat, user, tls: None });
     let store = store.expect("it can be opened");
     let begun = Instant::now();

@@ -19,8 +19,10 @@ async fn a_password_can_be_rotated_in_either_order() {
     const REFUSED: &str =
         r#"{"code":3,"message":"etcdserver: authentication failed, invalid user ID or password"}"#;
     const ENDED: &str = r#"{"code":16,"message":"etcdserver: invalid auth token"}"#;
-    let (password, logged_in) = (Arc::new(Mutex::new("one".to_owned())), Arc::new(AtomicBool::new(false)));
-    let (known, valid) = (password.clone(), logged_in.clone());
+    let password = Arc::new(Mutex::new("one".to_owned()));
+    let logged_in = Arc::new(AtomicBool::new(false));
+    let known = password.clone();
+    let valid = logged_in.clone();
     let fake = Fake::new(move |path, body, _| {
         let refuse = |with: &str| {
             let head = format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {}\r\n\r\n", with.len());
@@ -44,7 +46,8 @@ async fn a_password_can_be_rotated_in_either_order() {
     let write = |text: &str| std::fs::write(&file, text).expect("a file can be written");
     write("one\n");
     let user = Some(User { name: "woodward".to_owned(), password: "one".to_owned() });
-    let (members, beat) = (vec![fake.url.clone()], Timing::CALM.beat);
+    let members = vec![fake.url.clone()];
+    let beat = Timing::CALM.beat;
     let settings = Settings { members, cluster: "c".into(), beat, user, tls: None };
     let store = Etcd::open_with_password_file(settings, Some(file.clone())).expect("it can be opened");
     wait_until_readable(&store).await;
@@ -139,7 +142,8 @@ mod certificates {
                 acceptor: Arc::new(Mutex::new(acceptor)),
                 client_certificate: Arc::default(),
             };
-            let (this, behind) = (front.clone(), member.url.replace("http://", ""));
+            let this = front.clone();
+            let behind = member.url.replace("http://", "");
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     tokio::spawn(this.clone().serve(stream, behind.clone()));
@@ -184,7 +188,8 @@ mod certificates {
         put("first", "key");
         let file = |name: &str| Some(dir.join(name));
         let tls = Files { ca: file("one.pem"), certificate: file("client.pem"), key: file("client.key") };
-        let (members, beat) = (vec![front.url.clone()], Timing::CALM.beat);
+        let members = vec![front.url.clone()];
+        let beat = Timing::CALM.beat;
         let settings = Settings { members, cluster: "c".into(), beat, user: None, tls: Some(tls) };
         let store = Etcd::open(settings).expect("it can be opened");
         // Reconnects until the client presents this certificate.

@@ -149,7 +149,8 @@ fn a_restored_store_is_accepted_after_confirmation_on_one_node() {
     world.run(5000);
     let nothing = "etcd has not lost data: there is nothing to confirm";
     assert_eq!(world.request("h2", Request::Restored), Err(nothing.into()));
-    let (old, before) = (world.register.clone(), world.nodes["h1"].running[&name("db")]);
+    let old = world.register.clone();
+    let before = world.nodes["h1"].running[&name("db")];
     world.run(20_000);
     world.register = old;
     for node in ["h1", "h2"] {

@@ -116,7 +116,8 @@ fn hundreds_of_groups_are_placed_and_taken_over() {
 
 #[test]
 fn apart_is_enforced_by_a_node_that_has_only_one_tree() {
-    let (g1, g2) = (group("g1", "h1"), Group { apart: vec![name("g1")], ..group("g2", "h3 h1 h2") });
+    let g1 = group("g1", "h1");
+    let g2 = Group { apart: vec![name("g1")], ..group("g2", "h3 h1 h2") };
     let mut world = World::empty();
     world.boot("h1", &[g1, g2.clone()]);
     world.boot("h2", std::slice::from_ref(&g2));

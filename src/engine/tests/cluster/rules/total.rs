@@ -33,7 +33,8 @@ impl Generator {
     }
 
     fn why(&mut self) -> Why {
-        let (words, node) = (String::from("?"), self.group());
+        let words = String::from("?");
+        let node = self.group();
         self.pick(&[
             Why::First,
             Why::Failback,
@@ -53,7 +54,8 @@ impl Generator {
 
     /// Returns a random change of a key. The value almost always has the right type for the key.
     fn entry(&mut self, revision: u64) -> (Key, Option<Value>) {
-        let (node, group) = (self.node(), self.group());
+        let node = self.node();
+        let group = self.group();
         let epoch = Epoch(self.below(revision + 2));
         let to = (self.below(3) > 0).then(|| self.node());
         let timing = self.pick(&[Timing::FAST, Timing::NORMAL]);
@@ -91,7 +93,8 @@ impl Generator {
     }
 
     fn request(&mut self) -> Request {
-        let (node, group) = (self.node(), self.group());
+        let node = self.node();
+        let group = self.group();
         match self.below(36) {
             0 => Request::Leave,
             n if n < 6 => Request::Move { group, to: (n < 4).then_some(node), order: by_ana() },
@@ -111,7 +114,8 @@ impl Generator {
     /// Returns a random event. It usually responds to one of the recent effects in `asked`, and is otherwise
     /// unrelated.
     fn event(&mut self, asked: &[Effect], revision: &mut u64) -> Event {
-        let (group, epoch) = (self.group(), Epoch(self.below(*revision + 2)));
+        let group = self.group();
+        let epoch = Epoch(self.below(*revision + 2));
         let how = self.pick(&[Down::Asked, Down::Done, Down::Stopped, Down::GaveUp("?".into())]);
         if let Some(effect) = (!asked.is_empty() && self.below(3) > 0).then(|| self.pick(asked)) {
             match effect {
@@ -203,7 +207,8 @@ fn random_events_never_cause_a_panic_or_a_busy_loop() {
         };
         let mut now = Time(1_000_000);
         let mut cluster = Cluster::new(config.clone(), now);
-        let (mut asked, mut revision) = (Vec::new(), 1);
+        let mut asked = Vec::new();
+        let mut revision = 1;
         for _ in 0..400 {
             let event = if dice.below(3) == 0 { Event::Tick } else { dice.event(&asked, &mut revision) };
             let mut effects = Vec::new();

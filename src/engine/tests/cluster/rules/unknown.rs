@@ -36,7 +36,8 @@ fn late_duplicate_or_unrelated_events_change_nothing() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
     let epoch = world.nodes["h1"].running[&name("db")];
-    let (db, none) = (name("db"), name("none"));
+    let db = name("db");
+    let none = name("none");
     let events = [
         Event::Answered { id: 1, answer: Answer::Refused },
         Event::Answered { id: 999_999, answer: Answer::Refused },

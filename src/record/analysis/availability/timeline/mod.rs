@@ -378,7 +378,8 @@ impl TimelineBuilder {
     }
 
     fn on_starting(&mut self, fact: &FactLine, origin: &Origin, fresh: bool) {
-        let (at, gap) = (self.at, self.gap);
+        let at = self.at;
+        let gap = self.gap;
         if !fact.path.contains('/') {
             self.ended_trees.remove(&fact.path);
         }
@@ -409,7 +410,8 @@ impl TimelineBuilder {
     }
 
     fn on_adopted(&mut self, fact: &FactLine) {
-        let (at, gap) = (self.at, self.gap);
+        let at = self.at;
+        let gap = self.gap;
         let nothing = self.no_cause.clone();
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
         match gap {
@@ -465,7 +467,8 @@ impl TimelineBuilder {
 
     /// Marks the children at or below `path` as removed. A running child stays up until it is asked to stop.
     fn mark_removed(&mut self, path: &str) {
-        let (at, nothing) = (self.at, self.no_cause.clone());
+        let at = self.at;
+        let nothing = self.no_cause.clone();
         for (_, track) in self.tracks.iter_mut().filter(|(key, _)| is_within(key, path)) {
             track.is_removed = true;
             if track.condition != Condition::Up {

@@ -122,9 +122,10 @@ impl<'s> ServiceImporter<'s> {
     /// Consumes a `[Service]` key that the tree does not need. The reason is noted unless woodward wrote the
     /// line.
     fn note(&mut self, key: &str, why: &str) {
-        match self.generated {
-            true => self.ledger.take_derived("Service", key),
-            false => self.ledger.note("Service", key, why),
+        if self.generated {
+            self.ledger.take_derived("Service", key)
+        } else {
+            self.ledger.note("Service", key, why)
         }
     }
 
@@ -182,9 +183,10 @@ impl<'s> ServiceImporter<'s> {
     }
 
     fn import_description(&mut self, service: &Service) {
-        match self.generated {
-            true => self.ledger.take_derived("Unit", "Documentation"),
-            false => self.ledger.note("Unit", "Documentation", "the tree has no place for this text"),
+        if self.generated {
+            self.ledger.take_derived("Unit", "Documentation");
+        } else {
+            self.ledger.note("Unit", "Documentation", "the tree has no place for this text");
         }
         if let Some(description) = self.ledger.take("Unit", "Description") {
             let text =
@@ -280,9 +282,10 @@ impl<'s> ServiceImporter<'s> {
                 self.note(key, why);
             }
             for (section, key) in START_LIMIT_KEYS {
-                match self.generated {
-                    true => self.ledger.take_derived(section, key),
-                    false => self.ledger.note(section, key, why),
+                if self.generated {
+                    self.ledger.take_derived(section, key)
+                } else {
+                    self.ledger.note(section, key, why)
                 }
             }
             return;
@@ -433,9 +436,10 @@ impl<'s> ServiceImporter<'s> {
             let settle = self.lines.iter().find(|(key, _)| key == "ready.settle");
             let settle =
                 settle.and_then(|(_, value)| values::span(value.trim_matches('"'))).unwrap_or_default();
-            let time = match self.generated && service.kind == "exec" && time != INFINITY {
-                true => time.saturating_sub(Duration::from_secs(1) + settle),
-                false => time,
+            let time = if self.generated && service.kind == "exec" && time != INFINITY {
+                time.saturating_sub(Duration::from_secs(1) + settle)
+            } else {
+                time
             };
             let time = if time.is_zero() || time == INFINITY { "infinity".to_owned() } else { show(time) };
             self.set("ready.within", string(&time));

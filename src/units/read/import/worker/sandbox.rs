@@ -61,9 +61,10 @@ impl ServiceImporter<'_> {
             let exception =
                 writable.iter().any(|path| paths.iter().any(|above| Path::new(path).starts_with(above)));
             for line in self.unit().loaded.many("Service", "ReadWritePaths") {
-                match exception {
-                    true => self.skip_line(line, "`read_only_paths` cannot have exceptions"),
-                    false => self.ledger.remark(line, "these paths are writable in the tree"),
+                if exception {
+                    self.skip_line(line, "`read_only_paths` cannot have exceptions")
+                } else {
+                    self.ledger.remark(line, "these paths are writable in the tree")
                 }
             }
             writable.extend(configuration);
