@@ -15,6 +15,7 @@ help:
 	@echo "  make wheel           package it with the Python client, for pip (ARCH=)"
 	@echo "  make small           build the static init for containers, target/small/woodward (ARCH=aarch64: target/small/aarch64/woodward)"
 	@echo "  make static          build the whole program statically, target/static/woodward"
+	@echo "  make book            build the manual as a website with search, in target/book (needs mdbook)"
 	@echo "Try it (all but the first install Debian packages)"
 	@echo "  make try             run three services, kill one, and explain the restarts"
 	@echo "  make demo            run 14 real services, kill three, and explain each restart"
@@ -53,6 +54,10 @@ help:
 
 build:
 	cargo build --release
+
+.PHONY: book
+book:
+	cd docs && mdbook build
 
 # Tests and demos that need an optimized program use this build.
 QUICK = $(BUILT)/quick/woodward
