@@ -60,6 +60,18 @@ pub struct Edge {
 /// An assignment and a byte range in its value, or `None` for a link.
 type Mention = Option<(Assignment, Range<usize>)>;
 
+/// Returns whether a dependency has a specifier that does more than pass the instance on.
+fn builds_a_name(mention: &Mention) -> bool {
+    let word = mention.as_ref().and_then(|(assignment, range)| assignment.value.get(range.clone()));
+    word.is_some_and(|word| {
+        let passes_instance = word.split_once('@').and_then(|(prefix, rest)| {
+            let kind = rest.strip_prefix("%i.")?;
+            Some(!prefix.contains('%') && super::keys::is_kind(kind))
+        });
+        word.contains('%') && passes_instance != Some(true)
+    })
+}
+
 /// The type and restart settings of a service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Service {
@@ -138,13 +150,7 @@ impl UnitGraph {
             .names()
             .filter(|name| !name.contains("@."))
             .for_each(|name| graph.add(search_path, name, false));
-        let mut next = 0;
-        while next < graph.units.len() {
-            let names: Vec<String> =
-                graph.dependencies_of(next).into_iter().map(|(_, name, _)| name).collect();
-            names.iter().for_each(|name| graph.add(search_path, name, false));
-            next += 1;
-        }
+        graph.add_named_units(search_path);
         graph.add_aliases();
         graph.edges = (0..graph.units.len()).flat_map(|at| graph.edges_of(at)).collect();
         graph.incoming = vec![Vec::new(); graph.units.len()];
@@ -243,6 +249,27 @@ impl UnitGraph {
         let service =
             (loaded.name.kind == "service" && !loaded.masked).then(|| Service::of(&loaded, self.release));
         self.units.push(Unit { loaded, asked, service });
+    }
+
+    /// Loads the units that the loaded ones name.
+    ///
+    /// A line such as `OnFailure=mail@%n.service` builds a new name, and may apply to the unit with that name
+    /// too. That would never end, so a unit that was reached through such a line builds no further names.
+    fn add_named_units(&mut self, search_path: &SearchPath) {
+        let mut has_built_name = vec![false; self.units.len()];
+        let mut next = 0;
+
+        while next < self.units.len() {
+            let is_built = has_built_name[next];
+            for (_, name, mention) in self.dependencies_of(next) {
+                let builds = builds_a_name(&mention);
+                if !(is_built && builds) {
+                    self.add(search_path, &name, false);
+                    has_built_name.resize(self.units.len(), is_built || builds);
+                }
+            }
+            next += 1;
+        }
     }
 
     /// Registers the `Alias=` names of the requested units, unless another unit already has the name.
@@ -416,5 +443,30 @@ impl Service {
             interval == INFINITY || self.delay.saturating_mul(starts) < interval
         };
         self.limit.is_some_and(fast)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::units::read::Entry;
+
+    #[test]
+    fn a_failure_handler_for_all_services_gets_no_handler_of_its_own() {
+        let mut search_path = SearchPath::default();
+        let directory = search_path.directory("/etc/systemd/system");
+        for (name, text) in [
+            ("a.service", "[Service]\nExecStart=/bin/true\n"),
+            ("mail@.service", "[Unit]\nWants=log@%i.service\n"),
+            ("log@.service", "[Service]\nExecStart=/bin/true\n"),
+            ("service.d/all.conf", "[Unit]\nOnFailure=mail@%N.service\n"),
+        ] {
+            search_path.put(directory, name, Entry::Text(text.as_bytes().into()));
+        }
+
+        let graph = UnitGraph::new(&search_path, &["a.service".to_owned()], Release(252));
+
+        let names: Vec<&str> = (0..graph.units.len()).map(|at| graph.name(at)).collect();
+        assert_eq!(names, ["a.service", "mail@a.service", "log@a.service"]);
     }
 }
