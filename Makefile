@@ -26,6 +26,7 @@ help:
 	@echo "  make check           also rustfmt, clippy, the unit tests and more black-box tests; needs Python 3"
 	@echo "  make test            the test suite; needs root and installs about 1 GB of packages"
 	@echo "  make release-check   the packages, whole sites and long repetitions, with the release build (root, micromamba)"
+	@echo "                       (PHASES=\"erlang small-build\" runs only these phases of either)"
 	@echo "  make lint            all linters"
 	@echo "  make embed-check     the tests of the Rust library, without default features"
 	@echo "  make small-check     the tests of the init, of consoles and of exec, with the small build (root)"
@@ -316,10 +317,10 @@ engine-proof:
 	WOODWARD_SEED=$(SEED) WOODWARD_WORLDS=$(COUNT) cargo test --package woodward-engine --test cluster_sim
 
 test:
-	TEST_THREADS=$(TEST_THREADS) tests/run
+	TEST_THREADS=$(TEST_THREADS) tests/run $(PHASES)
 
 release-check:
-	TEST_THREADS=$(TEST_THREADS) tests/run --release
+	TEST_THREADS=$(TEST_THREADS) tests/run --release $(PHASES)
 
 # The diff of units/generated shows the effect of a change to a tree or to the unit generator.
 units:
