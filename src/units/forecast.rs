@@ -254,6 +254,11 @@ impl Model {
     }
 }
 
+/// Returns whether a unit runs to completion and does not remain active, as a scheduled job does.
+pub(crate) fn is_job(unit: &Loaded) -> bool {
+    unit.text("Service", "Type", "") == "oneshot" && unit.text("Service", "RemainAfterExit", "no") != "yes"
+}
+
 /// Returns the `(section, key)` pairs whose values differ between two units.
 pub fn differing(old: &Loaded, new: &Loaded) -> Vec<(String, String)> {
     let values = |unit: &Loaded| -> BTreeMap<(String, String), Vec<String>> {
@@ -280,7 +285,7 @@ pub fn takes_restart(section: &str, key: &str) -> bool {
 
 /// Like [`takes_restart`], but compares only the relevant part of three keys:
 ///
-/// * In the `ExecStart=` of a supervised unit, new values of variables are applied by its daemon.
+/// * In the `ExecStart=` of a supervised unit, new variables and another tree file are applied by its daemon.
 /// * In `ExecStartPost=`, a change of the health check needs a restart, because the check keeps running with
 ///   the arguments that it was started with.
 /// * In `Environment=`, the list of services relied on is ignored, because only the health check reads it.
@@ -293,7 +298,12 @@ fn change_needs_restart(old: &Loaded, new: &Loaded, section: &str, key: &str) ->
     };
     match (section, key) {
         ("Service", "ExecStart") => {
-            RunCommand::of(old).zip(RunCommand::of(new)).is_none_or(|(old, new)| !old.can_become(&new))
+            RunCommand::of(old).zip(RunCommand::of(new)).is_none_or(|(mut old, new)| {
+                if let Some((old, new)) = old.words.get_mut(2).zip(new.words.get(2)) {
+                    old.clone_from(new);
+                }
+                !old.can_become(&new)
+            })
         }
         ("Service", "Environment") => differs(|line| (!line.contains(RELIES_ON)).then_some(line)),
         ("Service", "ExecStartPost") => differs(|line| {
@@ -323,11 +333,16 @@ pub(crate) fn forecast_with_pending(
     let gone: BTreeSet<String> = up
         .iter()
         .filter(|name| !name.ends_with(".slice"))
-        .filter(|name| old.units.contains_key(*name) && !new.units.contains_key(*name))
+        .filter(|name| old.units.contains_key(*name) && !is_kept(old, new, name))
         .cloned()
         .collect();
     let stops = old.order(gone.iter().cloned());
     fates.extend(stops.into_iter().rev().map(|unit| Fate { unit, what: What::Stop, because: Because::Gone }));
+
+    // A restart would interrupt a job's run, and then run the job at a time when it is not due.
+    let can_restart = |name: &String| {
+        up.contains(name) && Model::is_service(name) && new.unit(name).is_some_and(|unit| !is_job(unit))
+    };
     let mut changed = BTreeMap::new();
     let mut reread = Vec::new();
     for (name, unit) in &new.units {
@@ -341,15 +356,13 @@ pub(crate) fn forecast_with_pending(
             .into_iter()
             .filter(|(section, key)| !restart || change_needs_restart(before, unit, section, key));
         let because = Because::Keys(names.map(|(_, key)| key).collect());
-        if restart && up.contains(name) && Model::is_service(name) {
+        if restart && can_restart(name) {
             changed.insert(name.clone(), because);
         } else {
             reread.push(Fate { unit: name.clone(), what: What::Reread, because });
         }
     }
-    for name in
-        marked.intersection(up).filter(|name| new.units.contains_key(*name) && Model::is_service(name))
-    {
+    for name in marked.iter().filter(|name| can_restart(name)) {
         changed.entry(name.clone()).or_insert(Because::Keys(Vec::new()));
     }
     let stays: BTreeSet<String> = up.difference(&gone).cloned().collect();
@@ -358,10 +371,15 @@ pub(crate) fn forecast_with_pending(
         let because = changed.get(&name).cloned().or(follows).unwrap_or(Because::Wanted);
         begins.insert(name, (What::Restart, because));
     }
-    for (name, because) in units_to_start(old, new, &stays, wanted) {
+
+    // A restart pulls units in, as a start does.
+    let pulled = begins.keys().flat_map(|name| new.pulls(name));
+    let pulled = pulled.filter(|name| new.unit(name).is_some_and(|unit| !is_job(unit)));
+    let wanted = pulled.chain(wanted.iter().cloned()).collect();
+    for (name, because) in units_to_start(old, new, &stays, &wanted) {
         begins.entry(name).or_insert((What::Start, because));
     }
-    reread.retain(|fate| !begins.contains_key(&fate.unit));
+    reread.retain(|fate| !begins.contains_key(&fate.unit) && !gone.contains(&fate.unit));
     for unit in new.order(begins.keys().cloned()) {
         if let Some((what, because)) = begins.remove(&unit) {
             fates.push(Fate { unit, what, because });
@@ -369,6 +387,11 @@ pub(crate) fn forecast_with_pending(
     }
     fates.extend(reread);
     Forecast { fates }
+}
+
+/// Returns whether a unit is in both models, and has not changed between a job and a service.
+fn is_kept(old: &Model, new: &Model, name: &str) -> bool {
+    old.unit(name).zip(new.unit(name)).is_some_and(|(old, new)| is_job(old) == is_job(new))
 }
 
 /// Returns the units to start: new units that an active unit wants, the `wanted` units, and everything that
@@ -379,20 +402,18 @@ fn units_to_start(
     up: &BTreeSet<String>,
     wanted: &BTreeSet<String>,
 ) -> BTreeMap<String, Because> {
-    let is_new = |name: &String| new.units.contains_key(name) && !old.units.contains_key(name);
+    let is_new = |name: &String| new.units.contains_key(name) && !is_kept(old, new, name);
     let by_those_up =
         up.iter().flat_map(|name| new.pulls(name)).filter(is_new).map(|name| (name, Because::New));
     let wanted = wanted.iter().filter(|name| !up.contains(*name)).map(|name| (name.clone(), Because::Wanted));
-    let mut open: Vec<(String, Because)> = by_those_up.chain(wanted).collect();
+    let mut open: Vec<(String, Because)> = wanted.chain(by_those_up).collect();
     let mut found = BTreeMap::new();
     while let Some((name, because)) = open.pop() {
         let Some(unit) = new.units.get(&name) else { continue };
         if up.contains(&name) || found.contains_key(&name) {
             continue;
         }
-        let passing = unit.text("Service", "Type", "") == "oneshot"
-            && unit.text("Service", "RemainAfterExit", "no") != "yes"
-            && !because.is_requested();
+        let passing = is_job(unit) && !because.is_requested();
         for (pulled, key) in new.pulls_by_key(&name) {
             let because =
                 if is_new(&pulled) { Because::New } else { Because::Follows { unit: name.clone(), key } };

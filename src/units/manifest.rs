@@ -225,6 +225,11 @@ pub fn is_of(text: &str, tree: &str) -> bool {
     parse_markers(text).is_some_and(|marks| marks.tree == tree)
 }
 
+/// Returns the tree that a file was generated from.
+pub(crate) fn tree_of(text: &str) -> Option<&str> {
+    Some(parse_markers(text)?.tree)
+}
+
 fn parse_markers(text: &str) -> Option<Markers<'_>> {
     let (_, section) = text.rsplit_once("\n[X-Woodward]\n")?;
     let value = |key: &str| section.lines().find_map(|line| line.strip_prefix(key));

@@ -8,6 +8,7 @@ pub mod attend;
 pub mod directories;
 pub mod exec;
 pub mod generator;
+pub(crate) mod installed;
 pub(crate) mod log_file;
 pub mod package;
 pub(crate) mod pipe;

@@ -41,7 +41,7 @@ const USER_UNIT_DIRS: &[&str] = &[
 ];
 
 /// Returns the unit search path for a scope, highest priority first. `set` looks up an environment variable.
-fn unit_directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathBuf> {
+pub(super) fn unit_directories(scope: Scope, set: impl Fn(&str) -> Option<PathBuf>) -> Vec<PathBuf> {
     if scope == Scope::System {
         return SYSTEM_UNIT_DIRS.iter().map(PathBuf::from).collect();
     }

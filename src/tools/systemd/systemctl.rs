@@ -23,6 +23,16 @@ impl UnitProperties {
         self.all(name).next().unwrap_or_default()
     }
 
+    /// Returns the value of a numeric property, or 0.
+    pub(crate) fn number(&self, name: &str) -> u64 {
+        self.get(name).parse().unwrap_or_default()
+    }
+
+    /// Returns whether systemd has queued or begun a start, stop or reload of the unit.
+    pub(crate) fn has_job(&self) -> bool {
+        !["", "0"].contains(&self.get("Job"))
+    }
+
     /// Returns the values of a property that has one line for each.
     pub(crate) fn all<'p>(&'p self, name: &'p str) -> impl Iterator<Item = &'p str> {
         self.0.lines().filter_map(move |line| line.strip_prefix(name)?.strip_prefix('='))

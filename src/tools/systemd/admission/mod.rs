@@ -15,6 +15,7 @@
 //! only one way: the unit is stopped while it is starting, and then reports a failure.
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
+pub(crate) mod trial;
 mod waiting;
 
 use std::cmp::Reverse;
@@ -88,7 +89,7 @@ pub fn admit(args: &Args) -> ExitCode {
     if supervisor.take_from_skip_list(unit) {
         return skipped;
     }
-    if book.account.started_at(unit).is_none() {
+    if book.account.started_at(unit).is_none() || supervisor.is_trial_due(unit) {
         // A unit that has only waited must stay unknown to the budget, so that its next start is its first.
         drop(book);
         match supervisor.wait_for_siblings(unit, &waits, signals.as_ref()) {
@@ -99,6 +100,7 @@ pub fn admit(args: &Args) -> ExitCode {
         let Some(mut book) = supervisor.lock_budget() else { return skipped };
         let now = clock::now();
         let answer = book.account.admit(unit, terms.clone(), now);
+        supervisor.begin_trial(unit, &terms);
         let noted = book.save();
         drop(book);
         if answer == Answer::Skip {
@@ -116,6 +118,7 @@ pub fn admit(args: &Args) -> ExitCode {
     let most = terms.limit.as_ref().map(|l| (l.intensity, l.period)).or(terms.intensity).unwrap_or_default();
     book.account.agree(unit, terms);
     let looks = supervisor.query_states(book.account.names());
+    supervisor.review_trials(&mut book.account, &looks, now);
     let mut with = book.account.notice(unit, &looks, now);
     let (answer, stopped) = book.account.answer(unit, &looks, now);
     with.extend(stopped);
@@ -138,6 +141,10 @@ pub fn admit(args: &Args) -> ExitCode {
         Answer::Start(at) => {
             wait_for_backoff(at, tries, signals.as_ref());
             waits.retain(|wait| wait.rule != Rule::First);
+            // A failed release must not keep down a sibling that the apply has left alone.
+            if !supervisor.is_on_trial(unit) {
+                waits.retain(|wait| wait.rule != Rule::Behind || !supervisor.is_on_trial(&wait.unit));
+            }
             let is_over = || supervisor.lock_budget().is_none_or(|book| book.account.over);
             match supervisor.wait_for_siblings(unit, &waits, signals.as_ref()) {
                 Outcome::Start if !waits.is_empty() && is_over() => skipped,
@@ -147,7 +154,8 @@ pub fn admit(args: &Args) -> ExitCode {
         }
         Answer::Skip => skipped,
         Answer::Park => {
-            print_stderr(format_args!("{unit} stays down: {many}"));
+            let why = if supervisor.is_on_trial(unit) { "it failed after an apply" } else { &many };
+            print_stderr(format_args!("{unit} stays down: {why}"));
             supervisor.schedule_retry(unit, retry);
             supervisor.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
             fail_when_stopped(signals.as_ref())
@@ -191,7 +199,7 @@ pub fn failed(args: &Args) -> ExitCode {
     // A unit missing from the budget was admitted while nothing could be saved, so it may have been ready.
     let first = |account: &Account| !account.was_up(unit) && account.names().any(|name| name == unit);
     match top.lock_budget() {
-        Some(book) if first(&book.account) && !book.account.over => {}
+        Some(book) if first(&book.account) && !book.account.over && !top.is_on_trial(unit) => {}
         _ => return ExitCode::SUCCESS,
     }
     for next in above.iter().map(|state| Supervisor::from_state_dir(Path::new(state))) {

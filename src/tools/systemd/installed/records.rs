@@ -1,0 +1,258 @@
+//! Translates the properties of units into the typed records of their children.
+
+use std::collections::HashMap;
+
+use woodward_engine::Time;
+
+use super::{Installed, Node, Role, daemon_of, runtime_directory};
+use crate::record::format::{is_within, parent, rfc3339};
+use crate::record::state::{Cause, ChildState, JobState, LastRun, Moment, Wanted};
+use crate::record::view::{Kind, State, blank};
+use crate::tools::systemd::systemctl::UnitProperties;
+use crate::util::report::{Code, Failure};
+
+const PROPERTIES: &str = "ActiveState,SubState,Job,Result,NRestarts,Restart,RemainAfterExit,MainPID,StatusText,\
+    ExecMainCode,ExecMainStatus,ExecMainExitTimestampMonotonic,InactiveExitTimestampMonotonic,\
+    ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,InactiveEnterTimestampMonotonic";
+
+type States<'s> = HashMap<&'s str, &'s UnitProperties>;
+
+impl Installed {
+    /// Returns the record of every child, each supervisor before its children. The daemon of a supervised
+    /// unit provides the records of its subtree.
+    pub(crate) fn records(&self) -> Result<Vec<ChildState>, Failure> {
+        let is_unknown = |name: &String| self.model.unit(name).is_none() && !name.ends_with(".target");
+        let anchors = self.nodes.iter().filter(|node| node.role == Role::Anchor);
+        if let Some(unit) = anchors.flat_map(|node| self.model.pulls(&node.unit)).find(is_unknown) {
+            let error = format!("cannot check {}: the file of {unit} is missing or not readable", self.tree);
+            return Err(Failure::new(Code::NotPermitted, error).hint("run the command as root"));
+        }
+        self.known_records()
+    }
+
+    /// Like [`Installed::records`], but leaves out the children whose unit files are missing.
+    pub(crate) fn known_records(&self) -> Result<Vec<ChildState>, Failure> {
+        let names = self.nodes.iter().flat_map(|node| node.auxiliaries.iter().chain([&node.unit]));
+        let shown = self.manager().properties(PROPERTIES, names.map(String::as_str))?;
+        let states: States<'_> = shown.iter().map(|unit| (unit.get("Id"), unit)).collect();
+        let paths: HashMap<&str, &str> = self.nodes.iter().map(|node| (&*node.unit, &*node.path)).collect();
+        let now = Moment::now();
+
+        let mut records = Vec::new();
+        let mut down: HashMap<&str, Wanted> = HashMap::new();
+        for node in &self.nodes {
+            let Some(unit) = states.get(node.unit.as_str()) else { continue };
+            let mut child = record(node, unit, now);
+            self.add_auxiliaries(node, &states, &mut child);
+
+            if let Some(path) = self.awaited_sibling(node, &states).and_then(|name| paths.get(&*name)) {
+                child.row.state = State::Waiting;
+                child.row.waits_for = Some((*path).to_owned());
+                child.row.manual = false;
+                child.wanted = Wanted::usual(child.kind, child.state);
+                child.set_cause(Some(Cause::WaitingFor { path: (*path).to_owned() }));
+            }
+
+            if let Some((above, wanted)) = parent(&node.path).and_then(|above| down.get_key_value(above))
+                && child.state == State::Stopped
+            {
+                child.wanted = *wanted;
+                child.row.manual |= *wanted == Wanted::Down;
+                child.set_cause(Some(Cause::StoppedWith { path: (*above).to_owned() }));
+            }
+            if node.is_supervisor() && matches!(child.state, State::Stopped | State::Parked) {
+                down.insert(&node.path, if child.manual { Wanted::Down } else { Wanted::Running });
+            }
+
+            child.complete_text();
+            match (node.role, child.state) {
+                (Role::Supervised, State::Up) => records.extend(self.records_of_daemon(node, unit)?),
+                (Role::Supervised, State::Starting) => {
+                    records.push(child);
+                    records.extend(self.records_of_daemon(node, unit).into_iter().flatten().skip(1));
+                }
+                _ => records.push(child),
+            }
+        }
+        Ok(records)
+    }
+
+    fn records_of_daemon(&self, node: &Node, unit: &UnitProperties) -> Result<Vec<ChildState>, Failure> {
+        let (client, endpoint) = daemon_of(&node.unit, unit.get("MainPID"))?;
+        let mut rows = client.status(&endpoint, "")?.rows;
+
+        // The daemon does not know that its tree is an instance of a template.
+        let root = node.path.split('/').next().unwrap_or_default();
+        for child in &mut rows {
+            let row = &mut child.row;
+            let awaited = row.waits_for.as_mut().filter(|_| row.state == State::Waiting);
+            for path in awaited.into_iter().chain([&mut row.path]) {
+                path.replace_range(..path.find('/').unwrap_or(path.len()), root);
+            }
+        }
+
+        rows.retain(|child| is_within(&child.path, &node.path));
+        if rows.is_empty() {
+            let error = format!("cannot check {}: {} does not run it", node.path, node.unit);
+            return Err(Failure::new(Code::TryAgain, error));
+        }
+        Ok(rows)
+    }
+
+    /// Corrects the record of a child whose state depends on its timer, its sockets or its log files.
+    fn add_auxiliaries(&self, node: &Node, states: &States<'_>, child: &mut ChildState) {
+        let is = |name: &str, state| states.get(name).is_some_and(|unit| unit.get("ActiveState") == state);
+        let trigger = node
+            .auxiliaries
+            .iter()
+            .find(|name| name.ends_with(".timer") || node.started_through.as_ref() == Some(*name));
+        let is_armed = trigger.is_some_and(|name| is(name, "active"));
+        let is_down = matches!(child.state, State::Stopped | State::Parked);
+
+        if is_down && trigger.and_then(|name| states.get(&**name)).is_some_and(|unit| unit.has_job()) {
+            child.row.state = State::Starting;
+            child.wanted = Wanted::Running;
+            child.set_cause(None);
+        } else if node.role == Role::Job && (is_armed || !is_down) {
+            let unit = states[node.unit.as_str()];
+            let last_run = match child.state {
+                State::Parked => Some(LastRun::Failed { cause: failure(unit) }),
+                _ => (unit.number("ExecMainExitTimestampMonotonic") > 0).then_some(LastRun::Succeeded),
+            };
+            let timer = trigger.and_then(|name| self.model.unit(name));
+            let description = timer.map(|timer| timer.text("Unit", "Description", "")).unwrap_or_default();
+            let schedule = description.split_once(": ").map_or("", |(_, schedule)| schedule).to_owned();
+
+            child.row.state = if is_down { State::Done } else { State::Up };
+            child.set_job(JobState { schedule, last_run, ..JobState::default() });
+        } else if child.state == State::Stopped && is_armed {
+            child.row.state = State::Up;
+            child.wanted = Wanted::Idle;
+            child.set_cause(None);
+        } else if is_down && let Some(failed) = node.auxiliaries.iter().find(|name| is(name, "failed")) {
+            child.row.state = State::Parked;
+            child.wanted = Wanted::Running;
+            child.set_cause(Some(Cause::StartFailed { detail: format!("{failed} has failed") }));
+        }
+    }
+
+    /// Returns the unit that keeps an inactive child from starting: systemd has queued the child behind it,
+    /// or the admission command has skipped the child's start because of it.
+    fn awaited_sibling(&self, node: &Node, states: &States<'_>) -> Option<String> {
+        let unit = states[node.unit.as_str()];
+        if unit.get("ActiveState") != "inactive" || node.role == Role::Job {
+            return None;
+        }
+
+        let after = self.model.unit(&node.unit)?.units("After").into_iter().map(|(name, ..)| name);
+        let mut earlier = node.needs.iter().cloned().chain(after);
+        let is_starting = |name: &String| {
+            states.get(&**name).is_some_and(|unit| unit.has_job() || unit.get("ActiveState") == "activating")
+        };
+        if unit.has_job() {
+            return earlier.find(is_starting);
+        }
+
+        let directory = runtime_directory(self.scope).join(&node.state_directory);
+        if !directory.join(format!("{}.waiting", node.unit)).exists() {
+            return None;
+        }
+
+        // A sibling that is starting removes the note before it starts this child.
+        let has_note = |name: &String| directory.join(format!("{name}.waiters")).join(&node.unit).exists();
+        let is_down = |name: &String| states.get(&**name).is_some_and(|it| it.get("ActiveState") != "active");
+        let earlier: Vec<String> = earlier.chain(states.keys().map(|name| (*name).to_owned())).collect();
+        let noted = earlier.iter().find(|name| is_down(name) && has_note(name));
+        noted.or_else(|| earlier.iter().find(|name| is_starting(name))).cloned()
+    }
+}
+
+/// Returns the record that follows from a child's own unit.
+fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
+    let (state, wanted, cause) = standing(node, unit);
+    let entered = Time(
+        unit.number(match state {
+            State::Up | State::Done => "ActiveEnterTimestampMonotonic",
+            State::Starting | State::Backoff => "InactiveExitTimestampMonotonic",
+            State::Stopping => "ActiveExitTimestampMonotonic",
+            State::Waiting | State::Stopped | State::Parked => "InactiveEnterTimestampMonotonic",
+        }) / 1000,
+    );
+
+    let mut row = blank(&node.path);
+    row.kind = match node.role {
+        Role::Anchor | Role::Supervised => Kind::Supervisor,
+        Role::Oneshot | Role::Job => Kind::Oneshot,
+        Role::Service | Role::External => Kind::Service,
+    };
+    row.state = state;
+    row.since = rfc3339(now.to_wall(entered));
+    row.pid = unit.get("MainPID").parse().ok().filter(|pid| *pid != 0 && !node.is_supervisor());
+    // systemd does not number the runs of a unit, but each one begins later than the last.
+    row.generation = unit.number("InactiveExitTimestampMonotonic") / 1000;
+    row.restarts = unit.get("NRestarts").parse().unwrap_or_default();
+    row.status_text = Some(unit.get("StatusText").to_owned()).filter(|text| !text.is_empty());
+    row.manual = cause == Some(Cause::Manual);
+
+    let mut child = ChildState::new(row);
+    child.wanted = wanted.unwrap_or(child.wanted);
+    child.entered = Some(entered);
+    child.is_temporary = unit.get("Restart") == "no";
+    child.set_cause(cause);
+    child
+}
+
+/// Returns the state of a child, what is wanted of it if that is not the usual, and the cause.
+fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Option<Cause>) {
+    let has_crashed = unit.number("NRestarts") > 0 && node.role != Role::External;
+    let crash = has_crashed.then(|| failure(unit));
+    let phase = unit.get("SubState");
+
+    // A stopped unit leaves the active state before its process exits. A process that exits by itself is first.
+    let began = unit.number("InactiveExitTimestampMonotonic");
+    let was_up = began > 0 && unit.number("ActiveEnterTimestampMonotonic") >= began;
+    let has_exited = unit.get("RemainAfterExit") != "yes"
+        && unit.number("ExecMainExitTimestampMonotonic") <= unit.number("ActiveExitTimestampMonotonic");
+    let was_stopped = was_up && !has_exited && unit.get("Result") != "watchdog";
+
+    match unit.get("ActiveState") {
+        "active" if unit.has_job() => (State::Stopping, None, None),
+        "active" if node.role == Role::Oneshot => (State::Done, None, None),
+        "active" | "reloading" | "refreshing" => (State::Up, None, crash),
+        "activating" if node.role == Role::External => (State::Starting, None, Some(Cause::ExternalDown)),
+        "activating" if phase.starts_with("auto-restart") || has_crashed && phase == "condition" => {
+            (State::Backoff, None, Some(failure(unit)))
+        }
+        "activating" => (State::Starting, None, crash),
+        "deactivating" => (State::Stopping, None, crash),
+        _ if unit.has_job() => (State::Starting, None, crash),
+
+        "failed" if !was_stopped && node.role == Role::Anchor => {
+            let last = Box::new(Cause::Ended { detail: "its children kept failing".to_owned() });
+            (State::Parked, None, Some(Cause::GaveUp { path: None, essential: false, last }))
+        }
+        "failed" if !was_stopped => (State::Parked, None, Some(failure(unit))),
+        _ if was_up && has_exited && !node.is_supervisor() && unit.get("Result") == "success" => {
+            (State::Stopped, Some(Wanted::Completed), Some(failure(unit)))
+        }
+        _ if node.started_through.is_none() && !node.is_root() => {
+            (State::Stopped, Some(Wanted::Down), Some(Cause::Manual))
+        }
+        _ => (State::Stopped, Some(Wanted::Down), Some(Cause::Stopped { operator: None, saved: false })),
+    }
+}
+
+/// Returns how the unit's last run ended. systemd forgets that as soon as it begins a restart.
+fn failure(unit: &UnitProperties) -> Cause {
+    let status = unit.get("ExecMainStatus").parse().unwrap_or_default();
+
+    match (unit.get("Result"), unit.get("ExecMainCode").parse().unwrap_or_default()) {
+        ("timeout", _) => Cause::NotReady { detail: None },
+        ("watchdog", _) => Cause::Unhealthy { detail: None },
+        ("oom-kill", _) => Cause::OutOfMemory { detail: "out of memory".to_owned() },
+        ("resources", _) => Cause::StartFailed { detail: "systemd cannot create its process".to_owned() },
+        (_, libc::CLD_EXITED) => Cause::Exited { code: status },
+        (_, libc::CLD_KILLED | libc::CLD_DUMPED) => Cause::Killed { signal: status },
+        _ => Cause::Ended { detail: "it exited or could not start".to_owned() },
+    }
+}
