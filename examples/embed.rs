@@ -40,9 +40,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
         Ok(())
     });
     let tree = Supervisor::new("observatory").child(camera).child(clock.watchdog(2 * SECOND));
-    let running = Builder::new(tree).console(true).start().await?;
+    let running = Builder::new(tree).console(true).handle_signals().start().await?;
     println!(
         "everything is running; the driver exits every three seconds, so the tree will eventually give up"
     );
-    Ok(running.wait_with_signals().await?)
+    Ok(running.finish().await?)
 }

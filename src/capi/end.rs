@@ -50,12 +50,20 @@ fn explain(host: &Host, control: &Control) -> (End, String) {
     }
 }
 
+fn explain_with_failed_stops(host: &Host, control: &Control) -> (End, String) {
+    let (end, mut text) = explain(host, control);
+    for failure in control.failed_stops() {
+        text += &format!("; {failure}");
+    }
+    (end, text)
+}
+
 #[unsafe(no_mangle)]
 extern "C" fn woodward_host_wait(of: *mut Host, seconds: f64, message: *mut c_char, size: usize) -> End {
     let ended = usable_host(of).and_then(|host| {
         let control = host.control().ok_or("the tree is not running")?;
         let is_over = host.block_with_timeout(seconds, control.over()).is_some();
-        Ok(if is_over { explain(host, &control) } else { (End::Running, String::new()) })
+        Ok(if is_over { explain_with_failed_stops(host, &control) } else { (End::Running, String::new()) })
     });
     let (end, text) = ended.unwrap_or_else(|why| (End::Lost, why));
     write_error(&text, message, size);

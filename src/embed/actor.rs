@@ -39,7 +39,8 @@ impl Child<Routine> {
     /// | exceeds its [shutdown timeout](Child::shutdown) | It is killed at its next `.await`, without `post_stop`. |
     ///
     /// A restart begins only when the previous actor's state has been dropped, its name is free and its linked actors
-    /// have exited, so two actors never hold the same device. If one of them blocks its thread, the new start waits for it.
+    /// have exited, so two actors never hold the same device. If one of them blocks its thread, the new start
+    /// waits for it, and fails after 60 s.
     ///
     /// For a [watchdog](Child::watchdog), pass a clone of the [`Context`] to the actor and call
     /// [`Context::alive`] from a handler. For a health check, see [`ActorHandle::check`]. `status` shows the
@@ -145,7 +146,8 @@ async fn run<A: Actor>(
         Tracked(actor, links.clone()),
         arguments,
         observer.get_cell(),
-    )?;
+    )
+    .map_err(explain_spawn_error)?;
     let cell = KillOnDrop(actor.get_cell());
     let life = async {
         // ractor's own text calls every failed start a panic.
@@ -221,6 +223,17 @@ async fn run<A: Actor>(
     }
     // A kill that the supervisor requested is not a failure of the actor.
     if task.is_aborted() { Ok(()) } else { outcome }
+}
+
+fn explain_spawn_error(error: SpawnErr) -> ActorProcessingErr {
+    match error {
+        SpawnErr::ActorAlreadyRegistered(name) => format!(
+            "an actor named {name:?} is already registered in this process; use ActorHandle::new() for trees that \
+             run side by side"
+        )
+        .into(),
+        other => other.into(),
+    }
 }
 
 /// Kills an actor when its task returns, panics or is dropped.

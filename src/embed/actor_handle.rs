@@ -69,7 +69,8 @@ impl<M: Message> ActorHandle<M> {
     /// Creates a handle for an actor that is registered under `name` in ractor's registry while it runs. An
     /// instance of a template gets the suffix of its path, as in `camera#2`.
     ///
-    /// The actor's start fails if another actor of the program has that name.
+    /// The actor's start fails if another actor of the program has that name. Use [`ActorHandle::new`] for
+    /// trees that run side by side, as in parallel tests.
     ///
     /// # Examples
     /// ```
@@ -249,6 +250,9 @@ impl<M: Message> ActorHandle<M> {
 
     /// Creates a health or readiness check that sends a request to the actor, and passes if the actor replies.
     /// It detects an actor that hangs in a handler or has too long a mailbox.
+    ///
+    /// The request queues behind the message that is being handled. Hand long work, such as an exposure, to a
+    /// [thread](super::Task::thread) together with its reply port, as `examples/telescope.rs` does.
     ///
     /// To examine the reply, use [`call`](ActorHandle::call) inside [`check()`]. The instances of a template
     /// share their checks, so give them a [watchdog](super::Child::watchdog) instead.

@@ -49,6 +49,7 @@ pub struct Control {
     pub(super) supervised: watch::Receiver<()>,
     /// The runtime of the supervision thread. The caller's runtime may have no timers.
     pub(super) runtime: tokio::runtime::Handle,
+    pub(super) stops: Arc<super::stops::Stops>,
 }
 
 /// The error of a [`Control`] operation. It is displayed as, for example,
@@ -100,10 +101,10 @@ impl Control {
     }
 
     /// Stops a child and keeps it down until [`Control::start_child_again`] is called. Returns when the child
-    /// has stopped completely.
+    /// has stopped completely. [`Control::failed_stops`] shows whether its cleanup has succeeded.
     ///
     /// # Errors
-    /// Fails if there is no such child or if the tree is stopping.
+    /// Fails if there is no such child, if the tree is stopping, or if a task's thread does not return.
     ///
     /// # Examples
     /// ```
@@ -119,7 +120,7 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub async fn stop_child(&self, path: &str) -> Result<(), Refused> {
-        self.command("stop", path, Verb::Stop { with_dependents: false }).await
+        self.stop_completely(path, false).await
     }
 
     /// Restarts a child, together with the siblings that its crash would restart. This does not count toward
@@ -181,7 +182,16 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub async fn stop_child_now(&self, path: &str) -> Result<(), Refused> {
-        self.command_with("stop", path, Verb::Stop { with_dependents: false }, true).await
+        self.stop_completely(path, true).await
+    }
+
+    async fn stop_completely(&self, path: &str, now: bool) -> Result<(), Refused> {
+        let path = self.resolve("stop", path)?;
+        self.command_with("stop", &path, Verb::Stop { with_dependents: false }, now).await?;
+
+        let lingering = self.stops.tasks.lingering();
+        let Some(task) = lingering.iter().find(|task| is_within(task, &path)) else { return Ok(()) };
+        Err(Refused { verb: "stop", why: format!("the thread of {task} has not returned"), path })
     }
 
     /// Suspends automatic restarts at and below `path`, for example during maintenance. Running children are
@@ -450,7 +460,7 @@ impl Control {
     /// # Ok(()) }
     /// ```
     pub fn statuses(&self) -> Statuses {
-        Statuses { handle: self.handle.clone(), version: None }
+        Statuses { handle: self.handle.clone(), supervised: self.supervised.clone(), version: None }
     }
 
     /// Returns a stream of the events from now on, such as starts, exits and restarts. To include those of
@@ -653,15 +663,22 @@ fn requester() -> Who {
     Who { by: REQUESTER.to_owned(), text: None }
 }
 
+/// How often [`Statuses::next`] repeats the last status. Without a pause, a loop around it would spin.
+const LAST_STATUS_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A stream of status snapshots. See [`Control::statuses`].
 pub struct Statuses {
     handle: Handle,
+    supervised: watch::Receiver<()>,
     version: Option<u64>,
 }
 
 impl Statuses {
     /// Returns the current status on the first call. Later calls wait until it has changed and return the
     /// latest one, so intermediate states can be skipped.
+    ///
+    /// When the tree is no longer supervised, it returns the last status once a second. Use
+    /// [`Statuses::changed`] for a loop that ends with the tree.
     ///
     /// # Examples
     /// ```
@@ -677,11 +694,42 @@ impl Statuses {
     /// # Ok(()) }
     /// ```
     pub async fn next(&mut self) -> Arc<View> {
-        if let Some(version) = self.version {
-            self.handle.wait_for_new_view(version).await;
+        if let Some(view) = self.changed().await {
+            return view;
         }
+
+        // The supervision thread may be gone, and the caller's runtime may have no timers.
+        let (mut timer, elapsed) = tokio::sync::oneshot::channel::<()>();
+        let pause = move || crate::runtime::task::block_on(timer.closed(), LAST_STATUS_INTERVAL);
+        let _ = std::thread::Builder::new().spawn(pause);
+        let _ = elapsed.await;
+        self.handle.view()
+    }
+
+    /// Like [`Statuses::next`], but returns `None` after the last status of the tree.
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site")).start().await?;
+    /// let mut statuses = running.statuses();
+    /// running.stop().await?;
+    /// while let Some(status) = statuses.changed().await {
+    ///     println!("{} rows", status.rows().count());
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn changed(&mut self) -> Option<Arc<View>> {
+        if let Some(version) = self.version {
+            tokio::select! {
+                () = self.handle.wait_for_new_view(version) => {}
+                () = supervision_ended(&self.supervised) => {}
+            }
+        }
+
         let view = self.handle.view();
-        self.version = Some(view.version);
-        view
+        let before = self.version.replace(view.version);
+        (before != self.version).then_some(view)
     }
 }

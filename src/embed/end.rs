@@ -1,8 +1,11 @@
-//! Waits for a tree to terminate, and turns a tree that has given up into an error.
+//! Waits for a tree to terminate, and turns what went wrong into an error.
+
+use std::error::Error;
+use std::fmt;
 
 use woodward_engine::effect::TreeEnd;
 
-use super::{Control, Event, Lost, Running};
+use super::{Control, Event, FailedStop, Lost, Outcome, Running, error_chain};
 use crate::record::kinds::EventKind;
 
 /// The error of [`Running::wait`] and [`Running::wait_with_signals`].
@@ -26,13 +29,101 @@ pub enum TreeError {
     Lost(#[from] Lost),
 }
 
+/// The error of [`Running::finish`] and [`Running::finish_after`]. At least one of its fields is set, and it is
+/// displayed with all of them.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct FinishError {
+    /// Set if the tree has given up or its supervision was lost.
+    pub tree: Option<TreeError>,
+    /// The error of the work that was passed to [`Running::finish_after`].
+    pub work: Option<Box<dyn Error + Send + Sync>>,
+    /// The children that did not stop cleanly, as [`Control::failed_stops`] lists them.
+    pub failed_stops: Vec<FailedStop>,
+}
+
+impl Error for FinishError {}
+
+impl fmt::Display for FinishError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut parts: Vec<String> = self.tree.iter().map(TreeError::to_string).collect();
+        parts.extend(self.work.iter().map(|error| error_chain(&**error)));
+        parts.extend(self.failed_stops.iter().map(FailedStop::to_string));
+        f.write_str(&parts.join("; "))
+    }
+}
+
 impl Running {
+    /// Waits until the tree terminates, and succeeds only if every child has stopped cleanly. With
+    /// [`Builder::handle_signals`](super::Builder::handle_signals), this is the usual last line of `main`.
+    ///
+    /// # Errors
+    /// Fails in the cases of [`Running::wait`], and if a child has [failed to stop](Control::failed_stops).
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Supervisor, Task};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let dome = Task::new("dome", |task| async move {
+    ///     task.stopped().await;
+    ///     Err("the shutter is jammed".into())
+    /// });
+    /// let running = Builder::new(Supervisor::new("site").child(dome)).start().await?;
+    /// assert!(running.ready().await);
+    /// running.shut_down();
+    /// let error = running.finish().await.unwrap_err();
+    /// assert_eq!(error.to_string(), "site/dome did not stop cleanly: the shutter is jammed");
+    /// # Ok(()) }
+    /// ```
+    pub async fn finish(self) -> Result<(), FinishError> {
+        self.finish_after(std::future::pending()).await
+    }
+
+    /// Runs `work`, and then stops the tree in order, even if `work` has failed. If the tree terminates first,
+    /// `work` is dropped.
+    ///
+    /// Put the part of `main` that uses `?` here. An early return from `main` shuts the runtime down, and async
+    /// tasks and actors cannot clean up without it.
+    ///
+    /// # Errors
+    /// Fails if `work` fails, and in the cases of [`Running::finish`].
+    ///
+    /// # Examples
+    /// ```
+    /// # use woodward::embed::{Builder, Supervisor};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site")).start().await?;
+    /// let night = async { Err("it is raining".into()) };
+    /// assert_eq!(running.finish_after(night).await.unwrap_err().to_string(), "it is raining");
+    /// # Ok(()) }
+    /// ```
+    pub async fn finish_after(mut self, work: impl Future<Output = Outcome>) -> Result<(), FinishError> {
+        let control = self.control();
+        let work = tokio::select! {
+            biased;
+            _ = self.ended() => None,
+            outcome = work => outcome.err(),
+        };
+
+        control.shut_down();
+        let tree = self.wait().await.err();
+        let failed_stops = control.failed_stops();
+
+        if tree.is_none() && work.is_none() && failed_stops.is_empty() {
+            return Ok(());
+        }
+        Err(FinishError { tree, work, failed_stops })
+    }
+
     /// Waits until the tree terminates, and cleans up after it. All events have been passed to `tracing` when
     /// it returns, unless the subscriber blocks for more than two seconds.
     ///
     /// It returns `Ok` after [`Control::shut_down`], and after the tree has shut itself down because its
     /// [significant](super::Child::significant) or essential children are done. Dropping the future drops the
     /// [`Running`], which begins a shutdown.
+    ///
+    /// A child that fails to stop cleanly is only logged. [`Running::finish`] makes that an error too.
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, or if its supervision is lost.
@@ -56,10 +147,10 @@ impl Running {
     }
 
     /// Like [`Running::wait`], but also stops the tree in order at SIGTERM or SIGINT, and returns `Ok` then. A
-    /// second signal kills whatever is still running. This is the usual last line of `main`.
+    /// second signal kills whatever is still running.
     ///
-    /// It installs signal handlers. From this call on, those two signals no longer terminate the program, unless a
-    /// task blocks its thread (see [`Running::stop_on_signals`]).
+    /// It installs signal handlers, as described for [`Builder::handle_signals`](super::Builder::handle_signals).
+    /// Use that method to cover the start of the tree too.
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, or if its supervision is lost.

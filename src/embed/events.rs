@@ -9,6 +9,7 @@ use tracing::subscriber::NoSubscriber;
 use tracing::{Dispatch, Level};
 
 use super::Event;
+use super::stops::{StopFailure, failure_of_exit};
 use crate::record::kinds::Weight;
 use crate::record::{self, Record};
 
@@ -188,6 +189,7 @@ fn trace(event: &Event) {
     match record::severity(event) {
         _ if event.is_report() => log!(Level::DEBUG),
         _ if super::end::is_failure(event) => log!(Level::ERROR),
+        _ if matches!(failure_of_exit(event), Some(StopFailure::Crashed(_))) => log!(Level::WARN),
         Weight::Error => log!(Level::ERROR),
         Weight::Warning => log!(Level::WARN),
         Weight::Notice | Weight::Info => log!(Level::INFO),

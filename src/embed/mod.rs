@@ -3,7 +3,8 @@
 //! A tree has three kinds of children:
 //!
 //! * A [`Service`] is an operating system process.
-//! * A [`Task`] is an async function of your program, or one of its [ractor actors](Task::actor).
+//! * A [`Task`] is an async function of your program, a [blocking function](Task::thread) on its own thread, or
+//!   a [ractor actor](Task::actor).
 //! * A [`Supervisor`] starts its children in order and restarts them when they exit. If they crash too often,
 //!   it gives up and the failure escalates to its parent.
 //!
@@ -39,7 +40,7 @@
 //!     .strategy(Strategy::RestForOne)
 //!     .child(mount)
 //!     .child(poller.watchdog(2 * second));
-//! let running = Builder::new(tree).start().await?;
+//! let running = Builder::new(tree).handle_signals().start().await?;
 //! assert!(running.ready().await);
 //!
 //! // Control the tree while it runs.
@@ -53,8 +54,8 @@
 //! control.remove_child("telescope/camera").await?;
 //! # control.shut_down();
 //!
-//! // Run until SIGTERM or SIGINT. This fails if the tree gives up.
-//! running.wait_with_signals().await?;
+//! // Run until SIGTERM or SIGINT. This fails if the tree gives up or a child does not stop cleanly.
+//! running.finish().await?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! # })?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
@@ -80,7 +81,7 @@
 //!
 //! | To | Use |
 //! |---|---|
-//! | Learn that the tree has given up, and why | [`Running::wait`] or [`Running::wait_with_signals`] |
+//! | Learn that the tree has given up or a cleanup has failed, and why | [`Running::finish`] |
 //! | Log what happens | Any `tracing` subscriber. Events have the target `woodward::events`. |
 //! | React to starts, crashes and restarts | [`Builder::events`] or [`Control::events`] |
 //! | Read the state of each child | [`Control::status`] or [`Control::statuses`] |
@@ -94,14 +95,14 @@
 //!
 //! Services stop when your program exits for any reason, including a panic or SIGKILL. Their parent is the
 //! *keeper*, a second copy of your executable that is diverted before `main` runs. When your program is gone,
-//! the keeper sends SIGTERM to the services, and SIGKILL ten seconds later. Use [`Builder::outlive`] to keep
-//! them running instead, so that the next run of the program can take them over.
+//! each service is stopped with its own stop signal and hooks, and the next run of the program waits for that.
+//! Use [`Builder::outlive`] to keep the services running instead, so that the next run can take them over.
 //!
 //! # Effects on your program
 //!
 //! The library sets no global state and does not reap your own child processes. It installs no signal
-//! handlers unless you call [`Running::wait_with_signals`] or [`Running::stop_on_signals`]. Supervision runs in
-//! its own thread, so a task that blocks its thread does not delay it.
+//! handlers unless you call [`Builder::handle_signals`], [`Running::wait_with_signals`] or
+//! [`Running::stop_on_signals`]. Supervision runs in its own thread, so a blocked task does not delay it.
 
 /// Expands to the hidden lines of a documentation example that define the actor shown at [`Task::actor`].
 macro_rules! example_actor {
@@ -128,6 +129,7 @@ mod actor_handle;
 mod check;
 mod child;
 mod control;
+mod directory;
 mod end;
 mod events;
 mod file;
@@ -135,8 +137,10 @@ mod fingerprints;
 mod linked;
 mod running;
 mod signals;
+mod stops;
 #[cfg(test)]
 mod tests;
+mod thread;
 mod unsupported;
 
 use std::error::Error;
@@ -152,12 +156,13 @@ pub use actor_handle::{ActorError, ActorHandle};
 pub use check::{Checks, Condition, OwnCheck, check};
 pub use child::{AnyChild, Child, Service, Supervisor, Task, Worker};
 pub use control::{Control, Refused, Statuses};
-pub use end::TreeError;
+pub use end::{FinishError, TreeError};
 pub use events::Events;
 pub use file::ReadError;
 /// The version of ractor whose actors can be [children of a tree](Task::actor).
 pub use ractor;
 pub use running::{Lost, Running, StartError};
+pub use stops::{FailedStop, StopFailure};
 pub use woodward_engine::effect::TreeEnd;
 pub use woodward_engine::spec::{
     AutoShutdown, Backoff, Exhausted, InitialStart, Order, Restart, Shutdown, Strategy,
@@ -223,6 +228,7 @@ struct RunOptions {
     history: Option<PathBuf>,
     socket: Option<PathBuf>,
     console: bool,
+    handles_signals: bool,
 }
 
 /// A validated tree that is ready to start.
@@ -613,6 +619,31 @@ impl Builder {
         self
     }
 
+    /// Stops the tree in order at SIGTERM or SIGINT, from the start of its first child on. A second signal
+    /// kills whatever is still running. A signal reaches every tree of the program that handles signals.
+    ///
+    /// The handlers stay installed. So that a blocked thread cannot make the program unstoppable, the program
+    /// exits with status 143 if it is still running five seconds after one of these:
+    ///
+    /// * a signal that arrives when the tree has already terminated;
+    /// * the end of a tree that has received two signals;
+    /// * the end of a tree that has received one signal, if an async task still blocks the runtime.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let running = Builder::new(Supervisor::new("site")).handle_signals().start().await?;
+    /// # running.shut_down();
+    /// running.finish().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn handle_signals(mut self) -> Builder {
+        self.options.handles_signals = true;
+        self
+    }
+
     /// Passes the [`Control`] to a callback as soon as the tree exists. Tasks run before [`Builder::start`]
     /// returns and may need it.
     #[doc(hidden)]
@@ -626,6 +657,8 @@ impl Builder {
     ///
     /// It returns when every child has been started, except those that are waiting for another child to
     /// become ready. Use [`Running::ready`] to wait for the whole tree.
+    ///
+    /// If an earlier run of the program has died and its services are still stopping, it waits for them first.
     ///
     /// # Errors
     /// Fails if the tree is invalid or has a `[failover]` table, if its directory or socket cannot be used, or if a child's first start

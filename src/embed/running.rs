@@ -10,13 +10,11 @@
 //! cgroups and the run state go away with it.
 
 use std::cell::Cell;
-use std::fs::{self, DirBuilder};
 use std::io;
 use std::ops::Deref;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::signal::{SigSet, Signal};
@@ -26,8 +24,10 @@ use tokio::task::{JoinHandle, spawn, spawn_blocking};
 use woodward_engine::effect::TreeEnd;
 
 use super::control::{Control, start_failure};
+use super::directory::{Directory, Owner};
 use super::fingerprints::{self, Fingerprints};
-use super::{BuildError, Builder, Prepared};
+use super::stops::Stops;
+use super::{BuildError, Builder, Prepared, signals};
 use crate::control::{BindError, ServerConfig, bind, serve};
 use crate::os::hosted::{self, KeeperError, KeeperOptions};
 use crate::os::notify::NotifyServer;
@@ -36,6 +36,7 @@ use crate::record::view::{Kind, Row, State, View};
 use crate::record::{Places, Record, Who};
 use crate::runtime::faults::Faults;
 use crate::runtime::groups::Groups;
+use crate::runtime::task::{Tasks, block_on};
 use crate::runtime::{self, Ends, Handle, KernelConfig};
 
 /// How long a service that was found running but is not in the tree may take to stop before it is killed.
@@ -46,6 +47,15 @@ const KEEPER_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a blocked `tracing` subscriber may delay the end of the tree.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long the tasks of a tree whose supervision is lost may take to stop.
+const LOST_TASKS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a dropped [`Running`] may delay the shutdown of the program's runtime.
+const DROPPED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long dropping a [`Running`] waits for a thread of tokio's blocking pool.
+const POOL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The error of [`Builder::start`].
 ///
@@ -101,8 +111,10 @@ pub struct Lost;
 /// A running tree, returned by [`Builder::start`]. It dereferences to [`Control`], which inspects and changes
 /// the tree.
 ///
-/// Keep it for as long as the tree should run, usually by calling [`Running::wait_with_signals`] at the end of
-/// `main`. Dropping it begins a shutdown but does not wait for it, so prefer [`Running::stop`]. If the tree
+/// Keep it for as long as the tree should run, usually by calling [`Running::finish`] at the end of `main`.
+///
+/// Dropping it begins a shutdown but does not wait for it. If `main` then returns, services and threads get up
+/// to a minute to stop, but tokio drops async tasks and actors without their cleanup. If the tree
 /// [outlives the program](Builder::outlive), dropping it leaves the services running.
 pub struct Running {
     control: Control,
@@ -112,7 +124,8 @@ pub struct Running {
     /// Dropping this sender tells the supervision thread that the tree is no longer needed.
     needed: Option<oneshot::Sender<()>>,
     /// Closed by the supervision thread when it has finished cleaning up.
-    thread_exited: oneshot::Receiver<()>,
+    thread_exited: Option<oneshot::Receiver<()>>,
+    follows_signals: bool,
 }
 
 pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
@@ -120,6 +133,8 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     let prepared = builder.prepare()?;
     prepared.tasks.set_runtime(tokio::runtime::Handle::current());
     let root = prepared.plan.tree.id.to_string();
+    let follows_signals = prepared.options.handles_signals;
+
     let (begun, begins) = oneshot::channel();
     let (supervised, life) = watch::channel(());
     let (needed, unneeded) = oneshot::channel();
@@ -133,13 +148,25 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
         run_thread(prepared, begun, unneeded, EndChannels { end, supervised });
     });
     thread.map_err(io_error("start a thread"))?;
-    let Started { handle, runtime, last_old_event, fingerprints } =
+
+    let Started { handle, runtime, stops, last_old_event, fingerprints } =
         begins.await.map_err(|_| io_error("start the dispatcher")(io::Error::other("it has failed")))??;
-    let control = Control { handle, root: root.as_str().into(), supervised: life, runtime };
+    let control = Control { handle, root: root.as_str().into(), supervised: life, runtime, stops };
+    if follows_signals {
+        signals::follow(control.clone());
+    }
     if let Some(steers) = steers {
         steers(control.clone());
     }
-    let running = Running { control, end: None, ended, needed: Some(needed), thread_exited };
+
+    let running = Running {
+        control,
+        end: None,
+        ended,
+        needed: Some(needed),
+        thread_exited: Some(thread_exited),
+        follows_signals,
+    };
     let save =
         |()| fingerprints.iter().try_for_each(Fingerprints::write).map_err(io_error("save the run state"));
     match running.wait_for_first_start(&root, last_old_event).await.and_then(save) {
@@ -156,6 +183,7 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
 struct Started {
     handle: Handle,
     runtime: tokio::runtime::Handle,
+    stops: Arc<Stops>,
     /// The sequence number of the last event from an earlier program.
     last_old_event: u64,
     /// Set if the services outlive this program.
@@ -176,7 +204,7 @@ fn io_error(what: &'static str) -> impl Fn(io::Error) -> StartError {
 /// The body of the supervision thread.
 fn run_thread(
     prepared: Prepared,
-    begun: oneshot::Sender<Result<Started, StartError>>,
+    mut begun: oneshot::Sender<Result<Started, StartError>>,
     unneeded: oneshot::Receiver<()>,
     ending: EndChannels,
 ) {
@@ -184,12 +212,22 @@ fn run_thread(
     let directory = Directory::open(prepared.options.directory.as_deref())
         .map_err(io_error("create the directory of the run state"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let (directory, runtime) = match (directory, runtime.map_err(io_error("start a runtime"))) {
+    let (mut directory, runtime) = match (directory, runtime.map_err(io_error("start a runtime"))) {
         (Ok(directory), Ok(runtime)) => (directory, runtime),
         (Err(error), _) | (_, Err(error)) => return drop(begun.send(Err(error))),
     };
+    let owner = Owner::new(&prepared.plan.tree.id, &prepared.options);
+
     let keeper = runtime.block_on(async {
-        let (tree, started) = match Hosted::start(prepared, &directory, &ending).await {
+        let waited = tokio::select! {
+            waited = directory.wait_for_previous_runs(&owner) => waited,
+            () = begun.closed() => return None,
+        };
+        let hosted = match waited {
+            Ok(()) => Hosted::start(prepared, &mut directory, &owner, &ending).await,
+            Err(error) => Err(io_error("start the tree")(error)),
+        };
+        let (tree, started) = match hosted {
             Ok(begun) => begun,
             Err(error) => {
                 // The caller may have dropped the `start` future.
@@ -213,6 +251,7 @@ fn run_thread(
 
 /// The state of the supervision thread.
 struct Hosted {
+    tasks: Tasks,
     os: Os,
     handle: Handle,
     ended: oneshot::Receiver<Ends>,
@@ -225,11 +264,12 @@ struct Hosted {
 impl Hosted {
     async fn start(
         prepared: Prepared,
-        directory: &Directory,
+        directory: &mut Directory,
+        owner: &Owner,
         ending: &EndChannels,
     ) -> Result<(Hosted, Started), StartError> {
         let Prepared { plan, tasks, options, forwarder } = prepared;
-        let state = &directory.path;
+        let state = &directory.path.clone();
         let ways = KeeperOptions { keep_services: options.outlives, remove_state: directory.is_temporary };
         let keeper = match hosted::start(state, ways) {
             Ok(keeper) => keeper,
@@ -244,16 +284,26 @@ impl Hosted {
                 io_error("reach the keeper")(error)
             }
         })?;
+
+        directory.set_owner((!options.outlives).then_some(owner)).map_err(io_error("save the run state"))?;
+        tasks.set_directory(state.clone());
+        if !os.has_earlier_run() {
+            os::last_stop::forget_all(state);
+        }
+
         let record_places =
             Places { console: options.console, ..Places::new(state.clone(), options.history) };
         let record =
             Record::open(record_places, Some(os.clone())).map_err(io_error("open the history and logs"))?;
+        let stops = Arc::new(Stops::new(tasks.clone()));
+        record.set_observer(stops.clone());
         let forwarded =
             forwarder.start(&record, ending.supervised.subscribe()).map_err(io_error("start a thread"))?;
         let last_old_event = record.facts("").last().map_or(0, |fact| fact.seq);
         if let Some(fallback) = keeper.fallback {
             record.fact(super::Event::note(os::clock::wall(), 0, "", 0, "keeper_fallback", fallback));
         }
+
         let notify = NotifyServer::open(&os, &state.join("notify"), |_| ());
         let notify = notify.map_err(io_error("listen for sd_notify"))?;
         let listener = match &options.socket {
@@ -269,6 +319,12 @@ impl Hosted {
         } else {
             Default::default()
         };
+
+        // Until here, a signal may terminate the program, because there is nothing to clean up.
+        if options.handles_signals {
+            signals::install().map_err(io_error("handle signals"))?;
+        }
+
         let kernel_config = KernelConfig {
             faults: Faults::new(false, os.clone(), record.clone(), None),
             os: os.clone(),
@@ -278,22 +334,24 @@ impl Hosted {
             evict_within: EVICTION_TIMEOUT,
             applied,
             groups: Groups::default(),
-            tasks,
+            tasks: tasks.clone(),
         };
         let (handle, ended) = runtime::start(kernel_config, vec![plan]).await;
         if ended.is_empty() {
             // Wait for the dispatcher's first turn, which publishes the tree.
             handle.wait_for_new_view(0).await;
         }
+
         let serve = |listener| spawn(serve(handle.clone(), listener, ServerConfig::default()));
         let server = listener.map(serve);
         let begun = Started {
             handle: handle.clone(),
             runtime: tokio::runtime::Handle::current(),
+            stops,
             last_old_event,
             fingerprints,
         };
-        Ok((Hosted { os, handle, ended, server, forwarded }, begun))
+        Ok((Hosted { tasks, os, handle, ended, server, forwarded }, begun))
     }
 
     /// Runs until the tree has terminated and its [`Running`] has been dropped. Returns `false` if the
@@ -305,7 +363,7 @@ impl Hosted {
         ending: EndChannels,
         state: &Path,
     ) -> bool {
-        let Hosted { os, handle, ended, server, forwarded } = self;
+        let Hosted { tasks, os, handle, ended, server, forwarded } = self;
         let mut signals = os.signals();
         let is_lost = Cell::new(false);
         let mut ended = pin!(async {
@@ -319,6 +377,7 @@ impl Hosted {
                 }
             }
         });
+
         let first = tokio::select! {
             biased;
             first = &mut ended => Some(first),
@@ -334,17 +393,26 @@ impl Hosted {
                     ended.await
                 }
             };
+
+            handle.wait_until_view_is_current().await;
+            if last.is_none() {
+                handle.stop_dispatcher();
+                let _ = tokio::time::timeout(LOST_TASKS_TIMEOUT, tasks.stop_all()).await;
+            }
             if is_lost.get() {
                 let state = state.to_owned();
                 // Kill the services, which are now unsupervised. The task fails only if this program is
                 // exiting.
                 let _ = spawn_blocking(move || os::sweep(&state)).await;
             }
+
+            handle.refuse_requests();
             // Flush first, because the program may exit as soon as it gets the result.
             handle.record().flush().await;
             // If no result is sent, the receiver reports `Lost`. The receiver may already be gone.
             let _ = last.map(|(_, how)| ending.end.send(how));
         }
+
         drop(ending.supervised);
         if is_needed {
             let _ = unneeded.await;
@@ -356,6 +424,8 @@ impl Hosted {
         }
         handle.record().close_for_good().await;
         let _ = tokio::time::timeout(FORWARD_TIMEOUT, forwarded).await;
+
+        handle.refuse_requests();
         os.disconnect(over);
         // The callbacks of the services hold on to threads and descriptors of this tree, and the program may
         // start many trees.
@@ -424,7 +494,7 @@ impl Running {
     async fn wait_for_first_start(&self, root: &str, known: u64) -> Result<(), StartError> {
         let mut statuses = self.control.statuses();
         loop {
-            let view = statuses.next().await;
+            let view = statuses.changed().await;
             let mut facts = self.handle().record().facts(root);
             facts.retain(|fact| fact.seq > known);
             if facts.iter().any(|fact| fact.kind == "start_failed" && fact.path == root) {
@@ -432,7 +502,7 @@ impl Running {
                 let (path, why) = first.unwrap_or_else(|| (root.to_owned(), "its start failed".to_owned()));
                 return Err(StartError::First { path, why });
             }
-            if has_started(&view) {
+            if view.is_none_or(|view| has_started(&view)) {
                 return Ok(());
             }
         }
@@ -486,16 +556,17 @@ impl Running {
         let end = self.ended().await;
         self.needed = None;
         // The receiver fails when the thread drops its sender, which means that the thread is done.
-        let _ = (&mut self.thread_exited).await;
+        if let Some(thread_exited) = self.thread_exited.take() {
+            let _ = thread_exited.await;
+        }
         end
     }
 
     /// Waits until the tree terminates on its own or this program receives SIGTERM or SIGINT, and then
     /// [stops](Running::stop) the tree. A second signal kills whatever is still running.
     ///
-    /// This installs signal handlers. From this call on, those two signals no longer terminate the program, with one
-    /// exception. If a task was abandoned because it blocks its thread, the program exits with status 143 five seconds
-    /// after the second signal and the end of the tree, because tokio cannot shut its runtime down.
+    /// This installs signal handlers, as described for [`Builder::handle_signals`]. Use that method to cover
+    /// the start of the tree too.
     ///
     /// A tree that gives up is an `Ok` here. Prefer [`Running::wait_with_signals`], which makes it an error.
     ///
@@ -517,10 +588,30 @@ impl Running {
     /// # Ok(()) }
     /// ```
     pub async fn stop_on_signals(mut self) -> Result<TreeEnd, Lost> {
-        super::signals::follow(self.control()).await;
+        // Without threads or descriptors for the handlers, a signal terminates the program and its services.
+        if !self.follows_signals && signals::install().is_ok() {
+            signals::follow(self.control());
+        }
         // `stop` returns the same result again.
         let _ = self.ended().await;
         self.stop().await
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.needed = None;
+        let Some(thread_exited) = self.thread_exited.take() else { return };
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+
+        // A runtime that shuts down waits for the blocking calls that have begun. This one gives threads and
+        // services time to clean up after an early return from `main`.
+        let (beginning, begun) = std::sync::mpsc::channel::<()>();
+        runtime.spawn_blocking(move || {
+            drop(beginning);
+            block_on(thread_exited, DROPPED_TIMEOUT)
+        });
+        let _ = begun.recv_timeout(POOL_TIMEOUT);
     }
 }
 
@@ -548,49 +639,5 @@ fn has_started(view: &View) -> bool {
         Some(State::Stopped | State::Parked) => true,
         Some(State::Stopping) | None => false,
         Some(_) => !workers().any(is_on_its_way) && (!waits || workers().any(holds_up)),
-    }
-}
-
-/// The directory of the run state.
-#[derive(Debug)]
-struct Directory {
-    path: PathBuf,
-    /// Whether the directory is a temporary one, which is removed on drop.
-    is_temporary: bool,
-}
-
-impl Directory {
-    fn open(wanted: Option<&Path>) -> io::Result<Directory> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        if let Some(path) = wanted {
-            create_private_directory(path, true)?;
-            // The path must be absolute, because the keeper may have a different working directory.
-            return Ok(Directory { path: fs::canonicalize(path)?, is_temporary: false });
-        }
-        loop {
-            let count = COUNT.fetch_add(1, Ordering::Relaxed);
-            let name = format!("woodward-{}-{count}", std::process::id());
-            let path = std::env::temp_dir().join(name);
-            match create_private_directory(&path, false) {
-                Ok(()) => return Ok(Directory { path, is_temporary: true }),
-                // An earlier process with the same PID left this directory behind.
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(error),
-            }
-        }
-    }
-}
-
-/// Creates a directory that only its owner can access. Anyone with write access could impersonate a service.
-fn create_private_directory(path: &Path, recursive: bool) -> io::Result<()> {
-    DirBuilder::new().mode(0o700).recursive(recursive).create(path)
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        if self.is_temporary {
-            // A failure only leaves files in the system's temporary directory.
-            let _ = fs::remove_dir_all(&self.path);
-        }
     }
 }

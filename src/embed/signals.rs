@@ -1,59 +1,128 @@
-//! Stops a tree at SIGTERM or SIGINT. This has a thread of its own, because a task may block the program's runtime.
+//! Stops trees at SIGTERM or SIGINT. One thread serves all trees of the program, because a task may block the
+//! program's runtime. It stays after their end, because the handlers do.
 
+use std::io;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
 
 use super::Control;
+use super::events::supervision_ended;
 use crate::os::stop_signals;
+use crate::runtime::task::Tasks;
+use crate::util::sync::Locked;
 
-/// How long a program with an abandoned task has to exit by itself after the second signal.
+/// How long a program has to exit by itself once signals have no tree left to stop.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Installs the signal handlers and starts the thread. If the program has run out of threads or descriptors, a signal still
-/// terminates it, and the services with it.
-pub(super) async fn follow(control: Control) {
-    let (subscribing, subscribed) = oneshot::channel::<()>();
-    let _ = std::thread::Builder::new().name("woodward-signal".to_owned()).spawn(move || {
-        let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return };
-        runtime.block_on(async {
-            let Ok(signals) = stop_signals::subscribe() else { return };
-            drop(subscribing);
-            relay(control, signals).await;
-        });
-    });
-    // The receiver fails when its sender is dropped, which is all that it waits for.
-    let _ = subscribed.await;
+/// The channel to the thread, once it has been started.
+static THREAD: Mutex<Option<mpsc::UnboundedSender<Control>>> = Mutex::new(None);
+
+/// Installs the signal handlers. A signal that arrives before [`follow`] is kept for that tree.
+pub(super) fn install() -> io::Result<()> {
+    let mut thread = THREAD.locked();
+    if thread.is_none() {
+        *thread = Some(start_thread()?);
+    }
+    stop_signals::install_handlers()
 }
 
-async fn relay(mut control: Control, mut signals: pipe::Receiver) {
-    let mut count = 0;
+/// Makes signals stop this tree. Call [`install`] first.
+pub(super) fn follow(control: Control) {
+    if let Some(thread) = &*THREAD.locked() {
+        // The thread never exits.
+        let _ = thread.send(control);
+    }
+}
+
+fn start_thread() -> io::Result<mpsc::UnboundedSender<Control>> {
+    let (sender, trees) = mpsc::unbounded_channel();
+    let (report, started) = std::sync::mpsc::channel();
+
+    std::thread::Builder::new().name("woodward-signal".to_owned()).spawn(move || {
+        let run = async {
+            let signals = stop_signals::open_pipe()?;
+            let _ = report.send(Ok(()));
+            relay(signals, trees).await;
+            io::Result::Ok(())
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let _ = report.send(runtime.and_then(|runtime| runtime.block_on(run)));
+    })?;
+
+    started.recv().map_err(io::Error::other)??;
+    Ok(sender)
+}
+
+async fn relay(mut signals: pipe::Receiver, mut new_trees: mpsc::UnboundedReceiver<Control>) {
+    let count = watch::Sender::new(0_u64);
+    let mut heeded = 0;
+    let mut trees = JoinSet::new();
+    // Dropping these timers cancels the exit.
+    let mut exits = JoinSet::new();
+
     loop {
         tokio::select! {
-            _ = control.supervised.changed() => break,
-            signal = signals.read_u8() => if signal.is_err() {
-                // A later caller receives the signals now.
-                return;
-            },
-        }
-        count += 1;
-        match count {
-            1 => control.shut_down(),
-            _ => control.handle.kill_all(),
+            biased;
+            Some(control) = new_trees.recv() => {
+                exits = JoinSet::new();
+                trees.spawn(stop_at_signals(control, count.subscribe(), heeded));
+                heeded = *count.borrow();
+            }
+            Some(Ok(ended)) = trees.join_next() => {
+                let Ended { signals, tasks } = ended;
+                if trees.is_empty() && signals > 0 {
+                    exits.spawn(exit_later(move || signals > 1 || tasks.has_futures()));
+                }
+            }
+            Ok(_) = signals.read_u8() => {
+                count.send_modify(|count| *count += 1);
+                if trees.is_empty() {
+                    exits.spawn(exit_later(|| true));
+                } else {
+                    heeded = *count.borrow();
+                }
+            }
         }
     }
-    // tokio cannot shut down a runtime while a task blocks one of its threads, so `main` would never return.
-    if !control.handle.record().facts(&control.root).iter().any(|event| event.kind == "blocked") {
-        return;
-    }
-    drop(control);
-    for _ in count..2 {
-        if signals.read_u8().await.is_err() {
-            return;
+}
+
+/// A tree that has ended.
+struct Ended {
+    /// How many signals it has received.
+    signals: u64,
+    tasks: Tasks,
+}
+
+/// Stops a tree at the first signal after number `before`, and kills it at the second.
+async fn stop_at_signals(control: Control, mut count: watch::Receiver<u64>, before: u64) -> Ended {
+    loop {
+        let signals = *count.borrow_and_update() - before;
+        if signals > 0 {
+            control.shut_down();
+        }
+        if signals > 1 {
+            control.handle.kill_all();
+        }
+
+        tokio::select! {
+            biased;
+            Ok(()) = count.changed() => {}
+            () = supervision_ended(&control.supervised) => {
+                return Ended { signals, tasks: control.stops.tasks.clone() };
+            }
         }
     }
+}
+
+/// tokio cannot shut down a runtime while one of its threads is blocked, so `main` might never return.
+async fn exit_later(is_due: impl FnOnce() -> bool) {
     tokio::time::sleep(EXIT_TIMEOUT).await;
-    std::process::exit(128 + libc::SIGTERM);
+    if is_due() {
+        stop_signals::exit_at_once();
+    }
 }

@@ -291,7 +291,7 @@ impl Keeper {
                     && self.daemon.channel.is_none()
                     && self.shutdown.stage == ShutdownStage::NotRequested
                 {
-                    self.terminate_services(now);
+                    self.stop_without_host(now);
                 }
                 continue;
             }

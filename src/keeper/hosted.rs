@@ -8,6 +8,8 @@
 //!   connect. While it waits, SIGTERM makes it stop the services in the same way. It exits when no service is
 //!   running.
 //!
+//! Before the keeper stops the services itself, it lets a [stand-in](host_with_stand_in) do so.
+//!
 //! Signals are not forwarded, because the host program handles its own.
 
 use std::io;
@@ -48,6 +50,28 @@ pub struct Host<'a> {
 /// If the keeper cannot start, the error is its exit code: [`TRY_AGAIN`] if another program has locked the
 /// state directory, or else 1.
 pub fn host(host: Host<'_>, ready: impl FnOnce(), rest: impl FnOnce()) -> Result<(), u8> {
+    host_with_stand_in(host, Box::new(|| None), ready, rest)
+}
+
+/// Starts a client that stops the services in the host program's place, and returns the keeper's end of its
+/// channel. It returns `None` if no such client is needed.
+pub type StartStandIn = Box<dyn FnOnce() -> Option<OwnedFd> + Send>;
+
+/// The state of the client that stops the services in the host program's place.
+pub(crate) enum StandIn {
+    Unavailable,
+    Available(StartStandIn),
+    Connected,
+}
+
+/// Like [`host`], but calls `stand_in` when the services must stop and the program is gone. The keeper
+/// terminates the services that are left when that client disconnects.
+pub fn host_with_stand_in(
+    host: Host<'_>,
+    stand_in: StartStandIn,
+    ready: impl FnOnce(),
+    rest: impl FnOnce(),
+) -> Result<(), u8> {
     let lock = match wait_for_lock(host.state) {
         Ok(Some(lock)) => lock,
         Ok(None) => return Err(TRY_AGAIN),
@@ -55,7 +79,8 @@ pub fn host(host: Host<'_>, ready: impl FnOnce(), rest: impl FnOnce()) -> Result
     };
     let door = host.keeps.then(|| listen(host.state)).transpose();
     match door.and_then(|door| Keeper::new_hosted(host.channel, door)) {
-        Ok(keeper) => {
+        Ok(mut keeper) => {
+            keeper.stand_in = StandIn::Available(stand_in);
             // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does
             // not keep it open.
             let _lock = lock.try_clone().unwrap_or(lock);
@@ -220,11 +245,26 @@ impl Keeper {
         }
     }
 
+    /// Stops the services of a program that is gone, through the stand-in if it has not had its turn.
+    pub(crate) fn stop_without_host(&mut self, now: u64) {
+        self.close_reconnect_socket();
+        self.forget_host();
+
+        if let StandIn::Available(start) = std::mem::replace(&mut self.stand_in, StandIn::Unavailable)
+            && self.daemon.exit_code.is_none()
+            && start().is_some_and(|channel| self.attach_channel(channel).is_ok())
+        {
+            self.stand_in = StandIn::Connected;
+        } else {
+            self.terminate_services(now);
+        }
+    }
+
     /// Handles the disconnect of the host program: stops the services, or waits for the next program.
     pub(crate) fn handle_host_disconnect(&mut self, now: u64) {
         if self.reconnect_socket.is_none() || self.daemon.exit_code.is_some() || self.table.alive_count() == 0
         {
-            self.terminate_services(now);
+            self.stop_without_host(now);
         } else {
             // Release the inherited stdio. Otherwise a reader of the program's output would never see end of
             // file.

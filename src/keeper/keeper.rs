@@ -30,6 +30,7 @@ use crate::children::QueuedStart;
 use crate::daemon::{DaemonState, RestartBackoff, SECOND, ShutdownStage};
 use crate::drain::LogPipes;
 use crate::held_descriptors::HeldDescriptors;
+use crate::hosted::StandIn;
 use crate::lease::Lease;
 use crate::log::log_line;
 use crate::memory::trim_memory;
@@ -162,6 +163,7 @@ pub(crate) struct Keeper {
     pub reconnect_socket: Option<OwnedFd>,
     /// The pidfd of the host program that connected last, until that program exits.
     pub host_pidfd: Option<OwnedFd>,
+    pub stand_in: StandIn,
     /// When to release the memory that was needed only during startup.
     pub trim_at: Option<u64>,
     pub message: Message,
@@ -341,6 +343,7 @@ impl Keeper {
             state_dir: StateDirectory::default(),
             reconnect_socket: None,
             host_pidfd: None,
+            stand_in: StandIn::Unavailable,
             trim_at: None,
             message: Message::default(),
             buffer: vec![0; MESSAGE],

@@ -111,7 +111,7 @@ pub struct Config {
 }
 
 pub use adoption::Members;
-pub use hosted::{Host, host, knock};
+pub use hosted::{Host, StartStandIn, host, host_with_stand_in, knock};
 pub use memory::trim_memory;
 pub use process_tree::{Noted, environment, noted, process_tree, served};
 pub use replace::LANGUAGE;

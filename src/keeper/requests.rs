@@ -10,6 +10,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use crate::channel::{Channel, Closed, Phase, receive};
 use crate::children::QueuedStart;
 use crate::daemon::{DaemonState, SECOND, STOP_SIGNALS, ShutdownStage};
+use crate::hosted::StandIn;
 use crate::keeper::{CHANNEL_EVENT, Disconnect, Keeper, LogMonitor};
 use crate::log::log_line;
 use crate::start::Failure;
@@ -193,6 +194,8 @@ impl Keeper {
                 self.logs.put(slot, fifo, segment).map_err(drop)?;
             }
             Order::DropLog { slot } => self.logs.drop(slot),
+            // A stand-in reads no output, and the services must still be able to write theirs.
+            Order::Logs if matches!(self.stand_in, StandIn::Connected) => {}
             Order::Logs => {
                 self.logs.hand_to_daemon(now);
                 self.watch_logs();

@@ -50,8 +50,8 @@ pub use failover::net;
 #[doc(hidden)]
 pub use hosted::{declare_c_host, keeper_main};
 pub(crate) use keeper::hooks::Hook;
-pub(crate) use keeper::hosted;
 pub(crate) use keeper::socket::is_send_queue_empty;
+pub(crate) use keeper::{hosted, last_stop};
 pub use own_process::detach;
 pub use own_process::memory;
 pub(crate) use own_process::{run_state, runtime, signal_pipe, stop_signals};

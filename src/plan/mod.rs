@@ -306,7 +306,7 @@ pub enum Passes {
 
 /// The credentials and attributes that are set on a process before it executes. The cgroup limits are in
 /// [`Resources`].
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Identity {
     /// The user, as a name or UID.
     pub user: Option<String>,
@@ -331,7 +331,7 @@ pub struct Identity {
 }
 
 /// A resource that `setrlimit(2)` can limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 #[allow(missing_docs, reason = "the names are those of the manual page")]
 pub enum Resource {
     As,
@@ -572,7 +572,7 @@ impl Default for Stop {
 }
 
 /// Which processes receive the stop signal and SIGKILL, and which ones are waited for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum KillMode {
     /// The stop signal goes to the main process, and SIGKILL later goes to all processes.
     #[default]

@@ -13,7 +13,7 @@ use crate::util::mounts::{self, Mount};
 use crate::util::values::quantities;
 
 /// The cgroup limits of a service. `None` means no limit.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
 pub struct Resources {
     /// The memory limit in bytes, above which the kernel kills processes.
     pub memory_max: Option<u64>,

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 /// The sandbox restrictions of a service. They also apply to its hooks, probes and stop command.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Sandbox {
     /// Whether `execve` is prevented from granting new privileges.
     pub no_new_privileges: bool,

@@ -158,8 +158,15 @@ pub struct Line {
 #[derive(Clone, Debug)]
 pub struct Record(Arc<Inner>);
 
+/// Sees every event in order as it is recorded, whereas a follower may lag and miss some.
+pub(crate) trait Observer: std::fmt::Debug + Send + Sync {
+    /// Must not block or use the [`Record`].
+    fn observe(&self, event: &FactLine);
+}
+
 #[derive(Debug)]
 struct Inner {
+    observer: OnceLock<Arc<dyn Observer>>,
     places: Places,
     os: Option<Os>,
     store: Mutex<EventStore>,
@@ -247,6 +254,7 @@ impl Record {
             timelines: Mutex::default(),
             recent: Mutex::new(recent),
             storage_problems: Mutex::default(),
+            observer: OnceLock::new(),
             pending: Mutex::default(),
             streams: Mutex::new(Streams { saved: LineTimes::take(&places.run), ..Streams::default() }),
             places,
@@ -277,6 +285,11 @@ impl Record {
     /// next [`Record::keep`].
     pub fn fact(&self, line: FactLine) {
         self.0.record_event(line);
+    }
+
+    /// Sets the observer. Only the first one is kept.
+    pub(crate) fn set_observer(&self, observer: Arc<dyn Observer>) {
+        let _ = self.0.observer.set(observer);
     }
 
     /// Passes the events recorded since the last call to the run state, the history and the journal. The
@@ -633,6 +646,9 @@ impl Inner {
         self.tally.locked().count(&line, clock::now());
         let mut ledger = self.store.locked();
         line.seq = ledger.next_seq();
+        if let Some(observer) = self.observer.get() {
+            observer.observe(&line);
+        }
         // Send under the lock, so that followers and sinks see events in order. A send error only means that
         // there are no followers.
         if self.facts.receiver_count() > 0 {

@@ -142,7 +142,18 @@ impl Inbox {
     pub(super) fn close(&self) {
         let mut queue = self.lock();
         queue.state = State::Closed;
-        queue.inputs.clear();
+        let inputs = std::mem::take(&mut queue.inputs);
+
+        // An input may hold closures of an embedding program, whose destructors may post.
+        drop(queue);
+        drop(inputs);
+    }
+
+    /// Stops the dispatcher's actor, which fails the requests that are waiting for a reply.
+    pub(super) fn stop_dispatcher(&self) {
+        if let State::Idle(actor) | State::TurnRequested(actor) | State::InTurn(actor) = &self.lock().state {
+            actor.stop(None);
+        }
     }
 
     /// Queues an input. If the dispatcher is gone, the input is dropped, which closes its reply channel.

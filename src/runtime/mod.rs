@@ -436,6 +436,17 @@ impl Handle {
         self.inbox.post(Input::KillAll);
     }
 
+    /// Makes all further requests fail with [`Closed`].
+    pub(crate) fn refuse_requests(&self) {
+        self.inbox.close();
+    }
+
+    /// Ends supervision without stopping anything. The requests in progress fail too.
+    pub(crate) fn stop_dispatcher(&self) {
+        self.inbox.stop_dispatcher();
+        self.inbox.close();
+    }
+
     /// Returns the fault injector.
     pub fn faults(&self) -> &Faults {
         &self.faults

@@ -3,19 +3,24 @@
 //!
 //! Both run on the program's own runtime, so that one that blocks its thread does not delay supervision.
 
+mod blocking;
+mod run;
+
 use std::any::Any;
 use std::collections::HashMap;
 use std::error::Error;
 use std::fmt::{self, Debug};
 use std::future::Future;
+use std::path::{Path, PathBuf};
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use tokio::sync::watch;
-use tokio::task::{AbortHandle, JoinHandle, spawn};
+use tokio::task::{JoinHandle, spawn};
 
 use crate::util::sync::Locked;
+pub(crate) use blocking::block_on;
+use run::{Run, Runs};
+pub(super) use run::{TaskExit, TaskHandle, start};
 
 /// The result of a task. `Ok` is a normal exit, and an error is a crash. The error and its
 /// [sources](Error::source) are recorded as the cause.
@@ -39,6 +44,9 @@ pub struct Tasks(Arc<Registry>);
 struct Registry {
     /// The runtime for tasks and checks. If it is not set, they run on the dispatcher's runtime.
     runtime: OnceLock<tokio::runtime::Handle>,
+    /// The program's run state, where its services leave instructions for a stop without the program.
+    directory: OnceLock<PathBuf>,
+    runs: Runs,
     bodies: Mutex<HashMap<Box<str>, Body>>,
     checks: Mutex<HashMap<Box<str>, CheckFn>>,
 }
@@ -48,17 +56,8 @@ struct Registry {
 #[derive(Clone)]
 pub struct Context {
     identity: TaskIdentity,
-    requests: watch::Receiver<Requests>,
-    /// Set by [`Context::defer_abort`].
-    defers_abort: Arc<AtomicBool>,
+    run: Run,
     notifier: Notifier,
-}
-
-/// What the supervisor has requested of a task.
-#[derive(Clone, Copy, Debug, Default)]
-struct Requests {
-    stop: bool,
-    abort: bool,
 }
 
 /// Identifies one run of a task.
@@ -81,24 +80,6 @@ pub(super) enum Notification {
 #[derive(Clone)]
 pub(super) struct Notifier(Arc<dyn Fn(Notification) + Send + Sync>);
 
-/// How a task has exited.
-pub(super) enum TaskExit {
-    /// It returned `Ok` on its own.
-    Done,
-    /// It returned `Ok` after a request to stop.
-    Stopped,
-    Failed(String),
-    Aborted,
-}
-
-/// The handle that stops or aborts a running task.
-#[derive(Debug)]
-pub(super) struct TaskHandle {
-    requests: watch::Sender<Requests>,
-    defers_abort: Arc<AtomicBool>,
-    abort: AbortHandle,
-}
-
 impl Tasks {
     /// Registers the function of the task at `path`.
     pub fn add(&mut self, path: &str, body: Body) {
@@ -113,6 +94,15 @@ impl Tasks {
     /// Sets the runtime on which all tasks and checks run.
     pub(crate) fn set_runtime(&self, runtime: tokio::runtime::Handle) {
         let _ = self.0.runtime.set(runtime);
+    }
+
+    pub(crate) fn set_directory(&self, directory: PathBuf) {
+        let _ = self.0.directory.set(directory);
+    }
+
+    /// Returns the directory of the program's run state, or `None` in the daemon.
+    pub(super) fn directory(&self) -> Option<&Path> {
+        self.0.directory.get().map(PathBuf::as_path)
     }
 
     /// Registers a check. `name` starts with [`CHECK_PREFIX`]; a check that belongs to one child has that
@@ -273,27 +263,23 @@ impl Context {
     /// # Ok(()) }
     /// ```
     pub async fn stopped(&self) {
-        // If the sender is gone, the task is no longer supervised and should stop too.
-        let _ = self.requests.clone().wait_for(|requests| requests.stop).await;
+        self.run.until(|state| state.stop).await;
     }
 
     /// Keeps the task's future from being dropped when it is killed. The task must instead wait for
     /// [`Context::aborted`], end whatever it has spawned, and return.
     pub(crate) fn defer_abort(&self) {
-        self.defers_abort.store(true, Ordering::SeqCst);
+        self.run.change(|state| state.defers_abort = true);
     }
 
     /// Returns whether the task has been killed.
     pub(crate) fn is_aborted(&self) -> bool {
-        self.requests.borrow().abort
+        self.run.state().abort
     }
 
     /// Waits until the task is killed.
     pub(crate) async fn aborted(&self) {
-        let is_supervised = self.requests.clone().wait_for(|requests| requests.abort).await.is_ok();
-        if !is_supervised {
-            std::future::pending().await
-        }
+        self.run.until(|state| state.abort).await;
     }
 
     /// Reports that the task is ready, like `READY=1` in sd_notify. It has an effect only if the task uses
@@ -375,52 +361,6 @@ impl Notifier {
     pub(super) fn new(callback: impl Fn(Notification) + Send + Sync + 'static) -> Notifier {
         Notifier(Arc::new(callback))
     }
-}
-
-impl TaskHandle {
-    /// Requests the task to stop, which resolves [`Context::stopped`].
-    pub(super) fn request_stop(&self) {
-        self.requests.send_modify(|requests| requests.stop = true);
-    }
-
-    /// Drops the task's future at its next `.await`, unless the task has [deferred](Context::defer_abort) that.
-    pub(super) fn abort(&self) {
-        // The request comes first, so that a task that defers the abort at this moment finds it.
-        self.requests.send_modify(|requests| requests.abort = true);
-        if !self.defers_abort.load(Ordering::SeqCst) {
-            self.abort.abort();
-        }
-    }
-}
-
-/// Starts a task. `on_exit` is called once, after the task has exited and its future has been dropped.
-pub(super) fn start(
-    tasks: &Tasks,
-    body: Body,
-    identity: TaskIdentity,
-    notifier: Notifier,
-    on_exit: impl FnOnce(TaskExit) + Send + 'static,
-) -> TaskHandle {
-    let (requests, requested) = watch::channel(Requests::default());
-    let defers_abort = Arc::<AtomicBool>::default();
-    let context =
-        Context { identity, requests: requested.clone(), defers_abort: defers_abort.clone(), notifier };
-    // Call the function inside the spawned task, so that a panic before it returns a future is also a crash.
-    let task = tasks.spawn(async move { body(context).await });
-    let abort = task.abort_handle();
-    spawn(async move {
-        let result = task.await;
-        let requested = *requested.borrow();
-        on_exit(match result {
-            Ok(Ok(())) if requested.abort => TaskExit::Aborted,
-            Ok(Ok(())) if requested.stop => TaskExit::Stopped,
-            Ok(Ok(())) => TaskExit::Done,
-            Ok(Err(error)) => TaskExit::Failed(error_chain(&*error)),
-            Err(error) if error.is_cancelled() => TaskExit::Aborted,
-            Err(error) => TaskExit::Failed(format!("panicked: {}", panic_message(&*error.into_panic()))),
-        });
-    });
-    TaskHandle { requests, defers_abort, abort }
 }
 
 /// The most errors of a chain that are shown. A `source` method can form a cycle.

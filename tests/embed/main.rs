@@ -1,18 +1,21 @@
 //! Tests of a program that embeds a tree. This file tests what happens to the tree when the program exits.
 //!
 //! Without arguments, this binary runs the tests. With `host WAY DIR`, it is the embedding program, whose
-//! service has a background process. With `telescope` or `driver`, it is the telescope example.
+//! service has a background process. With `telescope` or `driver`, it is the telescope example. With
+//! `ending WAY`, it is the program of `ending.rs`.
 
 #![allow(clippy::disallowed_methods, reason = "a test starts programs and waits")]
 #![allow(clippy::expect_used, reason = "a test")]
 
 mod actors;
+mod ending;
 mod harness;
 #[path = "../support/inherited.rs"]
 mod inherited;
 mod reporting;
 #[path = "../../examples/telescope.rs"]
 mod telescope;
+mod threads;
 #[path = "../support/wait.rs"]
 mod wait;
 
@@ -37,6 +40,10 @@ fn main() -> Outcome {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         return runtime.block_on(host(way, dir));
     }
+    if let ["ending", way] = args[1..] {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        return runtime.block_on(ending::program(way));
+    }
     if let ["telescope"] | ["driver", _] = args[1..] {
         return telescope::main();
     }
@@ -60,7 +67,8 @@ fn main() -> Outcome {
         ("the_program_can_still_wait_for_its_own_children", the_program_can_still_wait_for_its_own_children),
     ];
     let filter = args.get(1).filter(|arg| !arg.starts_with('-'));
-    let tests = tests.iter().chain(actors::TESTS).chain(reporting::TESTS);
+    let tests =
+        tests.iter().chain(actors::TESTS).chain(reporting::TESTS).chain(threads::TESTS).chain(ending::TESTS);
     for (name, test) in tests.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
         println!("test {name} ...");
         test();

@@ -15,6 +15,7 @@ mod credentials;
 mod deploy;
 mod deploy_interrupted;
 pub mod devices;
+mod embedding_guide;
 mod evidence;
 mod exec;
 mod external;

@@ -357,7 +357,9 @@ fn run_keeper(args: &[OsString]) -> ! {
     let state = PathBuf::from(state);
     let host = Host { state: &state, channel, keeps: keeps == "keeps" };
     let ready = || drop(status_writer.write_all(&[0]));
-    let served = woodward_keeper::host(host, ready, || sweep(&state));
+    let directory = state.clone();
+    let stand_in = Box::new(move || super::last_stop::begin(directory));
+    let served = woodward_keeper::host_with_stand_in(host, stand_in, ready, || sweep(&state));
     if let Err(code) = served {
         // Do not remove the state directory, because another program may be using it.
         drop(status_writer.write_all(&[code]));

@@ -2,7 +2,7 @@
 //! signal handler.
 
 use std::io;
-use std::os::fd::{FromRawFd, OwnedFd, RawFd};
+use std::os::fd::IntoRawFd;
 use std::sync::atomic::{AtomicI32, Ordering};
 
 use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
@@ -22,25 +22,27 @@ extern "C" fn handle(_: i32) {
     }
 }
 
-/// Installs the handler and returns a pipe that receives one byte for each SIGTERM or SIGINT. These signals
-/// then no longer terminate the program. Only the most recent caller receives them.
-pub(crate) fn subscribe() -> io::Result<pipe::Receiver> {
+/// Returns the pipe that receives one byte for each SIGTERM or SIGINT. Call it once, before
+/// [`install_handlers`].
+pub(crate) fn open_pipe() -> io::Result<pipe::Receiver> {
     let (sender, receiver) = pipe::pipe()?;
+    SIGNAL_PIPE.store(sender.into_nonblocking_fd()?.into_raw_fd(), Ordering::Relaxed);
+    Ok(receiver)
+}
+
+/// Installs the handler. The two signals then no longer terminate the program.
+pub(crate) fn install_handlers() -> io::Result<()> {
     let action = SigAction::new(SigHandler::Handler(handle), SaFlags::SA_RESTART, SigSet::empty());
-    let before = SIGNAL_PIPE.swap(into_raw(sender)?, Ordering::Relaxed);
     for signal in [Signal::SIGTERM, Signal::SIGINT] {
         // SAFETY: the handler is async-signal-safe.
         unsafe { sigaction(signal, &action) }?;
     }
-    if before >= 0 {
-        // SAFETY: nothing else owns the descriptor. A concurrent handler finds it closed, or writes to the
-        // new pipe.
-        drop(unsafe { OwnedFd::from_raw_fd(before) });
-    }
-    Ok(receiver)
+    Ok(())
 }
 
-fn into_raw(sender: pipe::Sender) -> io::Result<RawFd> {
-    use std::os::fd::IntoRawFd;
-    Ok(sender.into_nonblocking_fd()?.into_raw_fd())
+/// Exits with the status of a program that SIGTERM has terminated. Exit handlers do not run, because that of a
+/// driver library may wait for the very call that hangs.
+pub(crate) fn exit_at_once() -> ! {
+    // SAFETY: the call takes no pointers.
+    unsafe { libc::_exit(128 + libc::SIGTERM) }
 }

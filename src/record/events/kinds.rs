@@ -95,7 +95,7 @@ kinds! {
         "The command exited successfully but left processes behind, and woodward killed them. A service must stay in the foreground. Add the program's option for that, such as `nginx -g 'daemon off;'` or `redis-server --daemonize no`.";
     Blocked "blocked" Error
         "An embedded Rust task is blocking its thread"
-        "The task did not stop when it was cancelled, and it cannot be killed. Its thread is unavailable until the task yields. Use await for waiting and spawn_blocking for long computations.";
+        "The task did not stop when it was cancelled, and it cannot be killed. It does not start again until its thread has returned. Restart the program to end a call that hangs.";
     BusyExpired "busy_expired" Warning
         "A busy service is interrupted"
         "An operation has waited for the service for as long as its `busy.max` allows, and no longer waits for it.";

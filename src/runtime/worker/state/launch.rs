@@ -416,7 +416,7 @@ impl WorkerState {
         }));
     }
 
-    fn identity_variables(&self) -> ExtraVariables {
+    pub(super) fn identity_variables(&self) -> ExtraVariables {
         let mut variables = vec![
             ("WOODWARD_PATH", self.child.path.to_string()),
             ("WOODWARD_GENERATION", self.generation.0.to_string()),

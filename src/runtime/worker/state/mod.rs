@@ -9,6 +9,7 @@
 //! * `adoption` continues a generation of an earlier daemon.
 //! * `credentials` installs and removes its credentials.
 //! * `task` does the same for a generation that is a future instead of a process.
+//! * `last_stop` saves how to stop a service if the program that embeds the tree dies.
 //! * `external` has the generation of an external child, which runs nothing.
 //! * `terminal` manages the pseudo-terminal of a service that has a console.
 //! * `listener` connects an event listener of a `supervisord.conf`.
@@ -18,6 +19,7 @@ mod adoption;
 mod credentials;
 mod delayed_signal;
 mod external;
+mod last_stop;
 mod launch;
 mod listener;
 mod steps;
@@ -180,6 +182,7 @@ struct Rare {
     /// The pseudo-terminal of a service that has a console.
     terminal: Option<OpenTerminal>,
     credentials: credentials::Credentials,
+    previous_run: task::PreviousRun,
     /// The stamp of the readiness file from before the start.
     file_stamp: Option<FileStamp>,
     /// The read end of the pipe of an `fd` probe.

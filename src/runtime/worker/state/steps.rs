@@ -40,6 +40,7 @@ impl WorkerState {
                 Step::KillingLeftovers => self.kill_leftovers().then_some(Step::Closing),
                 Step::Closing => {
                     self.remove_credentials();
+                    self.remove_stop_instructions();
                     Some(if self.try_listen_again() { Step::Listening } else { self.step_closing() })
                 }
                 Step::Finished => None,
@@ -65,6 +66,9 @@ impl WorkerState {
             return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
         if n == 0 && matches!(helper, Helper::Idle) {
+            if let Err(error) = self.await_previous_run()? {
+                return Some(self.end_with(Outcome::Failed(Box::new(error))));
+            }
             if let Err(error) = self.install_credentials()? {
                 return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
             }
@@ -403,8 +407,11 @@ impl WorkerState {
         next
     }
 
-    /// Records that the `after_stop` hooks from index `first` on have yet to run, if the service depends on a lease.
+    /// Records that the `after_stop` hooks from index `first` on have yet to run, if the service depends on a
+    /// lease or on an embedding program.
     pub(super) fn record_hooks(&self, first: usize) {
+        self.save_stop_instructions(first);
+
         let groups = &self.context.groups;
         let Some(run) = groups.hooks_directory(&self.child.path) else { return };
         let plan = self.plan();

@@ -1,0 +1,166 @@
+//! The directory of the run state, and the wait for the services of the program's previous run.
+//!
+//! Each directory names its [`Owner`]. A directory whose owner is gone while its keeper still runs has services
+//! that are being stopped. Only such a directory delays a start, so trees of live programs never wait for each
+//! other.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::RunOptions;
+use crate::os::{clock, last_stop};
+use crate::util::atomic_file;
+
+const TEMPORARY_PREFIX: &str = "woodward-";
+const OWNER_FILE: &str = "owner.json";
+
+/// How long a keeper may take to exit after the last timeout of its services.
+const KEEPER_MARGIN: Duration = Duration::from_secs(15);
+const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The program that runs a tree.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Owner {
+    tree: String,
+    /// The file name of the executable. Its directory may change with each release.
+    program: Option<OsString>,
+    /// The paths of the control socket and the history.
+    places: Vec<OsString>,
+    pid: i32,
+    started: u64,
+    pid_namespace: Option<u64>,
+}
+
+impl Owner {
+    pub(super) fn new(tree: &str, options: &RunOptions) -> Owner {
+        let pid = std::process::id().cast_signed();
+        let places = options.socket.iter().chain(&options.history).flat_map(std::path::absolute);
+        Owner {
+            tree: tree.to_owned(),
+            program: std::env::current_exe().ok().and_then(|path| Some(path.file_name()?.to_owned())),
+            places: places.map(PathBuf::into_os_string).collect(),
+            pid,
+            started: clock::started(pid),
+            pid_namespace: fs::metadata("/proc/self/ns/pid").ok().map(|namespace| namespace.ino()),
+        }
+    }
+
+    fn succeeds(&self, earlier: &Owner) -> bool {
+        let is_same_program = self.tree == earlier.tree && self.program == earlier.program;
+        is_same_program || self.places.iter().any(|place| earlier.places.contains(place))
+    }
+
+    /// Returns the owner of a directory of this user, if that owner has exited.
+    fn former_owner_of(&self, directory: &Path) -> Option<Owner> {
+        // Any user can create a directory with such a name.
+        if fs::symlink_metadata(directory).ok()?.uid() != nix::unistd::geteuid().as_raw() {
+            return None;
+        }
+        let file = File::open(directory.join(OWNER_FILE)).ok()?;
+        let owner: Owner = serde_json::from_reader(io::BufReader::new(&file)).ok()?;
+
+        // A child that the owner has forked keeps its lock, and an owner that calls exec keeps its PID.
+        let has_exited =
+            owner.pid_namespace == self.pid_namespace && clock::started(owner.pid) != owner.started;
+        (has_exited || file.try_lock_shared().is_ok()).then_some(owner)
+    }
+}
+
+/// The directory of the run state.
+#[derive(Debug)]
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    /// Whether the directory is a temporary one, which is removed on drop.
+    pub(super) is_temporary: bool,
+    owner_lock: Option<File>,
+}
+
+impl Directory {
+    pub(super) fn open(wanted: Option<&Path>) -> io::Result<Directory> {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+
+        if let Some(path) = wanted {
+            create_private_directory(path, true)?;
+            // The path must be absolute, because the keeper may have a different working directory.
+            return Ok(Directory { path: fs::canonicalize(path)?, is_temporary: false, owner_lock: None });
+        }
+
+        loop {
+            let count = COUNT.fetch_add(1, Ordering::Relaxed);
+            let path = std::env::temp_dir().join(format!("{TEMPORARY_PREFIX}{}-{count}", std::process::id()));
+            match create_private_directory(&path, false) {
+                Ok(()) => return Ok(Directory { path, is_temporary: true, owner_lock: None }),
+                // An earlier process with the same PID left this directory behind.
+                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Records the owner. Services that outlive their program have none, because they are taken over.
+    pub(super) fn set_owner(&mut self, owner: Option<&Owner>) -> io::Result<()> {
+        let path = self.path.join(OWNER_FILE);
+        let Some(owner) = owner else {
+            return if path.exists() { fs::remove_file(path) } else { Ok(()) };
+        };
+
+        // The file is locked before it appears, or another program would take its owner for dead.
+        let draft = path.with_extension("draft");
+        atomic_file::replace_unsynced(&draft, serde_json::to_vec(owner)?, atomic_file::PRIVATE)?;
+        self.owner_lock.insert(File::options().write(true).open(&draft)?).lock()?;
+        fs::rename(draft, path)
+    }
+
+    /// Waits until the services that earlier runs of this program left behind have stopped.
+    pub(super) async fn wait_for_previous_runs(&self, owner: &Owner) -> io::Result<()> {
+        let entries = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten();
+        let mut previous: Vec<PathBuf> = entries
+            .filter(|entry| entry.file_name().as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes()))
+            .map(|entry| entry.path())
+            .filter(|path| owner.former_owner_of(path).is_some_and(|former| owner.succeeds(&former)))
+            .collect();
+        previous.extend(owner.former_owner_of(&self.path).map(|_| self.path.clone()));
+
+        for directory in previous {
+            wait_for_keeper(&directory, &owner.tree).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn wait_for_keeper(directory: &Path, tree: &str) -> io::Result<()> {
+    let Some(keeper) = woodward_keeper::served(directory) else { return Ok(()) };
+    tracing::warn!(keeper, "{tree}: waiting for the services of the previous run to stop");
+
+    let exit = async {
+        while woodward_keeper::served(directory) == Some(keeper) {
+            tokio::time::sleep(LOCK_INTERVAL).await;
+        }
+    };
+    let limit = last_stop::longest_stop(directory).saturating_add(KEEPER_MARGIN);
+    tokio::time::timeout(limit, exit).await.map_err(|_| {
+        let why = format!("services of the previous run have not exited; they are children of pid {keeper}");
+        io::Error::new(io::ErrorKind::TimedOut, why)
+    })
+}
+
+/// Creates a directory that only its owner can access. Anyone with write access could impersonate a service.
+fn create_private_directory(path: &Path, recursive: bool) -> io::Result<()> {
+    DirBuilder::new().mode(0o700).recursive(recursive).create(path)
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        if self.is_temporary {
+            // A failure only leaves files in the system's temporary directory.
+            let _ = fs::remove_dir_all(&self.path);
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Keeps track of the children that have failed to stop cleanly.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::sync::Mutex;
+
+use super::{Control, Event};
+use crate::record::Observer;
+use crate::record::kinds::EventKind;
+use crate::runtime::task::Tasks;
+use crate::util::sync::Locked;
+
+/// The most failures that are kept. Children that are added at run time may have ever new IDs.
+const MAX_FAILURES: usize = 1000;
+
+/// A child that did not stop cleanly, so its device may be in any state. It is displayed as, for example,
+/// `site/dome did not stop cleanly: the shutter is jammed`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{path} did not stop cleanly: {cause}")]
+#[non_exhaustive]
+pub struct FailedStop {
+    /// The full path of the child.
+    pub path: String,
+    /// What went wrong.
+    pub cause: StopFailure,
+}
+
+/// The cause of a [`FailedStop`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StopFailure {
+    /// The child returned this error, panicked, or exited with this status while it was stopping.
+    #[error("{0}")]
+    Crashed(String),
+    /// The service's stop command or one of its hooks failed in this way.
+    #[error("{0}")]
+    Hook(String),
+    /// The child was killed, after its shutdown timeout or at a second signal.
+    #[error("it was killed before it had finished")]
+    Killed,
+    /// A thread of the task did not return, and may still be using its device.
+    #[error("its thread did not return")]
+    Abandoned,
+}
+
+impl Control {
+    /// Returns the children whose last run did not stop cleanly, oldest first, up to the latest 1000. A child
+    /// leaves the list when it starts again. This also works after the tree has terminated.
+    ///
+    /// [`Running::finish`](super::Running::finish) turns the list into an error.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Supervisor, Task};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let dome = Task::new("dome", |task| async move {
+    ///     task.stopped().await;
+    ///     Err("the shutter is jammed".into())
+    /// });
+    /// let running = Builder::new(Supervisor::new("site").child(dome)).start().await?;
+    /// assert!(running.ready().await);
+    /// running.stop_child("dome").await?;
+    /// assert_eq!(running.failed_stops()[0].path, "site/dome");
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn failed_stops(&self) -> Vec<FailedStop> {
+        self.stops.ledger.locked().failures.values().cloned().collect()
+    }
+}
+
+/// What is known about the stops of a tree's children.
+#[derive(Debug)]
+pub(super) struct Stops {
+    pub(super) tasks: Tasks,
+    ledger: Mutex<Ledger>,
+}
+
+impl Stops {
+    pub(super) fn new(tasks: Tasks) -> Stops {
+        Stops { tasks, ledger: Mutex::default() }
+    }
+}
+
+impl Observer for Stops {
+    fn observe(&self, event: &Event) {
+        self.ledger.locked().observe(event);
+    }
+}
+
+#[derive(Debug, Default)]
+struct Ledger {
+    /// The paths that have been given time to stop. A child with `BrutalKill` is meant to be killed.
+    stopping: HashSet<String>,
+    /// The failures by the number of their event, and that number for each path.
+    failures: BTreeMap<u64, FailedStop>,
+    numbers: HashMap<String, u64>,
+}
+
+impl Ledger {
+    fn observe(&mut self, event: &Event) {
+        match event.event_kind() {
+            EventKind::Started => self.clear(&event.path),
+            EventKind::Asked => {
+                self.stopping.insert(event.path.clone());
+            }
+            EventKind::Blocked => self.add(event, StopFailure::Abandoned),
+            EventKind::HookFailed => self.add(event, StopFailure::Hook(event.text.clone())),
+            EventKind::Ended | EventKind::StartFailed => {
+                let root = event.path.split('/').next().unwrap_or_default();
+                let is_before_its_turn = !event.flag("asked") && self.stopping.contains(root);
+                if (self.stopping.remove(&event.path) || is_before_its_turn)
+                    && let Some(cause) = failure_of_exit(event)
+                {
+                    self.add(event, cause);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn add(&mut self, event: &Event, cause: StopFailure) {
+        // The first failure of a stop explains the later ones.
+        if self.numbers.contains_key(&event.path) {
+            return;
+        }
+        self.numbers.insert(event.path.clone(), event.seq);
+        self.failures.insert(event.seq, FailedStop { path: event.path.clone(), cause });
+
+        if self.failures.len() > MAX_FAILURES
+            && let Some((_, oldest)) = self.failures.pop_first()
+        {
+            self.numbers.remove(&oldest.path);
+        }
+    }
+
+    fn clear(&mut self, path: &str) {
+        self.stopping.remove(path);
+        if let Some(number) = self.numbers.remove(path) {
+            self.failures.remove(&number);
+        }
+    }
+}
+
+/// Returns how an exit falls short of a clean stop, or `None` if it does not or the event is not an exit.
+pub(super) fn failure_of_exit(event: &Event) -> Option<StopFailure> {
+    // Shells and the JVM report an orderly exit at SIGINT or SIGTERM as 128 plus the signal.
+    if !event.has_kind(EventKind::Ended) || matches!(event.number("exit_code"), Some(130 | 143)) {
+        return None;
+    }
+
+    match event.word("reason")? {
+        "killed" => Some(StopFailure::Killed),
+        "crash" => Some(StopFailure::Crashed(event.word("error").or(event.word("exit"))?.to_owned())),
+        _ => None,
+    }
+}

@@ -1,0 +1,301 @@
+//! Stops the services of a host program that has exited without stopping them.
+//!
+//! The keeper knows nothing about stop signals and hooks, so the program saves [`StopInstructions`] for each
+//! service that needs more than SIGTERM. When the program is gone, a thread of the keeper's process connects
+//! in its place and carries them out. When that thread ends for any reason, the keeper terminates what is left.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::io::{self, Write};
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use nix::sys::signal::Signal;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use crate::os::{ExitStatus, Launch, Os, ProcessEvent, Program, Role, Scope, Sink};
+use crate::plan::{Bound, Identity, KillMode, Resources, Sandbox, Stdin, Stop, WorkerPlan};
+use crate::util::atomic_file;
+use crate::util::values::fnv1a;
+
+/// The keeper's own stop timeout, which every service gets.
+const MIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout of a service that has none, because no operator can cut this stop short.
+const UNLIMITED_TIMEOUT: Duration = Duration::from_secs(600);
+
+type Variables = Vec<(&'static str, String)>;
+
+/// How to stop one generation of a service.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct StopInstructions {
+    path: String,
+    generation: u64,
+    command: Option<Vec<String>>,
+    wait: Option<Duration>,
+    signal: i32,
+    kill: KillMode,
+    signals_leftovers: bool,
+    /// The time for the stop itself, and then again for the hooks.
+    timeout: Duration,
+    /// The `after_stop` hooks that have yet to run.
+    pub(crate) hooks: Vec<Vec<String>>,
+    pub(crate) environment: Vec<(String, String)>,
+    identity: Identity,
+    working_directory: Option<OsString>,
+    resources: Resources,
+    sandbox: Sandbox,
+}
+
+impl StopInstructions {
+    /// Returns whether the keeper alone would stop this service wrongly.
+    pub(crate) fn are_needed(plan: &WorkerPlan, shutdown: Option<Duration>) -> bool {
+        let is_slow = shutdown.is_none_or(|time| time > MIN_TIMEOUT);
+        !plan.task && (plan.stop != Stop::default() || !plan.after_stop.is_empty() || is_slow)
+    }
+
+    pub(crate) fn new(path: &str, generation: u64, plan: &WorkerPlan, shutdown: Option<Duration>) -> Self {
+        StopInstructions {
+            path: path.to_owned(),
+            generation,
+            command: plan.stop.command.clone(),
+            wait: plan.stop_wait,
+            signal: plan.stop.signal,
+            kill: plan.stop.kill,
+            signals_leftovers: plan.signals_leftovers(),
+            timeout: shutdown.unwrap_or(UNLIMITED_TIMEOUT).max(MIN_TIMEOUT),
+            hooks: plan.after_stop.clone(),
+            environment: plan.environment.to_vec(),
+            identity: plan.identity.clone(),
+            working_directory: plan.working_directory.clone().map(PathBuf::into_os_string),
+            resources: plan.cgroup_limits(),
+            sandbox: plan.sandbox.clone(),
+        }
+    }
+
+    pub(crate) fn save(&self, state: &Path) -> io::Result<()> {
+        fs::create_dir_all(directory(state))?;
+        // The environment may contain secrets.
+        atomic_file::replace_unsynced(
+            &file(state, &self.path),
+            serde_json::to_vec(self)?,
+            atomic_file::PRIVATE,
+        )
+    }
+
+    async fn carry_out(self, os: Os) {
+        let variables = self.stop(&os).await;
+
+        let hooks = async {
+            for (index, hook) in self.hooks.iter().enumerate() {
+                self.run(&os, &format!("after-stop-{index}"), hook, variables.clone()).await;
+            }
+        };
+        if timeout(self.timeout, hooks).await.is_err() {
+            warn(&self.path, "its after_stop hooks did not finish in time");
+        }
+    }
+
+    /// Stops the main process, and returns the variables that describe its exit to the hooks.
+    async fn stop(&self, os: &Os) -> Variables {
+        let (sink, mut process) = Process::new();
+        let pid = os.adopt(&self.path, self.generation, self.kill, sink);
+        if self.signals_leftovers {
+            os.stop_leftovers_with(&self.path, self.generation, self.signal, || ());
+        }
+
+        let orderly = async {
+            if let Some(pid) = pid {
+                self.request_exit(os, pid, &mut process).await;
+            }
+            process.wait().await;
+        };
+        let is_late = timeout(self.timeout, orderly).await.is_err();
+        if is_late {
+            warn(&self.path, "it did not exit in time and was killed");
+            os.kill(&self.path, self.generation);
+            process.wait().await;
+        }
+
+        let (result, code, status) = match process.result {
+            Ok(ExitStatus::Code(0)) => ("success", "exited", "0".to_owned()),
+            Ok(ExitStatus::Code(code)) => ("exit-code", "exited", code.to_string()),
+            Ok(ExitStatus::Signal(number)) if is_late => ("timeout", "killed", signal_name(number)),
+            Ok(ExitStatus::Signal(number)) if number == self.signal => {
+                ("success", "killed", signal_name(number))
+            }
+            Ok(ExitStatus::Signal(number)) => ("signal", "killed", signal_name(number)),
+            Ok(ExitStatus::Unknown) | Err(_) => ("exit-code", "exited", String::new()),
+        };
+        vec![("SERVICE_RESULT", result.to_owned()), ("EXIT_CODE", code.to_owned()), ("EXIT_STATUS", status)]
+    }
+
+    async fn request_exit(&self, os: &Os, pid: i32, process: &mut Process) {
+        let scope = if self.kill == KillMode::Group { Scope::All } else { Scope::Main };
+        // A paused service could not react.
+        os.signal(&self.path, self.generation, Role::Main, libc::SIGCONT, scope);
+
+        if let Some(command) = &self.command
+            && self.run(os, "stop", command, vec![("MAINPID", pid.to_string())]).await
+            && let Some(wait) = self.wait
+        {
+            let _ = timeout(wait, process.wait()).await;
+        }
+        os.signal(&self.path, self.generation, Role::Main, self.signal, scope);
+    }
+
+    /// Runs a command with the service's user, environment and sandbox. Returns whether it has succeeded.
+    async fn run(&self, os: &Os, step: &str, command: &[String], additions: Variables) -> bool {
+        let program = Program {
+            path: format!("+{step}-{}", self.generation).into(),
+            command: command.to_vec(),
+            environment: Arc::new(self.environment.clone()),
+            identity: self.identity.clone(),
+            working_directory: self.working_directory.clone().map(PathBuf::from),
+            directories: Vec::new(),
+            stdin: Stdin::Null,
+            resources: self.resources.clone(),
+            sandbox: self.sandbox.clone(),
+            bound: Bound::No,
+        };
+        let (sink, mut process) = Process::new();
+        os.launch(Launch {
+            program: Arc::new(program),
+            generation: self.generation,
+            role: Role::Main,
+            additions,
+            output: None,
+            descriptors: Vec::new(),
+            kill: KillMode::Group,
+            sink,
+        });
+        process.wait().await;
+
+        let name = command.first().map_or("", String::as_str);
+        let why = match process.result {
+            Ok(ExitStatus::Code(0)) => return true,
+            Ok(ExitStatus::Code(code)) => format!("{name}: exit {code}"),
+            Ok(_) => format!("{name} was killed"),
+            Err(why) => why,
+        };
+        warn(&self.path, &why);
+        false
+    }
+}
+
+/// A process that is being waited for.
+struct Process {
+    events: mpsc::UnboundedReceiver<ProcessEvent>,
+    result: Result<ExitStatus, String>,
+}
+
+impl Process {
+    fn new() -> (Sink, Process) {
+        let (sender, events) = mpsc::unbounded_channel();
+        let sink: Sink = Box::new(move |event| drop(sender.send(event)));
+        (sink, Process { events, result: Ok(ExitStatus::Unknown) })
+    }
+
+    /// Waits until no process of the generation is left. It is safe to cancel and to repeat.
+    async fn wait(&mut self) {
+        while let Some(event) = self.events.recv().await {
+            match event {
+                ProcessEvent::Started { .. } => {}
+                ProcessEvent::Exited(status) => self.result = Ok(status),
+                ProcessEvent::Emptied => self.events.close(),
+                ProcessEvent::Failed(error) => {
+                    self.result = Err(error.to_string());
+                    self.events.close();
+                }
+            }
+        }
+    }
+}
+
+fn signal_name(number: i32) -> String {
+    match Signal::try_from(number) {
+        Ok(signal) => signal.as_str().trim_start_matches("SIG").to_owned(),
+        Err(_) => number.to_string(),
+    }
+}
+
+/// Writes to the standard error that the program had, because its history has ended with it.
+fn warn(what: &str, why: &str) {
+    let _ = writeln!(io::stderr(), "woodward: cannot stop {what} cleanly: {why}");
+}
+
+fn directory(state: &Path) -> PathBuf {
+    state.join("last-stop")
+}
+
+/// The name is a hash, because a service's path can be longer than a file name.
+fn file(state: &Path, path: &str) -> PathBuf {
+    directory(state).join(format!("{:016x}", fnv1a(path.bytes())))
+}
+
+fn read_all(state: &Path) -> Vec<StopInstructions> {
+    let files = fs::read_dir(directory(state)).into_iter().flatten().flatten();
+    files.filter_map(|file| serde_json::from_slice(&fs::read(file.path()).ok()?).ok()).collect()
+}
+
+/// Removes the instructions for a service that has stopped, if it has any.
+pub(crate) fn forget(state: &Path, path: &str) {
+    let _ = fs::remove_file(file(state, path));
+}
+
+/// Removes the instructions that an earlier run has left in the directory.
+pub(crate) fn forget_all(state: &Path) {
+    let _ = fs::remove_dir_all(directory(state));
+}
+
+/// Returns how long the services of this state directory may take to stop without their program.
+pub(crate) fn longest_stop(state: &Path) -> Duration {
+    read_all(state).iter().map(|service| service.timeout).fold(MIN_TIMEOUT, Duration::max).saturating_mul(2)
+}
+
+/// Starts the thread that stops the services, and returns the keeper's end of its channel. Returns `None` if
+/// the keeper is to stop them itself.
+pub(super) fn begin(state: PathBuf) -> Option<OwnedFd> {
+    let saved = read_all(&state);
+    if saved.is_empty() {
+        return None;
+    }
+
+    let (ours, keepers) = woodward_keeper::channel().ok()?;
+    let stop = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        if let Err(error) = runtime.and_then(|runtime| runtime.block_on(stop_all(ours, &state, saved))) {
+            warn("the services", &error.to_string());
+        }
+    };
+    std::thread::Builder::new().name("woodward-stop".to_owned()).spawn(stop).ok()?;
+    Some(keepers)
+}
+
+async fn stop_all(channel: OwnedFd, state: &Path, saved: Vec<StopInstructions>) -> io::Result<()> {
+    let os = Os::connect(channel, state).await?;
+    for hook in os.found_hooks() {
+        os.discard_hook(&hook.path);
+    }
+
+    let mut services: BTreeMap<u64, StopInstructions> =
+        saved.into_iter().map(|service| (service.generation, service)).collect();
+    for found in os.found().iter().filter(|found| found.ended.is_none()) {
+        services.entry(found.generation).or_insert_with(|| {
+            StopInstructions::new(&found.path, found.generation, &WorkerPlan::default(), Some(MIN_TIMEOUT))
+        });
+    }
+
+    // Generations are numbered in start order.
+    let mut stops: JoinSet<()> = services.into_values().rev().map(|it| it.carry_out(os.clone())).collect();
+    while stops.join_next().await.is_some() {}
+
+    forget_all(state);
+    os.disconnect(false);
+    Ok(())
+}

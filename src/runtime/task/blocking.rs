@@ -1,0 +1,130 @@
+//! The part of a task's [`Context`] that is for blocking code.
+//!
+//! Such code gets a detached thread. A thread of tokio's blocking pool would keep the runtime from shutting
+//! down, and with it the program from exiting.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::Context;
+use super::run::RunState;
+use crate::os::clock;
+
+fn must_stop(state: &RunState) -> bool {
+    state.stop || state.abort
+}
+
+impl Context {
+    /// Returns whether the task has been requested to stop, without waiting.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Task;
+    ///
+    /// # fn read_encoder() -> std::io::Result<()> { Ok(()) }
+    /// let encoder = Task::thread("encoder", |task| {
+    ///     while !task.is_stopping() {
+    ///         read_encoder()?;
+    ///     }
+    ///     Ok(())
+    /// });
+    /// ```
+    pub fn is_stopping(&self) -> bool {
+        must_stop(&self.run.state())
+    }
+
+    /// Blocks this thread until the task is requested to stop, for at most `timeout`. Returns whether it has
+    /// been requested to. [`Duration::MAX`] means no limit. In async code, use [`Context::stopped`].
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::Task;
+    ///
+    /// let weather = Task::thread("weather", |task| {
+    ///     while !task.wait_for_stop(Duration::from_secs(10)) {
+    ///         println!("reading the sensors");
+    ///     }
+    ///     Ok(())
+    /// });
+    /// ```
+    pub fn wait_for_stop(&self, timeout: Duration) -> bool {
+        block_on(self.run.until(must_stop), timeout).is_some()
+    }
+
+    /// Runs a blocking call on a new thread that belongs to this run of the task, and returns its result. Use
+    /// it in an async task or an actor instead of `tokio::task::spawn_blocking`.
+    ///
+    /// The rules of [`Task::thread`](crate::embed::Task::thread) apply to the call, even if this future is
+    /// dropped. The task does not restart while the call runs, and the call cannot keep the program from
+    /// exiting. A panic is passed on to the caller.
+    ///
+    /// # Errors
+    /// Fails if no thread can be created, or if this run of the task has already exited.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Task;
+    ///
+    /// let sensor = Task::new("sensor", |task| async move {
+    ///     let reading = task.blocking(|| std::fs::read_to_string("/dev/ttyUSB0")).await??;
+    ///     task.status(reading);
+    ///     Ok(())
+    /// });
+    /// ```
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> io::Result<T> {
+        let mut is_current = false;
+        self.run.change(|state| {
+            is_current = state.has_future;
+            state.threads += usize::from(is_current);
+        });
+        if !is_current {
+            let path = self.path();
+            return Err(io::Error::other(format!("cannot start a thread: this run of {path} has exited")));
+        }
+
+        let thread_guard = self.run.on_drop(|state| state.threads -= 1);
+        let (sender, result) = oneshot::channel();
+        let name = self.path().rsplit('/').next().unwrap_or_default();
+        thread::Builder::new().name(name.to_owned()).spawn(move || {
+            // A result that is no longer awaited may be an open device, so it is dropped before the guard.
+            drop(sender.send(catch_unwind(AssertUnwindSafe(call))));
+            drop(thread_guard);
+        })?;
+
+        let returned = result.await.map_err(io::Error::other)?;
+        Ok(returned.unwrap_or_else(|panic| resume_unwind(panic)))
+    }
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Blocks this thread on a future that needs no runtime. Returns `None` after `timeout`.
+pub(crate) fn block_on<F: Future>(future: F, timeout: Duration) -> Option<F::Output> {
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut future = pin!(tokio::task::coop::unconstrained(future));
+    let deadline = clock::precise().saturating_add(timeout);
+
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut std::task::Context::from_waker(&waker)) {
+            return Some(output);
+        }
+        thread::park_timeout(deadline.checked_sub(clock::precise())?);
+    }
+}

@@ -1,0 +1,211 @@
+//! One run of a task: its future and its threads. Like the processes in a service's cgroup, they must all be
+//! gone before the next generation starts.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, spawn};
+
+use super::{Body, Context, Notifier, TaskIdentity, Tasks, error_chain, panic_message};
+use crate::util::sync::Locked;
+
+/// The state of a run, which its worker, its future and its threads share.
+#[derive(Clone, Debug)]
+pub(in crate::runtime) struct Run(watch::Sender<RunState>);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RunState {
+    pub(super) stop: bool,
+    pub(super) abort: bool,
+    /// Set by [`Context::defer_abort`].
+    pub(super) defers_abort: bool,
+    pub(super) has_future: bool,
+    pub(super) threads: usize,
+    was_awaited: bool,
+}
+
+impl RunState {
+    fn is_over(&self) -> bool {
+        !self.has_future && self.threads == 0
+    }
+}
+
+impl Run {
+    pub(super) fn state(&self) -> RunState {
+        *self.0.borrow()
+    }
+
+    pub(super) fn change(&self, change: impl FnOnce(&mut RunState)) {
+        self.0.send_modify(change);
+    }
+
+    /// Returns a guard that makes the change when it is dropped.
+    pub(super) fn on_drop(&self, change: fn(&mut RunState)) -> RunGuard {
+        RunGuard { run: self.clone(), change }
+    }
+
+    pub(super) async fn until(&self, condition: impl FnMut(&RunState) -> bool) {
+        // This cannot fail, because the run is a sender.
+        let _ = self.0.subscribe().wait_for(condition).await;
+    }
+
+    /// Waits until the future has been dropped and all threads have returned.
+    pub(in crate::runtime) async fn over(&self) {
+        self.until(RunState::is_over).await;
+    }
+
+    /// Notes that a start waits for this run, and returns whether it is the first to do so.
+    pub(in crate::runtime) fn begin_wait(&self) -> bool {
+        self.0.send_if_modified(|state| !std::mem::replace(&mut state.was_awaited, true))
+    }
+
+    /// Returns whether this is the run of an actor.
+    pub(in crate::runtime) fn is_actor(&self) -> bool {
+        self.state().defers_abort
+    }
+}
+
+/// See [`Run::on_drop`].
+pub(super) struct RunGuard {
+    run: Run,
+    change: fn(&mut RunState),
+}
+
+impl Drop for RunGuard {
+    fn drop(&mut self) {
+        self.run.change(self.change);
+    }
+}
+
+/// The runs that are not over, by path. An abandoned run stays here even if its child is removed, because a
+/// new child may take the same ID.
+#[derive(Default)]
+pub(super) struct Runs(Mutex<HashMap<Arc<str>, Run>>);
+
+impl Tasks {
+    /// Returns the run of `path` that is not over yet, if there is one.
+    pub(in crate::runtime) fn unfinished_run(&self, path: &str) -> Option<Run> {
+        self.0.runs.0.locked().get(path).filter(|run| !run.state().is_over()).cloned()
+    }
+
+    /// Returns the paths of the tasks that have been told to stop and are still running.
+    pub(crate) fn lingering(&self) -> Vec<Arc<str>> {
+        let lingers = |state: RunState| (state.stop || state.abort) && !state.is_over();
+        let runs = self.0.runs.0.locked();
+        runs.iter().filter(|(_, run)| lingers(run.state())).map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Returns whether the future of any task still exists. After the end of the tree, that means that it
+    /// blocks a thread of the program's runtime.
+    pub(crate) fn has_futures(&self) -> bool {
+        self.0.runs.0.locked().values().any(|run| run.state().has_future)
+    }
+
+    /// Requests all tasks to stop and waits for them. This is for a tree that has lost its supervision.
+    pub(crate) async fn stop_all(&self) {
+        let runs: Vec<Run> = self.0.runs.0.locked().values().cloned().collect();
+        for run in &runs {
+            run.change(|state| state.stop = true);
+        }
+        for run in &runs {
+            run.over().await;
+        }
+    }
+
+    fn forget_run(&self, path: &str) {
+        let mut runs = self.0.runs.0.locked();
+        // The next run may have taken the entry already.
+        if runs.get(path).is_some_and(|run| run.state().is_over()) {
+            runs.remove(path);
+        }
+    }
+}
+
+/// How a task has exited.
+pub(in crate::runtime) enum TaskExit {
+    /// It returned `Ok` on its own.
+    Done,
+    /// It returned `Ok` after a request to stop.
+    Stopped,
+    Failed(String),
+    Aborted,
+}
+
+/// The handle that stops or aborts a running task.
+#[derive(Debug)]
+pub(in crate::runtime) struct TaskHandle {
+    run: Run,
+    abort: AbortHandle,
+}
+
+impl TaskHandle {
+    /// Requests the task to stop, which resolves [`Context::stopped`].
+    pub(in crate::runtime) fn request_stop(&self) {
+        self.run.change(|state| state.stop = true);
+    }
+
+    /// Drops the task's future at its next `.await`, unless the task has [deferred](Context::defer_abort)
+    /// that.
+    pub(in crate::runtime) fn abort(&self) {
+        // The request comes first, so that a task that defers the abort at this moment finds it.
+        self.run.change(|state| state.abort = true);
+        if !self.run.state().defers_abort {
+            self.abort.abort();
+        }
+    }
+
+    /// Returns whether the future has been dropped and all threads have returned.
+    pub(in crate::runtime) fn is_over(&self) -> bool {
+        self.run.state().is_over()
+    }
+}
+
+/// Starts a task. `on_exit` is called once, when the run is over, or when its threads have outlasted its
+/// future by `thread_timeout`.
+pub(in crate::runtime) fn start(
+    tasks: &Tasks,
+    body: Body,
+    identity: TaskIdentity,
+    notifier: Notifier,
+    thread_timeout: Duration,
+    on_exit: impl FnOnce(TaskExit) + Send + 'static,
+) -> TaskHandle {
+    let path = identity.path.clone();
+    let run = Run(watch::Sender::new(RunState { has_future: true, ..RunState::default() }));
+    tasks.0.runs.0.locked().insert(path.clone(), run.clone());
+
+    let context = Context { identity, run: run.clone(), notifier };
+    let future_guard = run.on_drop(|state| state.has_future = false);
+    // Call the function inside the spawned task, so that a panic before it returns a future is also a crash.
+    let task = tasks.spawn(async move {
+        let _future_guard = future_guard;
+        body(context).await
+    });
+    let handle = TaskHandle { run: run.clone(), abort: task.abort_handle() };
+
+    // The guard also stops a task that is no longer supervised, because this runtime has shut down.
+    let stop_guard = run.on_drop(|state| state.stop = true);
+    let tasks = tasks.clone();
+    spawn(async move {
+        let result = task.await;
+        let requested = run.state();
+        let exit = match result {
+            Ok(Ok(())) if requested.abort => TaskExit::Aborted,
+            Ok(Ok(())) if requested.stop => TaskExit::Stopped,
+            Ok(Ok(())) => TaskExit::Done,
+            Ok(Err(error)) => TaskExit::Failed(error_chain(&*error)),
+            Err(error) if error.is_cancelled() => TaskExit::Aborted,
+            Err(error) => TaskExit::Failed(format!("panicked: {}", panic_message(&*error.into_panic()))),
+        };
+
+        drop(stop_guard);
+        let _ = tokio::time::timeout(thread_timeout, run.over()).await;
+        on_exit(exit);
+
+        run.over().await;
+        tasks.forget_run(&path);
+    });
+    handle
+}
