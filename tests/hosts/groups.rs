@@ -126,3 +126,21 @@ fn a_deploy_is_not_live_unchecked_after_a_daemon_crash() {
     gas01.client_ok(&["start", "acs"]);
     assert!(is_up(&gas01, "acs/manager"));
 }
+
+#[test]
+fn a_second_failover_group_is_rolled_out_but_a_first_one_is_refused() {
+    let operator = Operator::new("");
+    let etcd = Etcd::with_members(1);
+    let nodes = ["gas01", "gas02"].map(|name| node(&operator, &etcd, name, CENTRAL));
+    let _antenna = node(&operator, &etcd, "dv01", ANTENNA);
+    let timeout = format!("{}s", wait::timeout().as_secs());
+    operator.run(0, &["is-up", "-H", "gas01,gas02,dv01", "--wait", &timeout]);
+
+    let second = CENTRAL.replace("\"acs\"", "\"archive\"");
+    operator.bed.write("archive.toml", &second);
+    operator.run(64, &["apply", "archive.toml", "-H", "dv01"]).shows("the first failover group");
+    operator.run(0, &["apply", "archive.toml", "-H", "gas01,gas02"]);
+
+    wait::until("the new group to run", || nodes.iter().any(|node| is_up(node, "archive/manager")));
+    assert!(nodes.iter().all(|node| node.read("trees/archive.toml") == second));
+}

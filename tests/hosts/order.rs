@@ -29,7 +29,12 @@ command = "sleep 1000"
 
 pub(super) fn node(operator: &Operator, etcd: &Etcd, name: &str, tree: &str) -> Bed {
     let mut host = Bed::new();
-    host.settings(&format!("node = \"{name}\"\netcd = \"{}\"\n", etcd.url(0)));
+    let trees = host.path().join("trees");
+    host.settings(&format!(
+        "node = \"{name}\"\netcd = \"{}\"\ntrees = \"{}\"\n",
+        etcd.url(0),
+        trees.display()
+    ));
     let file = host.write("acs.toml", tree);
     host.run(&[file]);
     host.wait("the daemon to answer", |host| host.client(&["status", "--json"]).status.success());

@@ -65,3 +65,59 @@ fn a_tree_that_is_removed_or_rolled_back_does_not_return_at_the_next_start() {
     }
     operator.run(0, &["rollback", "-H", "a"]).shows("a skipped the tree has been removed");
 }
+
+/// Returns a tree that differs from host to host, so that its digest does not identify the release.
+fn own_tree(host: &str, release: u32) -> String {
+    format!("{TREE}# Release {release} for {host}.\n")
+}
+
+#[test]
+fn a_release_is_undone_as_one_however_it_has_reached_the_hosts() {
+    let operator = Operator::new("site = [\"a\", \"b\", \"c\"]");
+    let names = ["a", "b", "c"];
+    let hosts = names.map(|name| host(&operator, name));
+    let roll_back = || operator.run(0, &["rollback", "-H", "all", "--json"]).results();
+
+    for (release, waves) in [(2, ["a", "all"]), (3, ["a,b", "c"])] {
+        for name in names {
+            fs::create_dir_all(operator.bed.path().join("new").join(name)).expect("a directory can be made");
+            operator.bed.write(&format!("new/{name}/t.toml"), &own_tree(name, release));
+        }
+        for wave in waves {
+            operator.run(0, &["apply", "new", "-H", wave]);
+        }
+
+        assert_eq!(roll_back(), "a done, b done, c done");
+        assert_eq!(roll_back(), "a skipped, b skipped, c skipped");
+        assert_eq!(hosts.each_ref().map(|host| host.read("trees/t.toml")), [TREE; 3]);
+    }
+
+    // The hosts reread their own files. The second has no change, and the third is late.
+    hosts[0].write("trees/t.toml", &own_tree("a", 4));
+    hosts[2].write("trees/t.toml", &own_tree("c", 4));
+    operator.run(0, &["apply", "-H", "a,b"]);
+    operator.run(0, &["apply", "-H", "all"]);
+    assert_eq!(roll_back(), "a done, b skipped, c done");
+
+    // Two changes for all hosts are two releases, even if they affect different hosts.
+    for number in [0, 1] {
+        hosts[number].write("trees/t.toml", &own_tree(names[number], 5));
+        operator.run(0, &["apply", "-H", "all"]);
+    }
+    assert_eq!(roll_back(), "a skipped, b done, c skipped");
+}
+
+#[test]
+fn a_rollback_fails_if_a_host_was_installed_with_the_release() {
+    let operator = Operator::new("site = [\"old\", \"new\"]");
+    let release = own_tree("all", 2);
+    let old = host(&operator, "old");
+    operator.bed.write("t.toml", &release);
+    operator.run(0, &["apply", "t.toml", "-H", "old"]);
+    let _new = operator.host("new", &release);
+
+    operator.run(1, &["rollback", "-H", "all"]).shows("it has no earlier revision");
+    assert_eq!(old.read("trees/t.toml"), release);
+    let ran = operator.run(1, &["rollback", "-H", "all", "--keep-going", "--json"]);
+    assert_eq!(ran.results(), "old done, new failed");
+}

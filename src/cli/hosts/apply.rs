@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::change::{Change, Step};
 use super::rollout::{self, Planned};
 use super::site::{Site, Surveyed};
-use super::{revisions, rollback};
+use super::{identity, revisions, rollback};
 use crate::control::hosts::bundle::Bundle;
 use crate::control::hosts::protocol::{Preview, Query, Request, Revert, Survey};
 use crate::daemon::trees::{literal_tree_id, variable};
@@ -51,7 +51,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let why_idle =
         if is_undo { "no such tree runs on this host" } else { "the directory has no file for this host" };
     (0..hosts.len()).for_each(|number| change.skip(number, why_idle));
-    let id = (!is_undo && !site.invocation.has("remove")).then(|| rollout::identify(site, &hosts));
+    let id = (!is_undo && !site.invocation.has("remove"))
+        .then(|| identity::identify(site, &hosts, source, &planned));
     for one in &mut planned {
         let has_revisions = hosts[one.host].survey().is_some_and(|survey| survey.revisions.is_some());
         if let (Some(id), true, Request::Run(command) | Request::Apply(_, command)) =

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::release::Release;
 use super::rollout;
 use super::site::{Site, Surveyed};
 use crate::control::hosts::protocol::Revision;
@@ -75,12 +76,11 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
         notes.push(Note { hosts: set.iter().map(|one| one.host.to_owned()).collect(), text });
     }
     if let Some(id) = rollout::last(site, hosts) {
-        let is_applied =
-            |revision: &Revision| revision.rollout.as_deref() == Some(id) && revision.cause == "apply";
+        let release = Release::by_source(&rollout::all_ledgers(site, hosts), id);
         let mut live = BTreeSet::new();
         let mut failed = BTreeSet::new();
         for one in &all {
-            match one.ledger.iter().find(|revision| is_applied(revision)) {
+            match one.ledger.iter().find(|revision| release.has_applied(revision)) {
                 Some(revision) if revision.state == "live" => {
                     live.insert(one.host);
                 }

@@ -4,22 +4,14 @@ use nix::sys::signal::Signal;
 
 use super::change::{Change, Step, print};
 use super::invocation::Invocation;
-use super::revisions;
+use super::release::{Release, Way, current, way_back};
 use super::rollout::{self, Planned};
 use super::site::{Site, Surveyed, surveys};
+use super::{drift, revisions};
 use crate::control::hosts::protocol::{Preview, Request, Revert, Revision};
 use crate::control::message::Problem;
 use crate::record::format::printable;
 use crate::util::report::{Code, Failure};
-
-/// What a rollback means for one tree on one host.
-enum Way {
-    /// The tree goes to this revision, or is removed.
-    Back(Option<u64>),
-    /// The tree stays as it is, for this reason.
-    Stay(&'static str),
-    Refused(Problem),
-}
 
 /// A way for each tree, with the index of its host.
 type Ways = Vec<(usize, String, Way)>;
@@ -39,7 +31,14 @@ pub(super) async fn of_surveyed(site: &Site, hosts: &[Surveyed]) -> Result<Code,
     if let Some(id) = id.filter(|_| !site.json) {
         print(&format!("undoing the rollout {}\n", printable(id)));
     }
-    Ok(change.run(site.parallel.unwrap_or(1)).await)
+    let code = change.run(site.parallel.unwrap_or(1)).await;
+
+    // A host that had missed a release has gone back further than its peers.
+    if code == Code::Done && hosts.len() > 1 && !site.json {
+        let after = rollout::preview(site, &hosts, &[]).await;
+        print(&drift::lines(&drift::between_hosts(site, &after)));
+    }
+    Ok(code)
 }
 
 /// Undoes a rollout that has just failed, on as many hosts as possible, and adds the results to `failed`.
@@ -49,7 +48,8 @@ pub(super) async fn after_failure(
     id: &str,
     failed: &mut Change<'_>,
 ) -> Result<(), Signal> {
-    let ways = each_tree(site, hosts, |ledger| undo(ledger, id));
+    let release = Release::by_source(&rollout::all_ledgers(site, hosts), id);
+    let ways = each_tree(site, hosts, |ledger| release.undo(ledger));
     let planned = steps(site, &ways, Some(id), Some("rollback of a failed rollout"));
     let has_steps = !planned.is_empty();
     let hosts = rollout::preview(site, hosts, &planned).await;
@@ -73,10 +73,6 @@ fn each_tree(site: &Site, hosts: &[Surveyed], way: impl Fn(&[Revision]) -> Optio
         }
     }
     ways
-}
-
-fn current(ledger: &[Revision]) -> Option<&Revision> {
-    ledger.iter().find(|revision| revision.in_effect)
 }
 
 /// Returns the way of each tree, and the rollout that this undoes.
@@ -103,7 +99,8 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
     }
     let to = site.invocation.values("to").next();
     if let Some(id) = rollout::last(site, hosts).filter(|_| to.is_none()) {
-        return Ok((each_tree(site, hosts, |ledger| undo(ledger, id)), Some(id)));
+        let release = Release::by_content(&rollout::all_ledgers(site, hosts), id);
+        return Ok((each_tree(site, hosts, |ledger| release.undo(ledger)), Some(id)));
     }
     let running = || {
         surveys(hosts).map(|survey| {
@@ -145,47 +142,6 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
         Some(way_back(ledger).map_or(refused, |target| Way::Back(Some(target.number))))
     };
     Ok((each_tree(site, hosts, way), None))
-}
-
-/// Returns the revision that `rollback` on the host itself would restore.
-fn way_back(ledger: &[Revision]) -> Option<&Revision> {
-    let current = current(ledger)?;
-    match current.rollback_to {
-        Some(source) => ledger.iter().find(|revision| revision.number == source).or(Some(current)),
-        None => ledger.iter().find(|revision| revision.was_live() && revision.digest != current.digest),
-    }
-}
-
-/// Returns what undoes a rollout in one tree, or `None` if the rollout has not reached it.
-fn undo(ledger: &[Revision], id: &str) -> Option<Way> {
-    let is_own = |revision: &Revision| revision.rollout.as_deref() == Some(id);
-    let is_applied = |revision: &Revision| is_own(revision) && revision.cause == "apply";
-    let refused = |code, why: String| {
-        let problem = Problem::with_code(code, format!("cannot roll back {}: {why}", ledger[0].tree));
-        Some(Way::Refused(problem.hint("woodward revisions")))
-    };
-    if ledger.iter().any(|revision| is_own(revision) && revision.state == "preparing") {
-        return refused(Code::TryAgain, "the rollout is still being prepared on this host".to_owned());
-    }
-    let applied = ledger.iter().find(|revision| is_applied(revision) && revision.took_effect())?;
-    let before = ledger.iter().find(|it| it.number < applied.number && it.took_effect() && !is_applied(it));
-    // An apply that only starts a parked service again has a revision too.
-    if applied.fallback.is_some() && before.is_some_and(|before| before.digest == applied.digest) {
-        return None;
-    }
-    let target = ledger.iter().find(|revision| Some(revision.number) == applied.fallback);
-    Some(match current(ledger) {
-        None => Way::Stay("the tree has been removed"),
-        Some(now) if now.number == applied.number => Way::Back(applied.fallback),
-        Some(now) if is_own(now) && now.was_live() => Way::Stay("already rolled back"),
-        // A rollback on the host itself has left the files of the rollout.
-        Some(now) if target.is_some_and(|target| target.digest == now.digest) => Way::Back(applied.fallback),
-        // A reboot after a failed revision creates another one with the same files.
-        Some(now) if now.digest == applied.digest => Way::Back(applied.fallback),
-        Some(now) => {
-            return refused(Code::Failed, format!("revision {} has replaced the rollout", now.number));
-        }
-    })
 }
 
 fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> Vec<Planned> {

@@ -1,14 +1,14 @@
-//! What `apply -H` and `rollback -H` share: the identity of a rollout, the check on all hosts, and the order of the steps.
+//! What `apply -H` and `rollback -H` share: the last rollout, the check on all hosts, and the order of the
+//! steps.
 //!
-//! The hosts are the only record of a rollout. Each stores its ID, `TIME-FINGERPRINT`, with the revisions that it creates.
+//! The hosts are the only record of a rollout. Each stores its ID with the revisions that it creates.
 
 use super::change::{Change, Step, print_output};
+use super::identity::time_of;
 use super::revisions::tree;
 use super::site::{Running, Site, Surveyed, concurrently, surveys};
 use crate::control::hosts::order::{Levels, Target, rollout_stages};
 use crate::control::hosts::protocol::{Preview, Query, Request, Revision, Survey};
-use crate::os::clock;
-use crate::util::values::fnv1a;
 
 /// Why the other hosts are skipped after a failed check.
 pub(super) const CHECK_FAILED: &str = "nothing was changed, because the check did not pass on every host";
@@ -24,18 +24,18 @@ pub(super) struct Planned {
     pub step: Step,
 }
 
-fn time_of(id: &str) -> u64 {
-    id.split('-').next().and_then(|time| time.parse().ok()).unwrap_or(0)
-}
-
 /// Returns the revisions of a host by tree, newest first. If the command names a tree, the others are left out.
 pub(super) fn ledgers<'s>(site: &Site, survey: &'s Survey) -> Vec<&'s [Revision]> {
     let all = survey.revisions.as_deref().unwrap_or_default().chunk_by(|one, next| one.tree == next.tree);
     all.filter(|ledger| tree(site).is_none_or(|tree| ledger[0].tree == *tree)).collect()
 }
 
-fn newest<'h>(site: &Site, hosts: &'h [Surveyed]) -> Option<&'h str> {
-    let all = surveys(hosts).flat_map(|survey| ledgers(site, survey)).flatten();
+pub(super) fn all_ledgers<'h>(site: &Site, hosts: &'h [Surveyed]) -> Vec<&'h [Revision]> {
+    surveys(hosts).flat_map(|survey| ledgers(site, survey)).collect()
+}
+
+pub(super) fn newest<'h>(site: &Site, hosts: &'h [Surveyed]) -> Option<&'h str> {
+    let all = all_ledgers(site, hosts).into_iter().flatten();
     all.filter_map(|revision| revision.rollout.as_deref()).max_by_key(|id| time_of(id))
 }
 
@@ -47,28 +47,6 @@ pub(super) fn last<'h>(site: &Site, hosts: &'h [Surveyed]) -> Option<&'h str> {
         recent.any(|revision| revision.rollout.as_deref() == Some(id))
     };
     surveys(hosts).flat_map(|survey| ledgers(site, survey)).any(is_current).then_some(id)
-}
-
-/// Returns the ID of the rollout that gives the hosts their previewed trees. If the last rollout had the same goal, this one
-/// continues it.
-pub(super) fn identify(site: &Site, hosts: &[Surveyed]) -> String {
-    let mut goal: Vec<String> = surveys(hosts)
-        .map(|survey| format!("{} {:?} {:?}", survey.host, survey.node, survey.versions))
-        .collect();
-    for option in ["var", "unset"] {
-        goal.extend(site.invocation.values(option).map(|value| format!("{option} {value}")));
-    }
-    goal.sort();
-    let fingerprint = format!("-{:08x}", fnv1a(goal.join("\n").bytes()) >> 32);
-    let is_known = surveys(hosts).any(|survey| !survey.versions.is_empty());
-    match last(site, hosts).filter(|id| is_known && id.ends_with(&fingerprint)) {
-        Some(id) => id.to_owned(),
-        // The order of rollouts must not depend on the operators' clocks.
-        None => {
-            let after = newest(site, hosts).map_or(0, time_of).saturating_add(1);
-            format!("{}{fingerprint}", clock::wall().max(after))
-        }
-    }
 }
 
 /// Surveys the hosts again, with their status and the trees that the steps would give them.

@@ -82,8 +82,10 @@ impl Installation {
                 return Err(cannot(format!("{} holds the running tree {}", file.display(), source.id))
                     .hint("give the new tree's file another name"));
             }
-            None if plan.failover.is_some() || plan.pacemaker.is_some() => {
-                return Err(cannot("a failover group cannot be added to a running daemon".to_owned())
+            None if plan.pacemaker.is_some() || plan.failover.is_some() && !has_failover_group(&applied) => {
+                let what =
+                    if plan.pacemaker.is_some() { "a Pacemaker tree" } else { "the first failover group" };
+                return Err(cannot(format!("{what} cannot be added to a running daemon"))
                     .hint("copy the file to that host, and restart woodward there"));
             }
             _ => {}
@@ -272,7 +274,13 @@ pub(super) fn real_path(path: &Path) -> PathBuf {
     normalize(&path.ancestors().find_map(resolve).unwrap_or_else(|| path.to_owned()))
 }
 
-fn running_plan(applied: &Applied, file: &Path) -> Option<Plan> {
+/// A daemon joins a cluster only at its start, so only one that has a failover group can take another.
+fn has_failover_group(applied: &Applied) -> bool {
+    let mut plans = applied.sources().iter().filter_map(|source| running_plan(applied, &source.file));
+    plans.any(|plan| plan.failover.is_some())
+}
+
+pub(super) fn running_plan(applied: &Applied, file: &Path) -> Option<Plan> {
     let source = applied.sources().iter().find(|source| source.file == file)?;
     tree::read(file, &Options { vars: source.vars.clone(), ..applied.options_as_seen() }).plan
 }

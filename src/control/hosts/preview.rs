@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::install::{Destination, Installation};
+use super::install::{Destination, Installation, running_plan};
 use super::protocol::{Preview, Query, Survey};
 use super::revert;
 use crate::plan::Plan;
@@ -18,6 +18,14 @@ pub(crate) fn describe(query: &Query, survey: &mut Survey) {
             Some(external) => json!({"path": worker.path, "external": true, "provider": external.provider}),
             None => json!({"path": worker.path}),
         }));
+    }
+
+    if !query.previews.is_empty() {
+        let running = Destination::of_running(query.socket.clone()).unwrap_or_default();
+        survey.is_up_to_date = survey.versions.iter().all(|(tree, version)| {
+            let plan = running.get(tree).and_then(|place| running_plan(&place.applied, &place.file));
+            plan.is_some_and(|plan| plan.version == *version)
+        });
     }
 }
 

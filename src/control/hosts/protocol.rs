@@ -154,6 +154,8 @@ pub(crate) struct Survey {
     pub revisions: Option<Vec<Revision>>,
     /// For each previewed tree that is valid, a hash of its files.
     pub versions: BTreeMap<String, u64>,
+    /// Whether every previewed tree already runs with those files.
+    pub is_up_to_date: bool,
     /// The paths and providers of the previewed trees, in the form of status rows.
     pub planned: Vec<Value>,
     /// The host's wall clock, in milliseconds since the Unix epoch.
