@@ -240,7 +240,7 @@ fn an_etcd_outage_and_a_restore_are_reported_and_confirmed() {
     let text = night.wait_for(one, "no quorum");
     assert!(text.contains("0 of 1 group up"), "{text}");
     assert!(!night.why(one).contains("up for"));
-    night.etcd.restore(0, &backup, None);
+    night.etcd.restore_as_documented(0, &backup);
     night.wait_for(one, "etcd has lost data");
     assert!(night.status(one).contains("woodward cluster confirm --etcd"));
     // The confirmation may succeed even if its response times out. A retry then has nothing to confirm, and

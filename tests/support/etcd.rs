@@ -130,17 +130,29 @@ impl Etcd {
         }
     }
 
-    /// Kills a member, deletes its data, and restarts it from `backup` with `etcdctl snapshot restore`. A
+    /// Kills a member, deletes its data, and restarts it from `backup` with `snapshot restore`. A
     /// different `token` makes it a new cluster.
     pub fn restore(&mut self, at: usize, backup: &Path, token: Option<&str>) {
+        self.restore_with(at, backup, token, &[]);
+    }
+
+    /// Restores a member as its own release recommends, with a raised revision if it has that option.
+    pub fn restore_as_documented(&mut self, at: usize, backup: &Path) {
+        let help = restore_command().arg("--help").output().expect("etcdctl is installed");
+        let can_bump = String::from_utf8_lossy(&help.stdout).contains("--bump-revision");
+        let flags: &[&str] = if can_bump { &["--bump-revision=1000000000", "--mark-compacted"] } else { &[] };
+
+        self.restore_with(at, backup, None, flags);
+    }
+
+    fn restore_with(&mut self, at: usize, backup: &Path, token: Option<&str>, flags: &[&str]) {
         self.kill(at);
         let data = self.dir.path().join(format!("m{at}"));
         std::fs::remove_dir_all(&data).expect("its data can be taken away");
         let peer = format!("http://127.0.0.1:{}", self.members[at].peer);
         let initial = format!("m{at}={peer}");
-        let restored = Command::new("etcdctl")
-            .env("ETCDCTL_API", "3")
-            .args(["snapshot", "restore"])
+        let restored = restore_command()
+            .args(flags)
             .arg(backup)
             .args(["--name", &format!("m{at}"), "--initial-cluster", &initial])
             .args(["--initial-cluster-token", token.unwrap_or(&initial)])
@@ -236,6 +248,17 @@ impl Etcd {
             .output()
             .expect("etcdctl is installed (apt install etcd-client)")
     }
+}
+
+/// Returns `snapshot restore` for the `etcd` in the PATH. Release 3.5 has moved it from `etcdctl` to `etcdutl`.
+fn restore_command() -> Command {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directory = std::env::split_paths(&path).find(|directory| directory.join("etcd").is_file());
+    let has_etcdutl = directory.is_some_and(|directory| directory.join("etcdutl").is_file());
+
+    let mut command = Command::new(if has_etcdutl { "etcdutl" } else { "etcdctl" });
+    command.env("ETCDCTL_API", "3").args(["snapshot", "restore"]);
+    command
 }
 
 impl Drop for Etcd {
