@@ -17,6 +17,7 @@ mod develop;
 mod docs;
 mod hosts;
 mod inspect;
+mod installed;
 mod running;
 mod supervisor;
 
@@ -135,7 +136,12 @@ pub fn main() -> ExitCode {
     let parsed = parser_for(words.get(1)).try_get_matches_from(&words).and_then(|mut matches| {
         // The bridge reads the errors of the commands that it runs.
         report::use_json(wants_json(&matches) || std::env::var_os(REQUESTER_VARIABLE).is_some());
-        let next = hosts::intercept(&matches);
+        let mut next = hosts::intercept(&matches);
+        if let hosts::Next::RunHere(None) = next
+            && let Err(failure) = installed::refuse_command(&matches)
+        {
+            next = hosts::Next::Exit(failure.report());
+        }
         Ok((Cli::from_arg_matches_mut(&mut matches)?, next))
     });
     let (cli, _gateway) = match parsed {

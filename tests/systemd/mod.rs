@@ -6,6 +6,7 @@ mod packages;
 mod sessions;
 mod supervised;
 mod unit_apply;
+mod unit_commands;
 mod unit_explain;
 mod unit_files;
 mod unit_generated;

@@ -1,9 +1,12 @@
 //! `woodward is-up`.
 
+#[cfg(feature = "full")]
+mod units;
+
 use crate::cli::deploy::cluster::refuse_on_standby;
 use crate::control::target::Target;
 use crate::runtime::verdict::Proof;
-use crate::tools::operations::is_up::{Wait, gave_up_failure};
+use crate::tools::operations::is_up::{UpCheck, Wait, gave_up_failure};
 use crate::util::report::{self, Code, Failure};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -30,25 +33,14 @@ pub struct Args {
 
 /// Waits until everything is up, the time is over, or waiting is pointless.
 pub fn run(args: Args) -> ExitCode {
-    let paths: Vec<&str> = args.paths.iter().map(String::as_str).collect();
-    let state = args.state.as_deref();
-    let limit = Some(args.wait.unwrap_or_default());
-    let wait =
-        Wait { paths: &paths, target: &args.target, limit, proof: Proof::Uptime, state, monitor: None };
+    #[cfg(feature = "full")]
+    let found = units::check(&args);
+    #[cfg(not(feature = "full"))]
+    let found = check_daemons(&args, &args.paths, args.wait.unwrap_or_default());
 
-    let found = wait.run(|| false).map_err(|failure| {
-        if failure.code == Code::Usage
-            && let Some(elsewhere) = runs_elsewhere(&paths, &args.target)
-        {
-            return Failure { code: Code::Usage, ..elsewhere };
-        }
-        // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
-        let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
-        is_absent.then(|| gave_up_failure(&paths, &args.target, state)).flatten().unwrap_or(failure)
-    });
     report::end(found.map(|mut found| {
-        if paths.is_empty() {
-            found.add_failed_trees(&args.target, state);
+        if args.paths.is_empty() {
+            found.add_failed_trees(&args.target, args.state.as_deref());
         }
         if args.json
             && let Ok(text) = serde_json::to_string(&found.up)
@@ -62,6 +54,25 @@ pub fn run(args: Args) -> ExitCode {
         }
         if found.up.up { Code::Done } else { Code::Failed }
     }))
+}
+
+fn check_daemons(args: &Args, paths: &[String], limit: Duration) -> Result<UpCheck, Failure> {
+    let paths: Vec<&str> = paths.iter().map(String::as_str).collect();
+    let state = args.state.as_deref();
+    let limit = Some(limit);
+    let wait =
+        Wait { paths: &paths, target: &args.target, limit, proof: Proof::Uptime, state, monitor: None };
+
+    wait.run(|| false).map_err(|failure| {
+        if failure.code == Code::Usage
+            && let Some(elsewhere) = runs_elsewhere(&paths, &args.target)
+        {
+            return Failure { code: Code::Usage, ..elsewhere };
+        }
+        // If other daemons answer, the path of a tree whose daemon has exited is reported as a usage error.
+        let is_absent = matches!(failure.code, Code::NoDaemon | Code::Usage);
+        is_absent.then(|| gave_up_failure(&paths, &args.target, state)).flatten().unwrap_or(failure)
+    })
 }
 
 /// Returns the failure to report if one of `paths` is in a failover group that does not run on this node.

@@ -1,4 +1,7 @@
-//! `woodward status`: shows the condition of services, from the daemons or else from the history.
+//! `woodward status`: shows the condition of services, from the daemons, from systemd or from the history.
+
+#[cfg(feature = "full")]
+mod units;
 
 use std::collections::HashSet;
 use std::iter::successors;
@@ -68,21 +71,28 @@ struct StatusOutput {
 }
 
 fn show(args: &Args) -> Result<StatusOutput, Failure> {
+    #[cfg(feature = "full")]
+    if let Some(division) =
+        crate::cli::installed::Division::of(&args.paths, &args.target, args.state.as_deref())?
+    {
+        return units::show(args, &division);
+    }
+
     match args.paths.as_slice() {
         [] => show_path(args, None),
         [path] if !is_pattern(path) => show_path(args, Some(path)),
-        _ => show_selection(args),
+        _ => show_selection(args, &args.paths),
     }
 }
 
 /// Shows everything that the paths and patterns select, each once and in the order of the arguments.
-fn show_selection(args: &Args) -> Result<StatusOutput, Failure> {
+fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Failure> {
     let client = args.target.client();
     let mut parts = Vec::new();
     let mut seen = HashSet::new();
     let mut failure = None;
     // Each argument is resolved separately, because one may name a running tree and the next a tree that has exited.
-    for asked in &args.paths {
+    for asked in arguments {
         let scope = Scope {
             paths: std::slice::from_ref(asked),
             state: args.state.as_deref(),
@@ -147,7 +157,7 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
     };
     let text = match path {
         Some(path) => show_one(args, &client, path),
-        None => show_all(args, &client),
+        None => show_all(args, &client, |_| false),
     };
     match text {
         Ok(text) => {
@@ -166,11 +176,15 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
     }
 }
 
-fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
+/// Shows all trees, except for those that are part of an installed tree.
+fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -> Result<String, Failure> {
     let mut pages = Vec::new();
     let mut everything = Report::default();
     let mut lists = Vec::new();
     for endpoint in client.endpoints() {
+        if endpoint.daemon.trees.iter().any(|tree| is_installed(tree)) {
+            continue;
+        }
         let report = client.status(endpoint, "")?;
         if args.json {
             everything.extend(report);
@@ -190,7 +204,8 @@ fn show_all(args: &Args, client: &Client) -> Result<String, Failure> {
         }
     }
     let silent = client.silent().is_some();
-    let absent = absent_trees(args, &running_trees(client), silent);
+    let mut absent = absent_trees(args, &running_trees(client), silent);
+    absent.retain(|last| !last.rows.first().is_some_and(|root| is_installed(&root.path)));
     if args.json {
         let is_reported = |last: &&LastKnown| last.is_lost() || silent && last.end_event().is_none();
         everything.extend(merged(absent.iter().filter(is_reported).map(LastKnown::report)));

@@ -113,6 +113,11 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
     let settings = settings.settings;
     let (id, ids) = identify(&mut args.trees, &settings)?;
+    #[cfg(feature = "full")]
+    crate::cli::installed::refuse_second_copy(
+        ids.as_deref().unwrap_or(std::slice::from_ref(&id)),
+        args.socket.is_some(),
+    )?;
     // Check an explicit socket before creating anything, so that a refused run leaves nothing behind.
     args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
     let init = args.trees.init || std::process::id() == 1;

@@ -30,9 +30,18 @@ struct Record {
 /// A message with control characters or invalid UTF-8 is printed as an array of bytes.
 #[derive(Deserialize)]
 #[serde(untagged)]
-enum Message {
+pub(super) enum Message {
     Text(String),
     Bytes(Vec<u8>),
+}
+
+impl Message {
+    pub(super) fn into_text(self) -> String {
+        match self {
+            Message::Text(text) => text,
+            Message::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+        }
+    }
 }
 
 impl Record {
@@ -43,10 +52,7 @@ impl Record {
     fn into_line(self) -> Option<Line> {
         let number = |text: Option<String>| text?.parse().ok();
         let at = self.at();
-        let text = match self.message.filter(|_| self.woodward_kind.is_none())? {
-            Message::Text(text) => text,
-            Message::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        };
+        let text = self.message.filter(|_| self.woodward_kind.is_none())?.into_text();
         let seq = number(self.woodward_seq)?;
         let generation = number(self.woodward_generation)?;
         Some(Line { seq, at, path: self.woodward_path?, generation, text, stream: self.woodward_stream })

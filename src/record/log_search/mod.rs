@@ -9,4 +9,6 @@ mod matcher;
 pub mod program;
 pub mod rotated;
 pub mod search;
+#[cfg(feature = "full")]
+pub(crate) mod unit_journal;
 pub mod warnings;

@@ -206,6 +206,12 @@ impl<'a> Search<'a> {
         search
     }
 
+    /// Adds further sources.
+    pub(crate) fn with_cursors(mut self, cursors: Vec<Box<dyn Cursor>>) -> Search<'a> {
+        self.cursors.extend(cursors);
+        self
+    }
+
     /// Returns whether memory has the whole range. If so, lines that an earlier daemon left behind are excluded.
     fn memory_suffices(&mut self, streams: &[Stream<'_>]) -> bool {
         let suffices = streams.iter().all(|stream| stream.memory_from() <= self.filter.since);

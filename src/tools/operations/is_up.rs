@@ -37,6 +37,8 @@ pub(crate) struct UpCheck {
     trees: Vec<String>,
     /// The failure of a service that keeps exiting, and happens to be up at this moment.
     unstable: Option<Problem>,
+    /// Replaces the usual hint, which needs a daemon.
+    hint: Option<String>,
 }
 
 /// A wait until everything at and below some paths is up.
@@ -199,12 +201,7 @@ fn query_daemons(paths: &[&str], target: &Target) -> Result<UpCheck, Failure> {
     let mut reported = HashSet::new();
     let mut listed = HashSet::new();
     let trees = client.endpoints().iter().flat_map(|endpoint| endpoint.daemon.trees.clone()).collect();
-    let mut found = UpCheck {
-        up: Up { up: true, missing: Vec::new() },
-        report: Report::default(),
-        trees,
-        unstable: None,
-    };
+    let mut found = UpCheck { trees, ..UpCheck::of_nothing() };
     for (endpoint, path) in &asked {
         let query = if path.is_empty() { String::new() } else { format!("?path={}", encode(path)) };
         let mut up: Up = client.get(endpoint, &format!("/v1/up{query}"))?;
@@ -239,8 +236,41 @@ fn fail_if_unknown(found: UpCheck, silent: Option<&Problem>) -> Result<UpCheck, 
 }
 
 impl UpCheck {
+    /// Returns the result of a check that has found nothing missing yet.
+    pub(crate) fn of_nothing() -> UpCheck {
+        let up = Up { up: true, missing: Vec::new() };
+        UpCheck { up, report: Report::default(), trees: Vec::new(), unstable: None, hint: None }
+    }
+
+    /// Returns the result for a tree that is installed as units.
+    #[cfg(feature = "full")]
+    pub(crate) fn of_units(
+        tree: &str,
+        report: Report,
+        missing: Vec<String>,
+        hint: Option<String>,
+    ) -> UpCheck {
+        let up = Up { up: missing.is_empty(), missing };
+        UpCheck { up, report, trees: vec![tree.to_owned()], unstable: None, hint }
+    }
+
+    /// Adds the result of another check.
+    #[cfg(feature = "full")]
+    pub(crate) fn extend(&mut self, other: UpCheck) {
+        if self.up.up {
+            self.unstable = other.unstable;
+            self.hint = other.hint;
+        }
+
+        let known: HashSet<String> = self.up.missing.iter().cloned().collect();
+        self.up.missing.extend(other.up.missing.into_iter().filter(|path| !known.contains(path)));
+        self.up.up &= other.up.up;
+        self.report.extend(other.report);
+        self.trees.extend(other.trees);
+    }
+
     /// Adds a failed verdict, unless the status shows a failure anyway.
-    fn with_failure(self, path: String, problem: Problem) -> UpCheck {
+    pub(crate) fn with_failure(self, path: String, problem: Problem) -> UpCheck {
         if !self.up.up {
             return self;
         }
@@ -294,7 +324,8 @@ impl UpCheck {
             [one] => format!("not everything is up: {one}"),
             _ => format!("not everything is up:{}", listed(&lines)),
         };
-        Some(Failure::new(Code::Failed, message).hint(format!("woodward why {first}")))
+        let hint = self.hint.clone().unwrap_or_else(|| format!("woodward why {first}"));
+        Some(Failure::new(Code::Failed, message).hint(hint))
     }
 }
 
@@ -311,10 +342,7 @@ mod tests {
         let code = |missing: &[&str], silent| {
             let missing: Vec<String> = missing.iter().map(|path| (*path).to_owned()).collect();
             let up = Up { up: missing.is_empty(), missing };
-            match fail_if_unknown(
-                UpCheck { up, report: Report::default(), trees: Vec::new(), unstable: None },
-                silent,
-            ) {
+            match fail_if_unknown(UpCheck { up, ..UpCheck::of_nothing() }, silent) {
                 Ok(found) => found.failure().map_or(Code::Done, |failure| failure.code),
                 Err(failure) => failure.code,
             }

@@ -2,6 +2,8 @@
 
 pub(in crate::cli) mod paths;
 pub(in crate::cli) mod printer;
+#[cfg(feature = "full")]
+mod units;
 
 use std::collections::{HashMap, VecDeque};
 use std::path::PathBuf;
@@ -20,7 +22,7 @@ use crate::control::target::{Target, invalid_response, query_each};
 use crate::record::Line;
 use crate::record::log_search::filter;
 use crate::record::log_search::filter::Filter;
-use crate::record::log_search::search::{FoundLine, Search, StreamKey};
+use crate::record::log_search::search::{Cursor, FoundLine, Search, StreamKey};
 use crate::record::stores::Store;
 use crate::util::report::{self, Code, Failure, print_stderr};
 use paths::{Query, ResolvedScope, Scope};
@@ -70,12 +72,23 @@ fn logs(args: &Args) -> Result<(), Failure> {
     let target = &args.target;
     let scope =
         Scope { paths: &args.paths, state, target, follow: args.follow, no_response_note: NO_RESPONSE_NOTE };
-    let client = target.client();
     // A search keeps all log files open, so that rotation cannot hide one.
     let _ = getrlimit(Resource::RLIMIT_NOFILE)
         .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+
+    #[cfg(feature = "full")]
+    if let Some(division) =
+        crate::cli::installed::Division::of(&args.paths, &args.target, args.state.as_deref())?
+        && let Some(sources) = units::Sources::of(&division)?
+    {
+        return units::logs(args, &filter, scope, &division, &sources);
+    }
+
+    let client = target.client();
     match scope.select(client.as_ref().map_err(Failure::clone))? {
-        ResolvedScope::Running(client, queries) => from_daemons(args, &filter, client, &queries),
+        ResolvedScope::Running(client, queries) => {
+            from_daemons(args, &filter, client, &queries, OtherSources::default())
+        }
         ResolvedScope::Stored { known, paths, failure } => {
             from_histories(args, &filter, known, &paths);
             Err(failure)
@@ -83,9 +96,25 @@ fn logs(args: &Args) -> Result<(), Failure> {
     }
 }
 
-fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<'_>]) -> Result<(), Failure> {
+/// Output that no daemon has, and that is merged with theirs.
+#[derive(Default)]
+struct OtherSources {
+    stores: Vec<Store>,
+    cursors: Vec<Box<dyn Cursor>>,
+    /// Prints their new lines. It gets a thread when the old lines have been printed.
+    follow: Option<Box<dyn FnOnce() + Send>>,
+}
+
+fn from_daemons(
+    args: &Args,
+    filter: &Filter,
+    client: &Client,
+    queries: &[Query<'_>],
+    others: OtherSources,
+) -> Result<(), Failure> {
     let paths: Vec<String> = queries.iter().flat_map(|(_, paths)| paths.clone()).collect();
-    let mut printer = Printer::new(args.json, &paths);
+    let has_others = !others.cursors.is_empty();
+    let mut printer = Printer::new(args.json, if has_others { &[] } else { &paths });
     let most = args.lines.unwrap_or(DEFAULT_LINES);
     // Filters apply before the limit, and a follower must know which lines are old.
     let needs_all =
@@ -102,8 +131,8 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
     let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
     // The lines of each daemon are in order already.
     memory.sort_by_key(|line| line.at);
-    if filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
-        let mut stores: Vec<Store> = Vec::new();
+    if has_others || filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
+        let mut stores = others.stores;
         for (endpoint, selected) in queries {
             match client.get::<Vec<Store>>(endpoint, &uri("logs/stores", selected)) {
                 Ok(more) => {
@@ -115,7 +144,8 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
             }
         }
         let histories = || queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect();
-        print(args, filter, Search::new(filter, &stores, memory, histories), &mut printer, true);
+        let search = Search::new(filter, &stores, memory, histories).with_cursors(others.cursors);
+        print(args, filter, search, &mut printer, true);
     } else {
         memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
         printer.flush();
@@ -124,6 +154,10 @@ fn from_daemons(args: &Args, filter: &Filter, client: &Client, queries: &[Query<
         return Ok(());
     }
     report::exit_if_output_closed();
+    if let Some(follow) = others.follow {
+        std::thread::spawn(follow);
+    }
+
     // The stream begins with the lines in memory, so nothing that arrived in the meantime is missed.
     let requests = queries
         .iter()
