@@ -69,21 +69,25 @@ fn read_trees(
     if elsewhere && state.is_none() {
         return Vec::new();
     }
-    let trees = target::host()
-        .kept(state)
-        .into_values()
-        .chain(state.into_iter().flat_map(embedded_histories))
-        .filter_map(|kept| Some(LastKnown::split_by_tree(read(&kept)?, kept.run.as_deref())))
+    let trees = histories(&target::host(), state)
+        .into_iter()
+        .filter_map(|(_, kept)| Some(LastKnown::split_by_tree(read(&kept)?, kept.run.as_deref())))
         .flatten();
     one_per_tree(trees)
 }
 
-/// Returns the histories of programs that embed a tree. They choose their own directory, which may be `state` or be in it.
-fn embedded_histories(state: &Path) -> impl Iterator<Item = Kept> + use<> {
-    let directories = input::list(state).unwrap_or_default().into_iter().chain([state.to_owned()]);
-    directories
-        .filter(|directory| history::history_file(directory).is_file())
-        .map(|directory| Kept { history: Some(directory), run: None })
+/// Returns the stored data of daemons and of programs that embed a tree, each with a name for messages. Such
+/// a program chooses its own directory, which may be `state` or be in it.
+pub(crate) fn histories(host: &Host, state: Option<&Path>) -> Vec<(String, Kept)> {
+    let mut found = Vec::from_iter(host.kept(state));
+    let Some(state) = state else { return found };
+
+    for directory in input::list(state).unwrap_or_default().into_iter().chain([state.to_owned()]) {
+        if history::history_file(&directory).is_file() {
+            found.push((directory.display().to_string(), Kept { history: Some(directory), run: None }));
+        }
+    }
+    found
 }
 
 /// Combines what several histories know about one tree, which happens after its daemon's first tree has changed. The latest

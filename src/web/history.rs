@@ -142,7 +142,7 @@ impl Stored {
 
     fn incidents(&self, query: &Query) -> Result<Incidents, Problem> {
         let mut found = Incidents { since: query.since, ..Incidents::default() };
-        for (name, kept) in self.histories.host.kept(self.histories.state.as_deref()) {
+        for (name, kept) in offline::histories(&self.histories.host, self.histories.state.as_deref()) {
             if self.running.iter().any(|tree| is_within(tree, &name)) {
                 continue;
             }
