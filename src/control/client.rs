@@ -168,6 +168,22 @@ impl Client {
         }
     }
 
+    /// Like [`Client::locate`], for queries about the past. It also finds the dynamic children that finished
+    /// last, which `/v1/find` leaves out because no command can act on them.
+    pub(crate) fn locate_recorded(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
+        let problem = match self.locate(asked) {
+            Err(problem) if problem.code == MISSING && problem.paths.is_empty() => problem,
+            result => return result,
+        };
+
+        let uri = format!("/v1/why?path={}", encode(asked));
+        let found = self.endpoints.iter().find_map(|endpoint| {
+            let why: crate::record::why::Why = self.get(endpoint, &uri).ok()?;
+            Some((endpoint, why.path))
+        });
+        found.ok_or(problem)
+    }
+
     /// Like [`Client::locate`], for commands that change something. While a daemon is not responding, only a
     /// full path is accepted, because a suffix could also match one of that daemon's paths.
     pub fn locate_to_change(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {

@@ -20,7 +20,7 @@ use super::backend::Backend;
 use super::message::{Dropped, Problem};
 use super::params::Params;
 pub(crate) use super::server::json_lines_response;
-use super::server::{Response, ServerState, State, json, resolve_one, resolve_one_or_all};
+use super::server::{Response, ServerState, State, json, resolve_recorded};
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
@@ -38,7 +38,7 @@ pub(super) async fn events<H: DaemonApi>(
     let n = params.parsed("n", "a number", |text| text.parse::<usize>().ok())?;
     let follow = params.flag("follow")?;
     params.finish()?;
-    let top = resolve_one_or_all(&server.daemon, asked)?;
+    let top = asked.map_or(Ok(String::new()), |asked| resolve_recorded(&server.daemon, &asked))?;
     let record = &server.daemon;
     // Subscribe before reading the stored events, so that none is missed. Duplicates are recognized by `seq`.
     let receiver = record.follow_facts();
@@ -97,7 +97,7 @@ pub(super) async fn log_stores<H: DaemonApi>(
 /// Resolves a comma-separated list of paths. An empty list selects everything.
 fn full_paths<H: DaemonApi>(daemon: &Backend<H>, asked: &str) -> Result<Vec<String>, Problem> {
     let paths = asked.split(',').filter(|path| !path.is_empty());
-    let tops = paths.map(|path| resolve_one(daemon, path)).collect::<Result<Vec<_>, _>>()?;
+    let tops = paths.map(|path| resolve_recorded(daemon, path)).collect::<Result<Vec<_>, _>>()?;
     Ok(if tops.is_empty() { vec![String::new()] } else { tops })
 }
 

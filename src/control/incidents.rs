@@ -7,7 +7,7 @@ use axum::response::Response;
 use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
-use super::server::{ServerState, json, resolve_one};
+use super::server::{ServerState, json, resolve_recorded};
 use crate::os::clock;
 use crate::record::incidents::{self, DEFAULT_COUNT, DEFAULT_RANGE, MAX_COUNT, Query};
 use crate::util::report::Code;
@@ -29,7 +29,7 @@ pub(super) async fn list<H: DaemonApi>(
         return Err(Problem::with_code(Code::Usage, "cannot list incidents: `since` is later than `until`"));
     }
     let paths = asked.split(',').filter(|path| !path.is_empty());
-    let paths = paths.map(|path| resolve_one(&server.daemon, path)).collect::<Result<_, _>>()?;
+    let paths = paths.map(|path| resolve_recorded(&server.daemon, path)).collect::<Result<_, _>>()?;
     let query = Query { paths, since, until, count: count.unwrap_or(DEFAULT_COUNT) };
     let cannot = |why: String| Problem::with_code(Code::Failed, format!("cannot list incidents: {why}"));
     let runtime = server.daemon.handle()?;

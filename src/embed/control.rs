@@ -7,17 +7,17 @@ use tokio::sync::broadcast::{self, error::TryRecvError};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use woodward_engine::effect::ErrorKind;
-use woodward_engine::{Reply, Verb, spec};
+use woodward_engine::{Reply, Verb};
 
 use super::events::{Events, supervision_ended};
-use super::{AnyChild, BuildError, Event, State, View, child};
+use super::{Event, State, View};
 use crate::control::resolve;
 use crate::record::Who;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
 use crate::runtime::busy::{Interruption, Operation};
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
-use crate::runtime::{Closed, Handle, InstanceError};
+use crate::runtime::{Closed, Handle};
 
 /// The user name under which requests through this API appear in events.
 const REQUESTER: &str = "the program";
@@ -240,93 +240,6 @@ impl Control {
         self.command("release", path, Verb::Release).await
     }
 
-    /// Adds a service, task or supervisor as the last child of the supervisor at the given path, and starts
-    /// it.
-    ///
-    /// The child is not part of the tree's definition. If the supervisor itself is restarted, it comes back
-    /// without the child.
-    ///
-    /// # Errors
-    /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
-    /// or if its start fails. The child is not added in that case. A supervisor that starts although one of
-    /// its children is parked is an error too, but it stays in the tree.
-    ///
-    /// # Examples
-    /// ```
-    /// use woodward::embed::Service;
-    /// # use woodward::embed::{Builder, Supervisor};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
-    /// # assert!(running.ready().await);
-    /// running.start_child("site", Service::new("camera", ["sleep", "1000"])).await?;
-    /// assert!(running.status().row("site/camera").is_some());
-    /// # running.stop().await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn start_child(&self, supervisor: &str, child: impl Into<AnyChild>) -> Result<(), Refused> {
-        let refused = |path: String, why: String| Refused { verb: "start", path, why };
-        let supervisor = &self.resolve("add a child to", supervisor)?;
-        let branch = child::to_branch(&child.into(), supervisor)
-            .map_err(|BuildError { path, why }| refused(path, why))?;
-        let id = branch.child.as_ref().map(|child| child.id.to_string()).unwrap_or_default();
-        let path = format!("{supervisor}/{id}");
-        let is_supervisor =
-            branch.child.as_ref().is_some_and(|child| matches!(child.kind, spec::Kind::Supervisor(_)));
-
-        let mut facts = self.handle.record().follow_facts();
-        let reply = self.handle.start_child(supervisor, branch, requester()).await;
-        self.reply_to_result("start", &path, reply, &mut facts)?;
-
-        if is_supervisor {
-            self.confirm_start("start", &path, Goal::start(&path, &[])).await?;
-        }
-        Ok(())
-    }
-
-    /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns the instance's
-    /// path.
-    ///
-    /// Each of the `arguments` is a name and a value. In a service's command, the value replaces
-    /// `${arg.NAME}`. A task reads it with [`Context::argument`](super::Context::argument).
-    ///
-    /// # Errors
-    /// Fails if the supervisor is not running or has no template, if an argument is missing or unknown, or if
-    /// the start fails.
-    ///
-    /// # Examples
-    /// ```
-    /// use woodward::embed::{Builder, Service, Strategy, Supervisor};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// let template = Service::new("camera", ["sleep", "${arg.seconds}"]);
-    /// let tree = Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(template);
-    /// let running = Builder::new(tree).start().await?;
-    /// let path = running.start_instance("cameras", &[("seconds", "1000")]).await?;
-    /// assert!(path.starts_with("cameras/camera#"));
-    /// # running.stop().await?;
-    /// # Ok(()) }
-    /// ```
-    pub async fn start_instance(
-        &self,
-        supervisor: &str,
-        arguments: &[(&str, &str)],
-    ) -> Result<String, Refused> {
-        let arguments: Vec<(String, String)> =
-            arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let verb = "start an instance of";
-        let supervisor = &self.resolve(verb, supervisor)?;
-        let mut facts = self.handle.record().follow_facts();
-        let (reply, instance) =
-            match self.handle.start_named_instance(supervisor, &arguments, requester()).await {
-                Ok((reply, instance)) => (Ok(reply), instance),
-                Err(InstanceError::Closed(closed)) => (Err(closed), None),
-                Err(InstanceError::Arguments { path, why }) => return Err(Refused { verb, path, why }),
-            };
-        self.reply_to_result(verb, supervisor, reply, &mut facts)?;
-        Ok(instance.unwrap_or_default())
-    }
-
     /// Stops a child and removes it from its supervisor.
     ///
     /// # Errors
@@ -350,12 +263,18 @@ impl Control {
             return Err(Refused { verb: "remove", path: path.clone(), why });
         };
         self.wait_until_idle("remove", path, Operation::Remove, false).await?;
-        self.request("remove", path, above, Verb::TerminateChild(id.into())).await?;
-        if id.contains('#') {
-            // An instance is removed automatically when it is terminated.
-            Ok(())
-        } else {
-            self.request("remove", path, above, Verb::DeleteChild(id.into())).await
+        self.terminate_and_delete(above, id).await
+    }
+
+    pub(super) async fn terminate_and_delete(&self, supervisor: &str, id: &str) -> Result<(), Refused> {
+        let path = format!("{supervisor}/{id}");
+        self.request("remove", &path, supervisor, Verb::TerminateChild(id.into())).await?;
+
+        let mut facts = self.handle.record().follow_facts();
+        match self.handle.request(supervisor, Verb::DeleteChild(id.into()), requester()).await {
+            // A temporary child and an instance are deleted as soon as they are terminated.
+            Ok(Reply::Error(ErrorKind::NotFound | ErrorKind::SimpleOneForOne)) => Ok(()),
+            reply => self.reply_to_result("remove", &path, reply, &mut facts),
         }
     }
 
@@ -501,7 +420,7 @@ impl Control {
     }
 
     /// Returns the full path of the child that `path` names. `verb` is used in the error.
-    fn resolve(&self, verb: &'static str, path: &str) -> Result<String, Refused> {
+    pub(super) fn resolve(&self, verb: &'static str, path: &str) -> Result<String, Refused> {
         // A full path needs no search, and may name a child that has no row.
         if is_within(path, &self.root) {
             return Ok(path.to_owned());
@@ -540,6 +459,7 @@ impl Control {
         let is_restart = match what {
             Verb::Start => false,
             Verb::Restart { .. } => true,
+            Verb::Stop { .. } => return self.stop_and_confirm(&path, what).await,
             _ => return self.request(verb, &path, &path, what).await,
         };
         let before = self.handle.states_around(&path);
@@ -558,8 +478,31 @@ impl Control {
         self.confirm_start(verb, &path, goal()).await
     }
 
+    async fn stop_and_confirm(&self, path: &str, what: Verb) -> Result<(), Refused> {
+        let goal = Goal::stop(path, &self.handle.states_around(path));
+        let mut facts = self.handle.record().follow_facts();
+        let reply = self.handle.request(path, what, requester()).await;
+
+        // A supervisor that is itself stopping takes the child down with it.
+        let is_accepted = matches!(reply, Ok(Reply::Ok | Reply::Error(ErrorKind::Noproc)));
+        let judge = Judge::new(goal, Phase::CarriedOut);
+        if is_accepted && let Some(verdict) = self.verdict(judge, path, Duration::ZERO).await {
+            return verdict.map_err(|unmet| Refused {
+                verb: "stop",
+                path: path.to_owned(),
+                why: unmet.describe(path),
+            });
+        }
+        self.reply_to_result("stop", path, reply, &mut facts)
+    }
+
     /// Checks a start that the engine has reported. A supervisor has started even if a child of it is parked.
-    async fn confirm_start(&self, verb: &'static str, path: &str, goal: Goal) -> Result<(), Refused> {
+    pub(super) async fn confirm_start(
+        &self,
+        verb: &'static str,
+        path: &str,
+        goal: Goal,
+    ) -> Result<(), Refused> {
         let mut judge = Judge::new(Goal { retries: Retries::WithinLimits, ..goal }, Phase::Requested);
         judge.started(path);
 
@@ -571,7 +514,12 @@ impl Control {
     }
 
     /// Waits for a verdict, beginning after `delay`. Returns `None` if the tree is no longer supervised.
-    async fn verdict(&self, mut judge: Judge, top: &str, delay: Duration) -> Option<Result<(), Box<Unmet>>> {
+    pub(super) async fn verdict(
+        &self,
+        mut judge: Judge,
+        top: &str,
+        delay: Duration,
+    ) -> Option<Result<(), Box<Unmet>>> {
         let handle = self.handle.clone();
         let top = top.to_owned();
         let judging = async move {
@@ -616,7 +564,7 @@ impl Control {
 
     /// Converts a reply into a result. The reason for a failed start is taken from the events since the
     /// request.
-    fn reply_to_result(
+    pub(super) fn reply_to_result(
         &self,
         verb: &'static str,
         path: &str,
@@ -659,7 +607,7 @@ pub(super) fn start_failure(fact: &Event) -> Option<(String, String)> {
     own.then(|| (fact.path.clone(), why.to_owned()))
 }
 
-fn requester() -> Who {
+pub(super) fn requester() -> Who {
     Who { by: REQUESTER.to_owned(), text: None }
 }
 

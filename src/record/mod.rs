@@ -215,6 +215,7 @@ struct Streams {
     last_token: u64,
     /// The times that the previous daemon saved, for pipes that are not open yet.
     saved: LineTimes,
+    finished: output::finished::FinishedChildren,
 }
 
 impl Streams {
@@ -462,7 +463,7 @@ impl Record {
     /// Returns the last `n` lines of the children at or below `paths`, oldest first.
     pub fn lines(&self, paths: &[String], n: usize) -> Vec<Arc<Line>> {
         let streams = self.0.streams.locked();
-        let mut lines = Vec::new();
+        let mut lines = streams.finished.lines(paths);
         let mut since = 0;
         let keep_last = |lines: &mut Vec<(output::ring::ReadTime, Line)>| {
             // Sort by monotonic time first, because the wall clock may have been set back.

@@ -380,6 +380,11 @@ impl Annotations {
         changed.into_iter().filter_map(to_saved).collect()
     }
 
+    /// Forgets which annotations have changed, if there is no state log to write them to.
+    pub(super) fn discard_changes(&mut self) {
+        self.changed.clear();
+    }
+
     /// Restores an annotation from the state log.
     pub(super) fn restore(&mut self, annotation: SavedAnnotation) {
         let SavedAnnotation { path, reason, cause, failing_since, hand } = annotation;

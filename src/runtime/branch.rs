@@ -1,7 +1,10 @@
 //! Subtrees that an embedding program adds to a running tree.
 
+use std::collections::HashMap;
+
 use woodward_engine::{Key, spec};
 
+use super::table::{PathEntries, WorkerTable};
 use super::task::{Body, CheckFn, Tasks};
 use crate::plan::WorkerPlan;
 
@@ -14,8 +17,7 @@ pub(crate) struct Branch {
     pub(crate) bodies: Vec<(String, Body)>,
     /// Its check closures. Each name starts with the path of the child that it belongs to.
     pub(crate) checks: Vec<(String, CheckFn)>,
-    /// The specification for the engine. It is `None` if the value only collects tasks and checks, or once it
-    /// has been taken.
+    /// The specification for the engine. It is `None` if the value only collects tasks and checks.
     pub(crate) child: Option<spec::Child>,
 }
 
@@ -27,8 +29,86 @@ impl Branch {
     }
 }
 
+/// A branch whose workers have keys. While it is installed, it stores what its paths meant before, because a
+/// declared child that it has replaced returns when their supervisor restarts.
+pub(super) struct Definition {
+    supervisor: String,
+    /// The specification, with the keys of the [`WorkerTable`].
+    pub(super) child: spec::Child,
+    keys: Vec<Key>,
+    /// Each supervisor precedes its children.
+    paths: Vec<(String, PathEntries, Option<Body>)>,
+    checks: HashMap<String, Option<CheckFn>>,
+}
+
+impl Definition {
+    pub(super) fn new(supervisor: &str, branch: Branch, table: &mut WorkerTable) -> Option<Definition> {
+        let mut child = branch.child?;
+        let keys = table.add_unplanned(branch.workers);
+        renumber(&mut child, &keys);
+
+        let mut bodies: HashMap<String, Body> = branch.bodies.into_iter().collect();
+        let mut paths = Vec::new();
+        visit(supervisor, &child, &mut |path, child| {
+            paths.push((path.to_owned(), PathEntries::of_template_in(child), bodies.remove(path)));
+        });
+
+        let checks = branch.checks.into_iter().map(|(name, check)| (name, Some(check))).collect();
+        Some(Definition { supervisor: supervisor.to_owned(), child, keys, paths, checks })
+    }
+
+    pub(super) fn paths(&self) -> impl DoubleEndedIterator<Item = &str> {
+        self.paths.iter().map(|(path, ..)| path.as_str())
+    }
+
+    pub(super) fn install(&mut self, table: &mut WorkerTable, tasks: &Tasks) {
+        self.exchange(table, tasks);
+        table.index_child(&self.supervisor, &self.child, &mut Vec::new());
+    }
+
+    pub(super) fn uninstall(mut self, table: &mut WorkerTable, tasks: &Tasks) {
+        self.exchange(table, tasks);
+        self.free_keys(table);
+    }
+
+    pub(super) fn free_keys(&self, table: &mut WorkerTable) {
+        self.keys.iter().for_each(|key| table.remove_instance(*key));
+    }
+
+    /// Swaps what is stored here with what is in effect.
+    pub(super) fn exchange(&mut self, table: &mut WorkerTable, tasks: &Tasks) {
+        for (path, entries, body) in &mut self.paths {
+            table.exchange(path, entries);
+            tasks.exchange_body(path, body);
+        }
+        for (name, check) in &mut self.checks {
+            tasks.exchange_check(name, check);
+        }
+    }
+}
+
+/// Swaps `value` with the entry of a map. `None` stands for a missing entry.
+pub(super) fn exchange_entry<T>(map: &mut HashMap<Box<str>, T>, key: &str, value: &mut Option<T>) {
+    *value = match value.take() {
+        Some(new) => map.insert(key.into(), new),
+        None => map.remove(key),
+    };
+}
+
+/// Calls `each` with the full path of `child` and of everything below it.
+fn visit(above: &str, child: &spec::Child, each: &mut dyn FnMut(&str, &spec::Child)) {
+    let path = format!("{above}/{}", child.id);
+    each(&path, child);
+
+    let spec::Kind::Supervisor(supervisor) = &child.kind else { return };
+    match &supervisor.children {
+        spec::Children::List(children) => children.iter().for_each(|child| visit(&path, child, each)),
+        spec::Children::Template(template) => visit(&path, template, each),
+    }
+}
+
 /// Replaces each worker key `k` at or below `child` with `keys[k]`.
-pub(super) fn renumber(child: &mut spec::Child, keys: &[Key]) {
+fn renumber(child: &mut spec::Child, keys: &[Key]) {
     match &mut child.kind {
         spec::Kind::Worker(worker) => worker.key = keys[worker.key.0 as usize],
         spec::Kind::Supervisor(supervisor) => renumber_all(supervisor, keys),

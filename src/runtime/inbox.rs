@@ -15,9 +15,9 @@ use tokio::sync::oneshot;
 use woodward_engine::{Exit, Gen, Reply, Verb};
 
 use super::apply::{ApplyResponse, Forecast, Proposal, Refused};
-use super::branch::Branch;
+use super::dynamic::Addition;
 use super::worker::WorkerEvent;
-use super::{InstanceError, ServiceAction, ServiceActionError, Who};
+use super::{ServiceAction, ServiceActionError, Who};
 use crate::plan::WorkerPlan;
 use crate::util::sync::Locked;
 
@@ -29,10 +29,8 @@ pub(super) type Turn = ();
 pub(super) enum Input {
     /// A request for the engine.
     Request { path: Box<str>, verb: Verb, who: Who, answer: oneshot::Sender<Reply> },
-    /// A request to start an instance of a template.
-    StartInstance { path: Box<str>, args: Vec<(String, String)>, who: Who, answer: InstanceAnswer },
     /// A request to add a child that is in no plan.
-    AddChild { above: Box<str>, branch: Box<Branch>, who: Who, answer: oneshot::Sender<Reply> },
+    AddChild(Box<Addition>),
     /// A generation without an actor has steps to take.
     WakeWorker { generation: Gen },
     /// A request to signal or reload a service.
@@ -100,10 +98,6 @@ pub(super) enum ApplyStep {
     /// Lists those of these one-shots whose next start will be skipped, because they have run for an earlier change.
     AlreadyRun { paths: Vec<String>, answer: oneshot::Sender<Vec<String>> },
 }
-
-/// The reply channel of [`Input::StartInstance`]. It carries the engine's reply and the path of the new
-/// instance.
-pub(super) type InstanceAnswer = oneshot::Sender<Result<(Reply, Option<String>), InstanceError>>;
 
 /// A handle to the dispatcher's input queue. It is cheap to clone.
 #[derive(Clone, Default)]

@@ -12,7 +12,7 @@
 //! | `annotations`, `outage` | Derive the cause of each child's state, and how long it has been failing. |
 //! | `lookup`, `path_index` | Answer queries about one path without visiting the rest of its tree. |
 //! | `table`, `running_plan` | Map the engine's keys to plans, and store those plans compactly. |
-//! | [`task`], `branch` | Run async tasks as children, and add children at run time. |
+//! | [`task`], `dynamic`, `branch` | Run async tasks as children, and add children at run time. |
 //! | `jobs` | Keeps the progress of scheduled jobs, and decides when they are due. |
 //! | `sockets` | Decides which listening sockets stay open. |
 //! | [`faults`] | Injects faults for `woodward chaos`. |
@@ -45,6 +45,7 @@ mod compat;
 mod console;
 pub(crate) mod directory;
 mod dispatcher;
+pub(crate) mod dynamic;
 pub mod faults;
 mod generations;
 pub mod groups;
@@ -97,7 +98,6 @@ use crate::plan::Plan;
 use crate::record::Record;
 pub use crate::record::{Who, view};
 use applied::Applied;
-use branch::Branch;
 pub(crate) use compact_view::CompactView;
 #[doc(hidden)]
 pub use compat::*;
@@ -321,27 +321,8 @@ impl Handle {
         args: &[(String, String)],
         who: Who,
     ) -> Result<Reply, InstanceError> {
-        self.start_named_instance(path, args, who).await.map(|(reply, _)| reply)
-    }
-
-    /// Like [`Handle::start_instance`], but also returns the path of the new instance.
-    pub(crate) async fn start_named_instance(
-        &self,
-        path: &str,
-        args: &[(String, String)],
-        who: Who,
-    ) -> Result<(Reply, Option<String>), InstanceError> {
-        let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::StartInstance { path: path.into(), args: args.to_vec(), who, answer });
-        answered.await.map_err(|_| Closed)?
-    }
-
-    /// Adds a child and its descendants below the supervisor `above` and starts it, like OTP's
-    /// `start_child/2`.
-    pub(crate) async fn start_child(&self, above: &str, branch: Branch, who: Who) -> Result<Reply, Closed> {
-        let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::AddChild { above: above.into(), branch: Box::new(branch), who, answer });
-        answered.await.map_err(|_| Closed)
+        let (_, reply) = self.add_child(path, dynamic::NewChild::Instance(args.to_vec()), who);
+        reply.await
     }
 
     /// Waits until the published view has a version other than `version`.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use woodward_engine::{Key, Reason, share, spec, view};
 
-use super::branch::{renumber, renumber_all};
+use super::branch::{exchange_entry, renumber_all};
 use super::running_plan::{RunningPlan, WorkerRef};
 use crate::plan::{KillMode, WorkerPlan, diff};
 
@@ -23,6 +23,8 @@ pub(super) struct WorkerTable {
     supervisors: HashMap<Box<str>, RestartBudget>,
     /// For each child with dependencies, the IDs in its `after` list.
     after: HashMap<Box<str>, Vec<String>>,
+    /// For each pool that was added at run time, the ID and key of its template.
+    added_templates: HashMap<Box<str>, (String, Key)>,
     /// The current plans, each with the keys of its workers.
     plans: Vec<KeyedPlan>,
     /// The paths of the current plans, and the removed paths that have not been forgotten yet.
@@ -31,6 +33,28 @@ pub(super) struct WorkerTable {
     free: BTreeSet<usize>,
     /// The paths that have left the plans since [`WorkerTable::take_unplanned`] was last called.
     unplanned: Vec<Unplanned>,
+}
+
+/// What the table stores under one path, apart from its plans.
+#[derive(Default)]
+pub(super) struct PathEntries {
+    budget: Option<RestartBudget>,
+    after: Option<Vec<String>>,
+    template: Option<(String, Key)>,
+}
+
+impl PathEntries {
+    /// Returns entries that have only the template of `child`, if it is a pool.
+    pub(super) fn of_template_in(child: &spec::Child) -> PathEntries {
+        let mut entries = PathEntries::default();
+        if let spec::Kind::Supervisor(supervisor) = &child.kind
+            && let spec::Children::Template(template) = &supervisor.children
+            && let spec::Kind::Worker(worker) = &template.kind
+        {
+            entries.template = Some((template.id.to_string(), worker.key));
+        }
+        entries
+    }
 }
 
 /// A path that an apply has removed.
@@ -298,7 +322,13 @@ impl WorkerTable {
         self.after.get(path).map_or(&[], Vec::as_slice)
     }
 
-    fn index_child(&mut self, above: &str, child: &spec::Child, neighbours: &mut Vec<Arc<WorkerPolicy>>) {
+    /// Records the restart budgets, dependencies and policies of a child and all its descendants.
+    pub(super) fn index_child(
+        &mut self,
+        above: &str,
+        child: &spec::Child,
+        neighbours: &mut Vec<Arc<WorkerPolicy>>,
+    ) {
         if !child.after.is_empty() {
             let ids = child.after.iter().map(|id| id.to_string()).collect();
             self.after.insert(format!("{above}/{}", child.id).into(), ids);
@@ -356,27 +386,38 @@ impl WorkerTable {
         }
     }
 
-    /// Adds the workers of a subtree that a program adds below `above`. Returns its specification with this
-    /// table's keys.
-    pub(super) fn add_branch(
-        &mut self,
-        above: &str,
-        mut child: spec::Child,
-        workers: Vec<WorkerPlan>,
-    ) -> spec::Child {
+    /// Frees the key of a removed instance. After a panic without a state log, an instance may have run under
+    /// the key of its template, which stays.
+    pub(super) fn free_instance(&mut self, key: Key) {
+        if self.worker(key).is_some_and(|entry| entry.retention != Retention::Permanent) {
+            self.remove_instance(key);
+        }
+    }
+
+    /// Adds the workers of a subtree that a program has defined, and returns their keys.
+    pub(super) fn add_unplanned(&mut self, workers: Vec<WorkerPlan>) -> Vec<Key> {
         // The empty path marks a worker as not planned, so that its data is dropped when it is removed.
-        let keys: Vec<Key> = workers
+        workers
             .into_iter()
             .map(|worker| WorkerRef::new(WorkerPlan { path: String::new(), ..worker }))
             .map(|worker| self.insert(WorkerEntry::new(&worker)))
-            .collect();
-        renumber(&mut child, &keys);
-        self.index_child(above, &child, &mut Vec::new());
-        child
+            .collect()
+    }
+
+    /// Swaps `entries` with those of `path`.
+    pub(super) fn exchange(&mut self, path: &str, entries: &mut PathEntries) {
+        exchange_entry(&mut self.supervisors, path, &mut entries.budget);
+        exchange_entry(&mut self.after, path, &mut entries.after);
+        exchange_entry(&mut self.added_templates, path, &mut entries.template);
     }
 
     /// Returns the key and plan of the template of the `simple_one_for_one` supervisor at `path`.
     pub(super) fn template(&self, path: &str) -> Option<(Key, WorkerPlan)> {
+        if let Some((id, key)) = self.added_templates.get(path) {
+            let plan = WorkerPlan { path: format!("{path}/{id}"), ..self.worker(*key)?.plan.to_plan() };
+            return Some((*key, plan));
+        }
+
         let is_pool = self.supervisors.get(path)?.strategy == Some(spec::Strategy::SimpleOneForOne);
         let of = |planned: &str| planned.rsplit_once('/').is_some_and(|(above, _)| above == path);
         let (_, path) = self.paths.iter().find(|(path, known)| is_pool && known.planned && of(path))?;

@@ -111,13 +111,14 @@ impl Tasks {
         self.0.checks.locked().insert(name.into(), ask);
     }
 
-    /// Removes the task function and the checks of a child that no longer exists.
-    pub(super) fn forget(&self, path: &str) {
-        self.0.bodies.locked().remove(path);
-        self.0
-            .checks
-            .locked()
-            .retain(|name, _| name.strip_prefix(path).is_none_or(|rest| !rest.starts_with(CHECK_PREFIX)));
+    /// Swaps `body` with the function that is registered for `path`.
+    pub(super) fn exchange_body(&self, path: &str, body: &mut Option<Body>) {
+        super::branch::exchange_entry(&mut self.0.bodies.locked(), path, body);
+    }
+
+    /// Swaps `check` with the check that is registered as `name`.
+    pub(super) fn exchange_check(&self, name: &str, check: &mut Option<CheckFn>) {
+        super::branch::exchange_entry(&mut self.0.checks.locked(), name, check);
     }
 
     /// Returns the function of a task. An instance uses that of its template.

@@ -170,6 +170,8 @@ impl Debugger {
                     FactLine::of_blame(at.0, blame.incident, &path, &self.engine.path(blame.dependency));
                 format!("event {path}: {}", line.text)
             }
+            Output::Added { path, .. } => format!("add {path}"),
+            Output::Removed { path, .. } => format!("remove {path}"),
             other => format!("{other:?}"),
         }
     }

@@ -96,7 +96,7 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         Err(failure) => return Err(failure),
     };
     let (endpoint, path) = match asked {
-        Some(asked) => match client.locate(asked) {
+        Some(asked) => match client.locate_recorded(asked) {
             Ok(found) => found,
             Err(unknown) if cluster::locate_remote_in_any(&client, asked).is_some() => {
                 return Err(cluster::explain_not_found(&client, asked, unknown));

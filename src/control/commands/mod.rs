@@ -4,6 +4,7 @@
 
 #[cfg(feature = "full")]
 mod group;
+mod instance;
 mod outcome;
 mod refusal;
 mod reload;
@@ -266,6 +267,13 @@ impl<H: DaemonApi> CommandTask<H> {
             _ => Vec::new(),
         };
         self.send(&Step::Plan { path: self.path.clone(), goes_along: goes_along.clone(), stays_up }).await;
+
+        if wait
+            && let ChildCommand::Instance(arguments) = &command
+            && let Ok(runtime) = self.daemon.handle()
+        {
+            return self.start_instance(&runtime, arguments.clone(), who).await;
+        }
 
         let starts = matches!(command, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
         let is_job = |plan: &Plan| {

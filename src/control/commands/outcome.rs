@@ -16,7 +16,8 @@ use crate::control::api::DaemonApi;
 use crate::control::message::{Problem, Step};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
-use crate::runtime::verdict::{Announcer, Judge, Phase, Target, Unmet, Verdict, is_below_any};
+use crate::runtime::dynamic::AddedChild;
+use crate::runtime::verdict::{Announcer, EndedEarly, Judge, Phase, Target, Unmet, Verdict, is_below_any};
 
 /// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time the
 /// request counts as accepted.
@@ -36,6 +37,7 @@ enum Ending {
     NotCarriedOut(CommandError),
     Refused(ErrorKind),
     Unmet(Box<Unmet>),
+    EndedEarly(Box<EndedEarly>),
 }
 
 /// One command that is under way.
@@ -86,15 +88,42 @@ impl<H: DaemonApi> Follower<'_, H> {
     /// Returns the outcome once `judge` has reached its verdict on the children at and below `top`.
     pub(super) async fn until_verdict(
         mut self,
-        mut request: Request,
+        request: Request,
         mut judge: Judge,
         top: &str,
     ) -> Option<Step> {
+        let ending = self.follow_judge(request, &mut judge, top).await;
+        self.forward_queued().await;
+        self.outcome(ending).await
+    }
+
+    /// Like [`Follower::until_verdict`], for a new instance, whose record disappears when it ends.
+    pub(super) async fn until_instance_is_up(
+        mut self,
+        request: Request,
+        mut judge: Judge,
+        instance: &AddedChild,
+    ) -> Option<Step> {
+        let CommandTask { daemon, path, .. } = self.task;
+        let mut ending = self.follow_judge(request, &mut judge, path).await;
+
+        if matches!(ending, Ending::Done | Ending::Unmet(_))
+            && let Ok(runtime) = daemon.handle()
+            && let Some(run) = runtime.final_run(instance, path).await
+        {
+            ending = judge.goal.judge_end(path, run).err().map_or(Ending::Done, Ending::EndedEarly);
+        }
+
+        self.forward_queued().await;
+        self.outcome(ending).await
+    }
+
+    async fn follow_judge(&mut self, mut request: Request, judge: &mut Judge, top: &str) -> Ending {
         let CommandTask { daemon, path, sender } = self.task;
         let mut announcer = Announcer::new();
 
-        let ending = 'judging: loop {
-            let (awaited, mut wake) = match daemon.assess(&mut judge, top).await {
+        'judging: loop {
+            let (awaited, mut wake) = match daemon.assess(judge, top).await {
                 (Verdict::Met, _) => break Ending::Done,
                 (Verdict::Failed(unmet), _) => break Ending::Unmet(unmet),
                 (Verdict::Pending { awaited, .. }, wake) => (awaited, wake),
@@ -120,10 +149,7 @@ impl<H: DaemonApi> Follower<'_, H> {
                 Ending::Done => judge.phase = Phase::CarriedOut,
                 ending => break ending,
             }
-        };
-
-        self.forward_queued().await;
-        self.outcome(ending).await
+        }
     }
 
     fn ending_of(&self, reply: Result<Reply, CommandError>) -> Ending {
@@ -150,6 +176,10 @@ impl<H: DaemonApi> Follower<'_, H> {
             Ending::NotCarriedOut(error) => Some(error.into_problem(verb, about, &task.path)),
             Ending::Refused(kind) => {
                 Some(refusal::of_engine(verb, about, kind, failure.as_deref(), &task.daemon.view()))
+            }
+            Ending::EndedEarly(early) => {
+                failed = Some((about.to_owned(), early.run.generation));
+                Some(refusal::cannot(verb, about, &early.to_string()).hint(format!("woodward why {about}")))
             }
             Ending::Unmet(unmet) => {
                 if seen.exited.contains(&unmet.generation()) {

@@ -28,7 +28,7 @@ use crate::settings::Setting;
 #[cfg(feature = "full")]
 use crate::{alert::Tester, cluster, runtime::own_unit::OwnUnit};
 pub(super) use access::{Access, Peer};
-pub(super) use queries::{resolve_one, resolve_one_or_all};
+pub(super) use queries::{resolve_one, resolve_one_or_all, resolve_recorded};
 pub(crate) use response::json_lines_response;
 pub(super) use response::{Response, internal_error, json, problem_response};
 #[cfg(feature = "full")]

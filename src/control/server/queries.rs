@@ -60,6 +60,24 @@ pub(in crate::control) fn resolve_one<H: DaemonApi>(
     }
 }
 
+/// Like [`resolve_one`], for queries about the past. It also finds the dynamic children that finished last.
+pub(in crate::control) fn resolve_recorded<H: DaemonApi>(
+    daemon: &Backend<H>,
+    asked: &str,
+) -> Result<String, Problem> {
+    let problem = match resolve_one(daemon, asked) {
+        Err(problem) if problem.paths.is_empty() => problem,
+        result => return result,
+    };
+
+    let finished = daemon.handle().map(|runtime| runtime.record().finished_paths()).unwrap_or_default();
+    match resolve::candidates(asked, finished.iter().map(String::as_str))[..] {
+        [path] => Ok(path.to_owned()),
+        [] => Err(problem),
+        _ => Err(problem.hint("use a longer path")),
+    }
+}
+
 /// Like [`resolve_one`], but a missing path selects everything and gives the empty string.
 pub(in crate::control) fn resolve_one_or_all<H: DaemonApi>(
     daemon: &Backend<H>,
@@ -142,7 +160,7 @@ pub(in crate::control) async fn why<H: DaemonApi>(
     let asked = params.required("path")?;
     let zone = params.parsed("zone", "a UTC offset in seconds", |text| text.parse::<i32>().ok())?;
     params.finish()?;
-    let path = resolve_one(&server.daemon, &asked)?;
+    let path = resolve_recorded(&server.daemon, &asked)?;
     let explain = || server.daemon.why(&path, zone.unwrap_or(0));
     let mut why = explain();
     // The answer quotes the output of a child that has exited, and some of it may still be in the pipe.

@@ -40,7 +40,7 @@ impl Engine {
         let SpecSummary { restart, plain, .. } = self.child[child_index].summary;
         let ends = if plain { None } else { self.child[child_index].worker().map(|worker| &worker.ends) };
         let verdict = restart::verdict(restart, reason, exit, ends);
-        if self.is_held(child_index) {
+        if self.is_held(child_index) && !self.has_waiter(child_index, WaitKind::StartChild) {
             self.handle_exit_while_held(child_index, early || verdict == Verdict::Restart);
             return;
         }

@@ -278,7 +278,7 @@ impl Engine {
             self.reply_to_waiters(child_index, |of| of != WaitKind::Stopped, error);
             self.report_tree_ended(child_index);
         } else if self.has_waiter(child_index, WaitKind::StartChild) {
-            self.reply_to_waiters(child_index, |_| true, error);
+            self.reply_to_waiters(child_index, |of| of != WaitKind::Stopped, error);
             self.remove_from_operation(child_index);
             self.drop_child(child_index);
         } else if self.has_waiter(child_index, WaitKind::RestartChild) {
@@ -443,6 +443,8 @@ impl Engine {
             Stop::TooLate => {
                 if self.is_initial_start(child_index)
                     || self.is_in_flight(child_index)
+                    || self.has_waiter(child_index, WaitKind::StartChild)
+                    || self.has_waiter(child_index, WaitKind::RestartChild)
                     || self.nodes[node_index].is_ending()
                 {
                     self.fail_start(child_index, FailedStart::TooLate);
@@ -486,7 +488,7 @@ impl Engine {
             self.finish_without_process(child_index, Reply::Ok, false);
         } else if self.nodes[node_index].is_ending() {
             self.set_state(child_index, ChildStatus::Down);
-        } else if prevented {
+        } else if prevented && !self.has_waiter(child_index, WaitKind::StartChild) {
             self.set_state(child_index, ChildStatus::Ended { reason, early: true });
             self.park(child_index, None);
         } else if self.is_in_flight(child_index) || self.child[child_index].mark {

@@ -1,7 +1,7 @@
 //! Everything that the engine returns to its embedder.
 
 use crate::effect::Effect;
-use crate::event::{Gen, PathId};
+use crate::event::{Gen, Key, PathId, ReqId};
 use crate::fact::Incident;
 
 /// An output of [`crate::Engine::step`]. Outputs must be handled in order.
@@ -12,6 +12,20 @@ pub enum Output {
     Effect(Effect),
     /// An event for the history: a failure is charged to a dependency, and is not counted.
     Blame(Blame),
+    /// A supervisor has accepted a request to add a child or an instance. The child's start follows.
+    Added {
+        /// The request, which is answered when that start has succeeded or failed.
+        request: ReqId,
+        /// The full path of the child.
+        path: Box<str>,
+    },
+    /// A child that a request has added no longer exists. Its keys will not be started again.
+    Removed {
+        /// The full path of the child.
+        path: Box<str>,
+        /// Its key, if it is an instance of a template.
+        instance: Option<Key>,
+    },
 }
 
 /// The failure of a child, and the dependency that caused it.

@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Converts an output for the released methods, which report blame as [`Fact::blamed_dependency`] reads it.
-fn to_effect(output: Output) -> Effect {
+fn to_effect(output: Output) -> Option<Effect> {
     match output {
-        Output::Effect(effect) => effect,
+        Output::Effect(effect) => Some(effect),
+        Output::Added { .. } | Output::Removed { .. } => None,
         Output::Blame(Blame { incident, path, dependency, .. }) => {
             let what = What::DraggedAlong { with: dependency };
-            Effect::Fact(Fact { incident, path, generation: Gen(0), what })
+            Some(Effect::Fact(Fact { incident, path, generation: Gen(0), what }))
         }
     }
 }
@@ -32,7 +33,7 @@ impl Engine {
         // The engine's own buffer is unused between steps, and borrowing it saves an allocation.
         let mut outputs = std::mem::take(&mut self.outputs);
         self.step(now, input, &mut outputs);
-        effects.extend(outputs.drain(..).map(to_effect));
+        effects.extend(outputs.drain(..).filter_map(to_effect));
         self.outputs = outputs;
     }
 
@@ -52,7 +53,7 @@ impl Engine {
     ) -> Option<Vec<Found>> {
         let mut outputs = Vec::new();
         let unwanted = self.adopt_tree(now, tree, saved, found, &mut outputs);
-        effects.extend(outputs.into_iter().map(to_effect));
+        effects.extend(outputs.into_iter().filter_map(to_effect));
         unwanted
     }
 

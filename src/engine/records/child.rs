@@ -367,6 +367,7 @@ impl Engine {
     ) -> ChildIndex {
         let node = &mut self.nodes[node_index];
         let history = self.paths[path].take_past();
+        self.paths[path].is_undeclared = false;
         node.last_seq += 1;
         node.len += 1;
         let key = item.key;
@@ -439,6 +440,7 @@ impl Engine {
             self.child[next].prev = prev;
         }
         self.paths.vacate(path, child_index, history);
+        self.announce_removed(child_index);
         self.child[child_index].generation = Gen(0);
         self.child.free(child_index);
     }
@@ -448,6 +450,7 @@ impl Engine {
         for child_index in self.list_children(node_index) {
             self.cancel_timer(child_index);
             self.paths.vacate(self.child[child_index].path, child_index, self.child[child_index].history);
+            self.announce_removed(child_index);
             self.child[child_index].generation = Gen(0);
             self.child.free(child_index);
         }

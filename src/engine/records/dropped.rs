@@ -26,14 +26,15 @@ impl Engine {
 
     /// Returns whether `id` is a declared child that was dropped because it failed.
     pub(crate) fn has_failed(&self, id: PathId) -> bool {
-        self.is_dropped(id) && !self.paths[id].dynamic && is_failure(self.paths[id].history().reason)
+        let place = &self.paths[id];
+        self.is_dropped(id) && !place.dynamic && !place.is_undeclared && is_failure(place.history().reason)
     }
 
     /// Returns whether the dropped child at `id` is still shown.
     pub(crate) fn keeps_row(&self, id: PathId) -> bool {
         let place = &self.paths[id];
         let stopped = !place.dynamic && place.is_stopped() && place.history().reason != Some(Reason::Normal);
-        stopped || self.has_failed(id)
+        stopped && !place.is_undeclared || self.has_failed(id)
     }
 
     /// Records why the child at `id` was dropped, where its exit status does not show it. Does nothing if it was not dropped.

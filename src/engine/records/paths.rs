@@ -27,6 +27,8 @@ pub(crate) struct PathRecord {
     pub child: Option<ChildIndex>,
     /// The path is not in the plan, so its record is freed when its child is dropped.
     pub dynamic: bool,
+    /// A request has added or deleted the child at this path, so the plan does not describe it.
+    pub is_undeclared: bool,
     pub dirty: bool,
     /// For a pool, the number of instances requested so far.
     pub instances: u32,
@@ -106,6 +108,7 @@ impl PathRecord {
             below: None,
             child: None,
             dynamic,
+            is_undeclared: false,
             dirty: false,
             instances: 0,
             nth: 0,

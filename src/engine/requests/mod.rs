@@ -1,5 +1,6 @@
 //! Handles the requests of operators and of the embedder.
 
+mod dynamic;
 pub(super) mod hold;
 #[doc(hidden)]
 pub mod job;

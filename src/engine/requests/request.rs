@@ -30,7 +30,7 @@ impl Engine {
             | Verb::Restart { .. }
             | Verb::Hold { .. }
             | Verb::Release
-            | Verb::Abandon => match self.paths.find(path) {
+            | Verb::Abandon => match self.paths.find(path).filter(|&to| !self.is_deleted(to)) {
                 Some(to) => self.handle_operator_request(Request { id, to, verb, incident, instance: 0 }),
                 None => self.reply(id, Reply::Error(ErrorKind::NotFound)),
             },
@@ -167,9 +167,10 @@ impl Engine {
     fn add_and_start(&mut self, node_index: NodeIndex, id: ReqId, item: Arc<ChildSpec>) -> ChildIndex {
         let path = self.nodes[node_index].path;
         let place = self.paths.intern(path, &item.id, true);
-        self.intern_subtree(place, &item);
+        self.renew_path(place, &item);
         let child_index = self.add_child(node_index, item, place, ChildStatus::Waiting);
         self.link_edges(child_index);
+        self.announce_added(child_index, id);
         self.add_waiter(child_index, id, WaitKind::StartChild);
         self.bring_up(child_index);
         child_index
@@ -193,6 +194,7 @@ impl Engine {
         if let Some(key) = key {
             (self.child[child_index].key, self.child[child_index].wanted_key) = (key, key);
         }
+        self.announce_added(child_index, id);
         self.add_waiter(child_index, id, WaitKind::StartChild);
         self.bring_up(child_index);
         None
@@ -280,6 +282,7 @@ impl Engine {
                 self.remove_from_operation(child_index);
                 let path = self.child[child_index].path;
                 self.drop_child(child_index);
+                self.withdraw_path(node_index, path);
                 self.set_drop_reason(path, Reason::Normal);
                 Reply::Ok
             }
@@ -482,6 +485,7 @@ impl Engine {
             .find(|item| item.id == name && !self.nodes[node_index].sup.is_pool())
             .cloned();
         match (verb, planned) {
+            _ if self.is_deleted(to) => Some(Reply::Error(ErrorKind::NotFound)),
             (Verb::Restart { .. }, Some(_)) if self.paths[to].is_stopped() => {
                 Some(Reply::Error(ErrorKind::Held))
             }

@@ -41,6 +41,7 @@ struct Waker {
 enum Command {
     Add(Box<LineSplitter>),
     Remove(u64),
+    Then(Box<dyn FnOnce() + Send>),
     Poll(u64),
     PollAll,
     PollBlocked,
@@ -87,6 +88,11 @@ impl Logger {
     /// Reads the remaining output of a pipe, and then stops reading it.
     pub(in crate::record) fn remove(&self, token: u64) {
         self.send(Command::Remove(token));
+    }
+
+    /// Calls `action` on the logger's thread, after the pipes that were removed so far have been read.
+    pub(in crate::record) fn then(&self, action: impl FnOnce() + Send + 'static) {
+        self.send(Command::Then(Box::new(action)));
     }
 
     /// Polls one pipe, because a generation has started or exited.
@@ -264,6 +270,7 @@ impl LoggerThread {
                     splitter.source.set_line_open(false);
                     let _ = self.epoll.delete(splitter.source.reader.locked().pipe.reader());
                 }
+                Command::Then(action) => action(),
                 Command::Poll(token) => {
                     ready.insert(token);
                 }

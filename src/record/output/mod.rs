@@ -1,6 +1,7 @@
 //! Reads the output of services and splits it into lines.
 
 pub(super) mod backpressure;
+pub(super) mod finished;
 pub(super) mod last_lines;
 mod last_output;
 pub(super) mod line_splitter;

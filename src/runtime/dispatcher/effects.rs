@@ -6,7 +6,7 @@ use woodward_engine::view::State;
 use woodward_engine::{Effect, Event, Output};
 
 use super::evidence::Ending;
-use super::{Dispatcher, ReplyChannel, ShutdownState};
+use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 
 impl Dispatcher {
@@ -30,12 +30,15 @@ impl Dispatcher {
             match output {
                 Output::Effect(effect) => self.run_effect(effect),
                 Output::Blame(blame) => self.record_blame(&blame),
+                Output::Added { request, path } => self.child_added(request, path),
+                Output::Removed { path, instance } => self.child_removed(&path, instance),
                 other => unreachable!("the dispatcher does not handle {other:?}"),
             }
         }
         self.record_pending_facts();
         if *left > 0 {
             self.drop_finished();
+            self.conclude_resting_children();
         }
     }
 
@@ -93,11 +96,8 @@ impl Dispatcher {
                 }
             }
             Effect::Reply { id, reply } => {
-                if let Some(mut answer) = self.requests.waiting.remove(&id) {
-                    if let ReplyChannel::Instance(_, Some(key), path) = &mut answer {
-                        let started = self.live.values().find(|live| live.key == *key);
-                        *path = started.map(|live| live.worker.child.path.to_string());
-                    }
+                self.discard_refused_child(id);
+                if let Some(answer) = self.requests.waiting.remove(&id) {
                     self.requests.answered.push((answer, reply));
                 }
             }

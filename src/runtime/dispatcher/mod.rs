@@ -23,6 +23,7 @@ mod apply;
 mod apply_steps;
 mod busy;
 mod devices;
+mod dynamic;
 mod effects;
 mod evidence;
 mod external;
@@ -192,6 +193,7 @@ struct Dispatcher {
     children: HashMap<Arc<str>, Arc<Child>>,
     live: HashMap<Gen, LiveGeneration>,
     removed: removed::RemovedChildren,
+    dynamic: dynamic::DynamicChildren,
     starts: StartQueue,
     requests: Requests,
     annotations: Annotations,
@@ -303,6 +305,7 @@ impl Dispatcher {
             children: HashMap::new(),
             live: HashMap::new(),
             removed: Default::default(),
+            dynamic: Default::default(),
             starts: StartQueue::default(),
             requests: Requests::default(),
             annotations: Annotations::default(),
@@ -405,13 +408,17 @@ impl Dispatcher {
         self.record.keep();
         let now = clock::now();
         let next = self.last_published + MAX_VIEW_AGE;
-        let defer_publishing =
-            now < next && self.requests.answered.is_empty() && self.publisher.has_changes() && !all_ready;
+        let defer_publishing = now < next
+            && self.requests.answered.is_empty()
+            && !self.dynamic.has_results()
+            && self.publisher.has_changes()
+            && !all_ready;
         if defer_publishing {
             self.publisher.defer();
         } else {
             self.publish();
             self.last_published = now;
+            self.release_dynamic_children();
             again |= self.release_removed();
         }
         if all_ready {
@@ -423,7 +430,7 @@ impl Dispatcher {
             // The client may have disconnected.
             match answer {
                 ReplyChannel::Plain(answer) => drop(answer.send(reply)),
-                ReplyChannel::Instance(answer, _, path) => drop(answer.send(Ok((reply, path)))),
+                ReplyChannel::Addition(answer) => drop(answer.send(Ok(reply))),
             }
         }
         let next = if defer_publishing { Some(next) } else { self.publisher.deadline() };
@@ -455,8 +462,7 @@ impl Dispatcher {
                 let id = self.requests.register(ReplyChannel::Plain(answer));
                 self.feed_engine(Event::Request { id, path, verb });
             }
-            Input::StartInstance { path, args, who, answer } => self.start_instance(path, &args, who, answer),
-            Input::AddChild { above, branch, who, answer } => self.add_child(above, *branch, who, answer),
+            Input::AddChild(addition) => self.add_child(*addition),
             Input::WakeWorker { generation } => self.advance_worker(generation),
             Input::ServiceAction { path, action, who, answer } => self.act(&path, action, &who, answer),
             // The client may have disconnected.

@@ -126,6 +126,7 @@ impl Dispatcher {
         let mut changed = std::mem::take(&mut self.queues.changed);
         self.engine.take_changed(&mut changed);
         self.publisher.add_engine_changes(&changed);
+        self.dynamic.note_changes(&changed);
         for id in changed.drain(..) {
             if self.persistence.state_log.is_enabled() {
                 self.stage_path(id);
@@ -204,6 +205,9 @@ impl Dispatcher {
             let spoken = std::mem::take(&mut self.persistence.unsaved_notifications);
             let words = spoken.iter().filter_map(|spoken| self.live.get(spoken)?.notified().cloned());
             self.persistence.uncommitted.record.notified.extend(words);
+        } else {
+            self.annotations.discard_changes();
+            self.persistence.unsaved_notifications.clear();
         }
         self.write_state_log();
         if self.persistence.state_log.is_removed() {

@@ -128,7 +128,9 @@ impl Dispatcher {
             (error.text, error.short) = (hide(secrets, &error.text), hide(secrets, &error.short));
         }
         let row = self.engine.row(fact.path);
-        if let Some(entry) = row.as_ref().and_then(|row| self.table.worker(row.key?)) {
+        // A dynamic child has no row when its last facts are recorded.
+        let key = row.as_ref().map_or(live.map(|live| live.key), |row| row.key);
+        if let Some(entry) = key.and_then(|key| self.table.worker(key)) {
             extras.worker = Some(&entry.plan);
             extras.settle = entry.settle;
             extras.within = entry.within;
@@ -198,6 +200,7 @@ impl Dispatcher {
             operator: self.requests.requester.as_ref(),
         };
         self.annotations.update(&line.path, fact, &circumstances);
+        self.dynamic.observe(&line.path, fact, &self.annotations, *now);
 
         if is_out_of_memory && is_unexpected_exit(fact.what) {
             line = line.with("out_of_memory", true);

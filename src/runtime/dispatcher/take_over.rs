@@ -399,6 +399,7 @@ impl Dispatcher {
         (self.trees.running, self.trees.not_ready) = (Vec::new(), Vec::new());
         // Dropping the channels tells the waiting clients that their replies are lost.
         self.requests.waiting.clear();
+        self.abandon_dynamic_children();
         self.requests.requester = None;
         for generation in std::mem::take(&mut self.queues.finished) {
             self.live.remove(&generation);
@@ -487,10 +488,8 @@ pub(super) enum CurrentInput {
 impl CurrentInput {
     pub(super) fn from_input(input: &Input) -> CurrentInput {
         match input {
-            Input::Request { path, .. } | Input::StartInstance { path, .. } => {
-                CurrentInput::Request(path.clone())
-            }
-            Input::AddChild { above, .. } => CurrentInput::Request(above.clone()),
+            Input::Request { path, .. } => CurrentInput::Request(path.clone()),
+            Input::AddChild(addition) => CurrentInput::Request(addition.supervisor.clone()),
             Input::WorkerEvent { generation, .. } | Input::WakeWorker { generation } => {
                 CurrentInput::WorkerEvent(*generation)
             }

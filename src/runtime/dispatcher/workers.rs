@@ -323,29 +323,7 @@ impl Dispatcher {
             if let Some(watched) = &live.watched {
                 self.monitor.stop_watch(generation, watched);
             }
-            let path = &live.worker.child.path;
-            if self.engine.find(path).and_then(|id| self.engine.row(id)).is_none() {
-                // After a panic without a state log, an instance may be running under its template's key.
-                if let Some((template, _)) = path.split_once('#')
-                    && !self.table.is_key_of_path(template, live.key)
-                {
-                    self.table.remove_instance(live.key);
-                }
-                self.forget(path);
-            }
+            self.forget(&live.worker.child.path);
         }
-    }
-
-    /// Drops all data of a child that no longer exists. A child from a tree file may come back with its
-    /// supervisor, and is left to [`Dispatcher::release_removed`].
-    pub(super) fn forget(&mut self, path: &str) {
-        if self.children.get(path).is_none_or(|child| child.is_planned()) {
-            return;
-        }
-        self.children.remove(path);
-        self.annotations.forget(path);
-        self.context.os.forget(path);
-        self.tasks.forget(path);
-        self.record.forget(path);
     }
 }

@@ -183,13 +183,16 @@ impl Uptimes {
     }
 
     pub(super) fn required(&self, service: &ChildState) -> Duration {
-        let template = service.path.split('#').next().unwrap_or_default();
-        let declared = self.declared.get(template).copied();
         let has_failed = service.limit.is_some_and(|limit| limit.used > 0);
-        let is_otp = || parent(&service.path).is_some_and(|above| self.otp_supervisors.contains(above));
+        if service.job.is_some() { Duration::ZERO } else { self.required_at(&service.path, has_failed) }
+    }
+
+    pub(super) fn required_at(&self, path: &str, has_failed: bool) -> Duration {
+        let template = path.split('#').next().unwrap_or_default();
+        let declared = self.declared.get(template).copied();
+        let is_otp = || parent(path).is_some_and(|above| self.otp_supervisors.contains(above));
 
         match self.proof {
-            _ if service.job.is_some() => Duration::ZERO,
             Proof::Readiness => declared.filter(|_| has_failed).unwrap_or_default(),
             Proof::Uptime => declared.unwrap_or(MIN_UPTIME),
             Proof::TrialUnlessOtp if is_otp() => declared.unwrap_or_default(),

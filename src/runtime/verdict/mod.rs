@@ -5,6 +5,7 @@
 //! view (`source`), and the command line passes the status of an older daemon. A source must list each
 //! supervisor before its children, and give each run of a service a higher generation.
 
+mod ended;
 mod goal;
 mod runs;
 mod source;
@@ -22,6 +23,7 @@ use super::view::{Kind, State};
 use super::waiting::{Blocker, RowIndex};
 use crate::record::format::{from_rfc3339, parent};
 use crate::record::state::{ChildState, Moment, Wanted};
+pub(crate) use ended::EndedEarly;
 pub(crate) use goal::{GRACE, GRACE_BEFORE_REPLY, Goal, Proof, Retries, Target, Uptimes, is_below_any};
 use runs::Runs;
 pub(crate) use source::{Announcer, Wake};

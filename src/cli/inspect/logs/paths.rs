@@ -67,7 +67,7 @@ impl Scope<'_> {
             Err(unknown) if unknown.code == Code::Usage && !self.follow => {
                 let known = known();
                 let Ok(paths) = self.in_histories(&known) else { return Err(unknown) };
-                let Some(gone) = paths.iter().find(|path| client.locate(path).is_err()) else {
+                let Some(gone) = paths.iter().find(|path| client.locate_recorded(path).is_err()) else {
                     return Err(unknown);
                 };
                 Ok(ResolvedScope::Stored { failure: offline::path_not_running(client, gone), known, paths })
@@ -95,8 +95,9 @@ impl Scope<'_> {
                     paths.extend(matches.into_iter().map(str::to_owned));
                 }
             } else {
-                let (owner, path) =
-                    client.locate(asked).map_err(|problem| explain_not_found(client, asked, problem))?;
+                let (owner, path) = client
+                    .locate_recorded(asked)
+                    .map_err(|problem| explain_not_found(client, asked, problem))?;
                 let query = queries.iter_mut().find(|(endpoint, _)| endpoint.socket == owner.socket);
                 found = query.map(|(_, paths)| paths.push(path)).is_some();
             }

@@ -264,6 +264,7 @@ impl ScriptRunner {
                 Output::Blame(blame) => {
                     Some(format!("{} blames {}", self.name(blame.path), self.name(blame.dependency)))
                 }
+                Output::Added { .. } | Output::Removed { .. } => None,
                 other => panic!("cannot play {other:?}"),
             };
             self.output.extend(line);

@@ -664,6 +664,7 @@ impl World {
             match output {
                 Output::Effect(effect) => self.check_effect(effect),
                 Output::Blame(blame) => self.check_blame(blame),
+                Output::Added { .. } | Output::Removed { .. } => {}
                 other => panic!("no check for {other:?}"),
             }
         }

@@ -1,0 +1,45 @@
+//! Starts an instance of a template, and judges it like any other start.
+
+use tokio::task::spawn;
+
+use super::outcome::{Follower, SeenEvents};
+use super::{CommandError, CommandTask};
+use crate::control::api::DaemonApi;
+use crate::os::clock;
+use crate::runtime::dynamic::NewChild;
+use crate::runtime::verdict::{Goal, Judge, Phase, Proof};
+use crate::runtime::{Handle, Who};
+
+impl<H: DaemonApi> CommandTask<H> {
+    pub(super) async fn start_instance(&self, runtime: &Handle, arguments: Vec<(String, String)>, who: Who) {
+        let began = clock::now();
+        let facts = self.daemon.follow_facts();
+        let (instance, reply) = runtime.add_child(&self.path, NewChild::Instance(arguments), who);
+        let request = spawn(async move { reply.await.map_err(CommandError::Instance) });
+
+        // Other clients start instances too, so only the events of this one are followed.
+        let accepted = instance.path().await;
+        let path = accepted.clone().unwrap_or_else(|| self.path.clone());
+        let task = CommandTask { daemon: self.daemon.clone(), path, sender: self.sender.clone() };
+        let follower = Follower {
+            task: &task,
+            verb: "start",
+            facts,
+            concerned: accepted.iter().cloned().collect(),
+            starts_instance: false,
+            seen: SeenEvents::default(),
+        };
+
+        let outcome = match accepted {
+            Some(path) => {
+                let uptimes = runtime.uptimes(Proof::TrialUnlessOtp, &path);
+                let goal = Goal { uptimes, began, ..Goal::start(&path, &[]) };
+                follower.until_instance_is_up(request, Judge::new(goal, Phase::Requested), &instance).await
+            }
+            None => follower.until_reply(request).await,
+        };
+        if let Some(outcome) = outcome {
+            self.send(&outcome).await;
+        }
+    }
+}

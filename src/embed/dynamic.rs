@@ -1,0 +1,291 @@
+//! Adds children to a running tree, and waits for their results.
+
+use tokio::sync::watch;
+
+use super::control::requester;
+use super::events::supervision_ended;
+use super::{AnyChild, BuildError, Control, Refused, child};
+use crate::record::format::leaf;
+use crate::record::state::Cause;
+use crate::runtime::InstanceError;
+use crate::runtime::dynamic::{AddedChild, NewChild, RunResult};
+use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries};
+
+/// A child that [`Control::spawn_child`] or [`Control::spawn_instance`] has started.
+///
+/// The handle refers to that child even after its ID has been used again. It is cheap to clone, and dropping
+/// it does not affect the child.
+#[derive(Clone, Debug)]
+pub struct ChildHandle {
+    path: String,
+    child: AddedChild,
+    supervised: watch::Receiver<()>,
+}
+
+/// The error of [`ChildHandle::wait`], for a child that has not completed its work.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ChildError {
+    /// The child's last run crashed, could not be started, or failed its health check.
+    #[error("{path} failed: {why}")]
+    #[non_exhaustive]
+    Failed {
+        /// The full path of the child.
+        path: String,
+        /// The error of a task, or how the process of a service exited.
+        why: String,
+        /// The exit code, if a process exited with one.
+        code: Option<i32>,
+    },
+    /// The child was stopped by a request, with a sibling that crashed, or with its supervisor.
+    #[error("{path} was stopped before it completed")]
+    #[non_exhaustive]
+    Stopped {
+        /// The full path of the child.
+        path: String,
+    },
+    /// The child is no longer supervised, so its result is unknown.
+    #[error("cannot determine the result of {path}: it is no longer supervised")]
+    #[non_exhaustive]
+    Lost {
+        /// The full path of the child.
+        path: String,
+    },
+}
+
+impl ChildHandle {
+    /// Returns the full path of the child.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let running = Builder::new(Supervisor::new("site")).start().await?;
+    /// let guider = running.spawn_child("site", Service::new("guider", ["sleep", "1000"])).await?;
+    /// running.remove_child(guider.path()).await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Waits until the child is down and will not be restarted. Returns `Ok` if it exited normally without
+    /// being asked to. A temporary child or an instance has been removed by then, unless it is parked.
+    ///
+    /// The wait continues across restarts, so a permanent child has a result only when it is stopped or
+    /// exceeds a restart limit. This method is cancel safe, and every call returns the same result.
+    ///
+    /// # Errors
+    /// Fails if the child's last run failed or was stopped, or if the tree is no longer supervised.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, ChildError, Restart, Service, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let running = Builder::new(Supervisor::new("site")).start().await?;
+    /// let reduce = Service::new("reduce", ["sh", "-c", "exit 4"]).restart(Restart::Temporary);
+    /// let reduce = running.spawn_child("site", reduce).await?;
+    /// assert!(matches!(reduce.wait().await, Err(ChildError::Failed { code: Some(4), .. })));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn wait(&self) -> Result<(), ChildError> {
+        tokio::select! {
+            _ = self.child.end() => {}
+            () = supervision_ended(&self.supervised) => {}
+        }
+        let run = if self.child.has_ended() { self.child.end().await } else { None };
+
+        let path = self.path.clone();
+        match run.map(|run| run.result) {
+            Some(RunResult::Completed) => Ok(()),
+            Some(RunResult::Failed(cause)) => {
+                Err(ChildError::Failed { path, why: cause.to_string(), code: exit_code(&cause) })
+            }
+            Some(RunResult::Stopped) => Err(ChildError::Stopped { path }),
+            None => Err(ChildError::Lost { path }),
+        }
+    }
+}
+
+fn exit_code(cause: &Cause) -> Option<i32> {
+    match cause.innermost() {
+        Cause::Exited { code } => Some(*code),
+        Cause::ExitedBeforeReady { code, .. } => *code,
+        _ => None,
+    }
+}
+
+impl Control {
+    /// Adds a service, task or supervisor as the last child of the supervisor at the given path, and starts
+    /// it. Returns when the child is ready. To get its result as well, use [`Control::spawn_child`].
+    ///
+    /// The child is not part of the tree's definition. If the supervisor itself is restarted, it comes back
+    /// with the children of its definition. The ID of a removed child can be used again.
+    ///
+    /// # Errors
+    /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
+    /// or if its start fails or times out. The child is not added in that case, and nothing counts toward a
+    /// restart limit. A supervisor that starts although one of its children is parked is an error too, but it
+    /// stays in the tree.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::Service;
+    /// # use woodward::embed::{Builder, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # assert!(running.ready().await);
+    /// running.start_child("site", Service::new("camera", ["sleep", "1000"])).await?;
+    /// assert!(running.status().row("site/camera").is_some());
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn start_child(&self, supervisor: &str, child: impl Into<AnyChild>) -> Result<(), Refused> {
+        self.spawn_child(supervisor, child).await.map(drop)
+    }
+
+    /// Like [`Control::start_child`], but returns a handle with which to wait for the child's result.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Control::start_child`].
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Restart, Supervisor, Task};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let running = Builder::new(Supervisor::new("site")).start().await?;
+    /// for target in ["M31", "M42"] {
+    ///     let observation = Task::new("observation", move |_| async move {
+    ///         println!("exposing {target}");
+    ///         Ok(())
+    ///     });
+    ///     running.spawn_child("site", observation.restart(Restart::Temporary)).await?.wait().await?;
+    /// }
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn spawn_child(
+        &self,
+        supervisor: &str,
+        child: impl Into<AnyChild>,
+    ) -> Result<ChildHandle, Refused> {
+        let supervisor = &self.resolve("add a child to", supervisor)?;
+        let branch = child::to_branch(&child.into(), supervisor)
+            .map_err(|BuildError { path, why }| Refused { verb: "start", path, why })?;
+
+        let id = branch.child.as_ref().map(|child| child.id.to_string()).unwrap_or_default();
+        let added = self.add("start", supervisor, NewChild::Branch(Box::new(branch))).await;
+        added.map_err(|refused| Refused { path: format!("{supervisor}/{id}"), ..refused })
+    }
+
+    /// Starts an instance of the template of a `simple_one_for_one` supervisor, and returns the instance's
+    /// path.
+    ///
+    /// Each of the `arguments` is a name and a value. In a service's command, the value replaces
+    /// `${arg.NAME}`. A task reads it with [`Context::argument`](super::Context::argument).
+    ///
+    /// # Errors
+    /// Fails if the supervisor is not running or has no template, if an argument is missing or unknown, or if
+    /// the start fails.
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Service, Strategy, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let template = Service::new("camera", ["sleep", "${arg.seconds}"]);
+    /// let tree = Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(template);
+    /// let running = Builder::new(tree).start().await?;
+    /// let path = running.start_instance("cameras", &[("seconds", "1000")]).await?;
+    /// assert!(path.starts_with("cameras/camera#"));
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn start_instance(
+        &self,
+        supervisor: &str,
+        arguments: &[(&str, &str)],
+    ) -> Result<String, Refused> {
+        Ok(self.spawn_instance(supervisor, arguments).await?.path)
+    }
+
+    /// Like [`Control::start_instance`], but returns a handle with which to wait for the instance's result.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Control::start_instance`].
+    ///
+    /// # Examples
+    /// ```
+    /// use woodward::embed::{Builder, Restart, Service, Strategy, Supervisor};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let template = Service::new("reduce", ["echo", "${arg.frame}"]).restart(Restart::Temporary);
+    /// let tree = Supervisor::new("jobs").strategy(Strategy::SimpleOneForOne).child(template);
+    /// let running = Builder::new(tree).start().await?;
+    /// running.spawn_instance("jobs", &[("frame", "17")]).await?.wait().await?;
+    /// # running.stop().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn spawn_instance(
+        &self,
+        supervisor: &str,
+        arguments: &[(&str, &str)],
+    ) -> Result<ChildHandle, Refused> {
+        let verb = "start an instance of";
+        let supervisor = &self.resolve(verb, supervisor)?;
+        let arguments: Vec<(String, String)> =
+            arguments.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+
+        let added = self.add(verb, supervisor, NewChild::Instance(arguments)).await;
+        added.map_err(|refused| Refused { path: supervisor.clone(), ..refused })
+    }
+
+    async fn add(
+        &self,
+        verb: &'static str,
+        supervisor: &str,
+        child: NewChild,
+    ) -> Result<ChildHandle, Refused> {
+        let mut facts = self.handle.record().follow_facts();
+        let (child, reply) = self.handle.add_child(supervisor, child, requester());
+        let accepted = child.path().await;
+        let path = accepted.as_deref().unwrap_or(supervisor);
+        let refused = |why: String| Refused { verb, path: path.to_owned(), why };
+
+        // The engine does not reply while the child waits for a dependency that stays down.
+        let goal = || Goal::start(path, &[]);
+        let judge = Judge::new(Goal { retries: Retries::Until(u64::MAX), ..goal() }, Phase::Requested);
+        let reply = tokio::select! {
+            biased;
+            reply = reply => match reply {
+                Ok(reply) => Ok(reply),
+                Err(InstanceError::Closed(closed)) => Err(closed),
+                Err(InstanceError::Arguments { why, .. }) => return Err(refused(why)),
+            },
+            Some(Err(unmet)) = self.verdict(judge, path, GRACE_BEFORE_REPLY), if accepted.is_some() => {
+                // If this fails, the child is already gone.
+                let _ = self.terminate_and_delete(supervisor, leaf(path)).await;
+                return Err(refused(unmet.describe(path)));
+            }
+        };
+        self.reply_to_result(verb, path, reply, &mut facts)?;
+
+        // Once the child has ended, the records at its path may belong to another child.
+        let verdict = tokio::select! {
+            biased;
+            Some(_) = child.end() => Ok(()),
+            verdict = self.confirm_start(verb, path, goal()) => verdict,
+        };
+        match self.handle.final_run(&child, path).await {
+            Some(run) => goal().judge_end(path, run).map_err(|early| refused(early.to_string()))?,
+            None => verdict?,
+        }
+        Ok(ChildHandle { path: path.to_owned(), child, supervised: self.supervised.clone() })
+    }
+}
