@@ -4,8 +4,9 @@
 //! renewal of a provider's offers, so a host that only depends causes no load at all.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
@@ -16,17 +17,20 @@ use woodward_engine::cluster::register::Why;
 use super::member;
 use crate::cluster::store::StoreError;
 use crate::cluster::store::etcd::Etcd;
-use crate::cluster::store::etcd::keys::{Expiry, KeyEvent, KeyWrite};
+use crate::cluster::store::etcd::keys::{Expiry, KeyEvent, KeyWrite, ListedKey};
 use crate::cluster::{self, messages};
 use crate::plan::{Plan, external};
 use crate::runtime::Handle;
 use crate::runtime::directory::{Offer, Topic, Update, Wanted, claim_key, offer_key};
 use crate::settings::Settings;
 use crate::util::report::{Code, Failure};
+use crate::util::sync::Locked;
 
 /// The offers of a host disappear this long after it has lost power or its link to etcd.
 const OFFER_LIFETIME: Duration = Duration::from_secs(10);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+/// How often an offer is checked until its host has shown that it is alive.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay before a failed request is repeated. It doubles with each failure.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The longest delay while etcd is unreachable.
@@ -301,10 +305,18 @@ async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rew
     let mut was_lost = false;
     loop {
         let began = Instant::now();
+        let unconfirmed = Unconfirmed::default();
         let report = |event| {
             let (update, may_have_lost_keys) = match event {
-                KeyEvent::Listed(entries) => (Update::Listed(topic.clone(), entries), was_lost),
+                KeyEvent::Listed(entries) => {
+                    if matches!(topic, Topic::Providers(_)) {
+                        unconfirmed.set(&entries);
+                    }
+                    let entries = entries.into_iter().map(|entry| (entry.key, entry.value)).collect();
+                    (Update::Listed(topic.clone(), entries), was_lost)
+                }
                 KeyEvent::Changed(key, value) => {
+                    unconfirmed.offers.locked().remove(&key);
                     // If an operator has deleted the whole directory, the provider waits for a new claim.
                     let is_offer_gone = value.is_none() && matches!(topic, Topic::Providers(_));
                     (Update::Changed(topic.clone(), key, value), is_offer_gone)
@@ -315,7 +327,16 @@ async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rew
                 rewrite.notify_one();
             }
         };
-        let error = directory.etcd.follow_prefix(&prefix, report).await;
+        let confirm = |offer: ListedKey| {
+            dispatcher.update_directory(Update::Changed(topic.clone(), offer.key, Some(offer.value)));
+        };
+
+        let error = tokio::select! {
+            biased;
+            error = directory.etcd.follow_prefix(&prefix, report) => error,
+            never = unconfirmed.await_renewals(&directory.etcd, confirm) => match never {},
+        };
+
         was_lost = true;
         directory.log_denial(&error, matches!(topic, Topic::Providers(_)));
         dispatcher.update_directory(Update::Lost(topic.clone(), error.to_string()));
@@ -323,6 +344,48 @@ async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rew
             delay = FIRST_RETRY_DELAY;
         }
         sleep(next_delay(&mut delay, &error)).await;
+    }
+}
+
+/// The offers that a watch has found at its beginning, and whose hosts have shown no sign of life since.
+///
+/// etcd gives every lease its full time when it starts, so such an offer may date from before a power cut.
+#[derive(Default)]
+struct Unconfirmed {
+    offers: Mutex<BTreeMap<String, ListedKey>>,
+    listed: Notify,
+}
+
+impl Unconfirmed {
+    fn set(&self, offers: &[ListedKey]) {
+        *self.offers.locked() = offers.iter().map(|offer| (offer.key.clone(), offer.clone())).collect();
+        self.listed.notify_one();
+    }
+
+    /// Calls `confirm` for each offer that its host renews, which hosts of all releases do.
+    async fn await_renewals(&self, etcd: &Etcd, confirm: impl Fn(ListedKey)) -> Infallible {
+        let mut last_seen = BTreeMap::new();
+        loop {
+            let offers = self.offers.locked().clone();
+            if offers.is_empty() {
+                self.listed.notified().await;
+                continue;
+            }
+
+            for (key, offer) in offers {
+                if let Some(expiry) = &offer.expiry {
+                    let Ok(left) = etcd.time_left(expiry).await else { continue };
+                    if !last_seen.insert(key.clone(), left).is_some_and(|last| left.is_renewed_since(last)) {
+                        continue;
+                    }
+                }
+                // The watch may have delivered a newer value during the request.
+                if self.offers.locked().remove(&key).is_some() {
+                    confirm(offer);
+                }
+            }
+            sleep(CONFIRM_INTERVAL).await;
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 //! life is known to be over. The engine decides what follows from the exit. Silence is not an exit: if etcd or the
 //! provider's offer is missing, the generation stays up, unless the child has a `lost_timeout`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,14 +12,14 @@ use tokio::sync::watch;
 use woodward_engine::adopt::{Fate, Found, SavedPath, SavedState};
 use woodward_engine::spec::Strategy;
 use woodward_engine::view::State;
-use woodward_engine::{Fact, Gen, Incident, Time};
+use woodward_engine::{Fact, Gen, Incident, Time, Verb};
 
 use super::Dispatcher;
 use super::providing::Providing;
 use crate::os::clock;
 use crate::record::external::{self, Change, Link, STATE_UNKNOWN};
 use crate::record::fact::FactLine;
-use crate::record::format::{parent, span};
+use crate::record::format::{is_within, parent, span};
 use crate::runtime::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
 use crate::runtime::groups::root;
 use crate::runtime::running_plan::RunningPlan;
@@ -43,6 +43,8 @@ pub(super) struct Directory {
     followers: BTreeMap<Arc<str>, Follower>,
     /// What is known about each provider, by path.
     providers: BTreeMap<String, Offers>,
+    /// For each provider, the nodes whose offer was listed and has been neither written nor renewed since.
+    unconfirmed: BTreeMap<String, BTreeSet<String>>,
     pub(super) providing: Providing,
     /// When something has to be done even without an input.
     due: Option<Time>,
@@ -57,9 +59,17 @@ impl Directory {
             plans: None,
             followers: BTreeMap::new(),
             providers: BTreeMap::new(),
+            unconfirmed: BTreeMap::new(),
             providing: Providing::default(),
             due: None,
         }
+    }
+
+    /// Returns why an offer that says "ready" cannot be believed yet.
+    fn doubt(&self, provider: &str, node: &str, offer: &Offer) -> Option<String> {
+        let is_unconfirmed = self.unconfirmed.get(provider).is_some_and(|nodes| nodes.contains(node));
+        (is_unconfirmed && offer.state == OfferState::Ready)
+            .then(|| format!("{node} has not shown yet that it is alive"))
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -91,6 +101,8 @@ struct Follower {
     claim: Claim,
     /// Since when the provider's state has been unknown while the child is up.
     lost_since: Option<Time>,
+    /// Whether an operator has asked for a start while etcd did not answer.
+    is_vouched_for: bool,
     /// What made a generation ready or made it exit, for its events.
     link: Option<(Gen, Link)>,
 }
@@ -141,6 +153,7 @@ fn assess<'a>(offers: &'a BTreeMap<String, Offer>, used: &ProviderLife) -> Asses
         },
         None => match others().find(|(_, offer)| offer.state == OfferState::Ready && offer.epoch == epoch) {
             Some((node, offer)) => Assessment::Over(Change::Moved, node, offer),
+            None if !used.is_identified() => Assessment::Unknown("no host provides it".to_owned()),
             None => Assessment::Unknown(format!("{} no longer reports it", used.node)),
         },
     }
@@ -158,17 +171,26 @@ fn read_offer(value: &[u8]) -> Option<Offer> {
 
 impl Dispatcher {
     pub(super) fn update_directory(&mut self, update: Update) {
-        let Directory { node, is_unavailable, providers, providing, .. } = &mut self.directory;
+        let Directory { node, is_unavailable, followers, providers, unconfirmed, providing, .. } =
+            &mut self.directory;
         match update {
             Update::Joined(name) => *node = Some(name),
             Update::Unavailable => *is_unavailable = true,
             Update::Listed(Topic::Providers(path), entries) => {
+                for follower in followers.values_mut().filter(|follower| follower.provider == path) {
+                    follower.is_vouched_for = false;
+                }
+
                 let read = |(node, value): (String, Vec<u8>)| Some((printable(&node), read_offer(&value)?));
                 if let Some(offers) = providers.get_mut(&path) {
+                    unconfirmed.insert(path, entries.iter().map(|(node, _)| printable(node)).collect());
                     *offers = Offers::Known(entries.into_iter().filter_map(read).collect());
                 }
             }
             Update::Changed(Topic::Providers(path), node, value) => {
+                if let Some(nodes) = unconfirmed.get_mut(&path) {
+                    nodes.remove(&printable(&node));
+                }
                 if let Some(Offers::Known(offers)) = providers.get_mut(&path) {
                     match value.and_then(|value| read_offer(&value)) {
                         Some(offer) => offers.insert(printable(&node), offer),
@@ -235,6 +257,7 @@ impl Dispatcher {
                 Follower { provider, lost_timeout: external.lost_timeout, ..known.unwrap_or_default() };
             directory.followers.insert(worker.path.clone(), follower);
         }
+        directory.unconfirmed.retain(|path, _| directory.providers.contains_key(path));
         directory.plans = Some(plans);
     }
 
@@ -272,12 +295,42 @@ impl Dispatcher {
         follower.claim = Claim { stopping: uses.is_some() && is_over(follower), uses };
     }
 
+    /// Lets the external children that an operator's start or restart of `path` needs go ahead without etcd.
+    pub(super) fn vouch_for_providers(&mut self, path: &str, verb: &Verb) {
+        if !matches!(verb, Verb::Start | Verb::Restart { .. }) || self.directory.followers.is_empty() {
+            return;
+        }
+
+        let row = self.engine.find(path).and_then(|id| self.engine.row(id));
+        let is_waiting = row.is_none_or(|row| row.state == State::Waiting);
+        for (child, follower) in &mut self.directory.followers {
+            // A child that is up needs this if it restarts together with a sibling.
+            let is_beside = parent(child).is_some_and(|above| is_within(path, above));
+            let is_needed =
+                is_within(child, path) || is_beside && (is_waiting || follower.lost_since.is_some());
+            let is_known = matches!(self.directory.providers.get(&follower.provider), Some(Offers::Known(_)));
+
+            follower.is_vouched_for |= is_needed && !is_known;
+        }
+    }
+
     fn await_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower) {
         follower.lost_since = None;
         self.follow_planned_stop(worker, follower);
 
         let found = match self.directory.providers.get(&follower.provider) {
-            Some(offers) if !self.directory.is_unavailable => find_ready(offers),
+            Some(Offers::Lost(why)) if follower.is_vouched_for => {
+                follower.is_vouched_for = false;
+                let why = why.clone();
+                return self.use_provider(worker, follower, ProviderLife::default(), Some(why));
+            }
+            Some(Offers::Lost(why)) => Err(format!(
+                "{why}; if {} is running, go ahead with woodward start {}",
+                follower.provider, worker.child.path
+            )),
+            Some(offers) if !self.directory.is_unavailable => find_ready(offers).and_then(|(node, offer)| {
+                self.directory.doubt(&follower.provider, node, offer).map_or(Ok((node, offer)), Err)
+            }),
             _ => Err(WITHOUT_ETCD.to_owned()),
         };
         match found {
@@ -321,9 +374,36 @@ impl Dispatcher {
         self.notification_changed(worker.generation);
     }
 
-    fn watch_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower, used: ProviderLife) {
+    fn watch_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower, mut used: ProviderLife) {
+        let was_identified = used.is_identified();
         let assessment = match self.directory.providers.get(&follower.provider) {
-            Some(Offers::Known(offers)) => assess(offers, &used),
+            Some(Offers::Known(offers)) => {
+                // Dependents that an operator has started without etcd take the first life that they learn of.
+                let current = match newest(offers) {
+                    Some((node, offer)) if !used.is_identified() => {
+                        ProviderLife { node: node.clone(), life: offer.life.clone(), epoch: offer.epoch }
+                    }
+                    _ => used.clone(),
+                };
+                let assessment = assess(offers, &current);
+                let doubt = match &assessment {
+                    Assessment::Alive(offer) => {
+                        self.directory.doubt(&follower.provider, &current.node, offer)
+                    }
+                    Assessment::Over(_, node, offer) => self.directory.doubt(&follower.provider, node, offer),
+                    Assessment::Unknown(_) => None,
+                };
+
+                match doubt {
+                    // A new daemon keeps what its predecessor knew.
+                    Some(_) if follower.lost_since.is_none() => return,
+                    Some(why) => Assessment::Unknown(why),
+                    None => {
+                        used = current;
+                        assessment
+                    }
+                }
+            }
             Some(Offers::Lost(why)) => Assessment::Unknown(why.clone()),
             _ if self.directory.is_unavailable => Assessment::Unknown(WITHOUT_ETCD.to_owned()),
             Some(Offers::Pending) | None => return,
@@ -338,10 +418,10 @@ impl Dispatcher {
         let link = match assessment {
             Assessment::Alive(offer) => {
                 if follower.lost_since.is_some() {
-                    let text = format!(
-                        "{} is visible again on {}, and did not restart in the meantime",
-                        follower.provider, used.node
-                    );
+                    let mut text = format!("{} is visible again on {}", follower.provider, used.node);
+                    if was_identified {
+                        text += ", and did not restart in the meantime";
+                    }
                     self.record.fact(note("provider_back", text));
                 }
                 follower.lost_since = None;
@@ -368,6 +448,7 @@ impl Dispatcher {
             live.details_mut().error = Some(link.summary().into());
         }
         follower.link = Some((generation, link));
+        follower.is_vouched_for = false;
         worker.end_external();
     }
 
@@ -383,6 +464,7 @@ impl Dispatcher {
         lost: Option<String>,
     ) {
         let Some(live) = self.live.get_mut(&worker.generation) else { return };
+        let is_ready = lost.is_none() || !used.is_identified();
         let status = Some(match &lost {
             Some(why) => format!("{STATE_UNKNOWN}{why}"),
             None => format!("external: {} on {}", follower.provider, used.node),
@@ -396,7 +478,7 @@ impl Dispatcher {
             (notified.provider, notified.status) = (used, status);
             self.notification_changed(worker.generation);
         }
-        if lost.is_none() && worker.awaits_provider() {
+        if is_ready && worker.awaits_provider() {
             worker.mark_ready();
         }
     }

@@ -458,6 +458,7 @@ impl Dispatcher {
                 let Some((verb, answer)) = self.intercept_group_request(&path, verb, &who, answer) else {
                     return;
                 };
+                self.vouch_for_providers(&path, &verb);
                 self.requests.requester = Some(who);
                 let id = self.requests.register(ReplyChannel::Plain(answer));
                 self.feed_engine(Event::Request { id, path, verb });

@@ -165,6 +165,13 @@ pub(in crate::runtime) struct ProviderLife {
     pub(in crate::runtime) epoch: u64,
 }
 
+impl ProviderLife {
+    /// Returns whether an offer has named this life. Otherwise it rests on an operator's start without etcd.
+    pub(in crate::runtime) fn is_identified(&self) -> bool {
+        !self.node.is_empty()
+    }
+}
+
 impl NotifiedState {
     /// Creates the state of a generation that has reported nothing yet.
     pub(in crate::runtime) fn new(path: String, generation: u64) -> NotifiedState {

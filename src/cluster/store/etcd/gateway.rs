@@ -266,6 +266,8 @@ pub struct KeyValue {
     pub value: Vec<u8>,
     #[serde(deserialize_with = "number")]
     pub mod_revision: u64,
+    /// The ID of the key's lease, if it has one.
+    pub lease: Option<String>,
 }
 
 /// One change of a key. etcd omits the type if it is `PUT`.

@@ -27,6 +27,29 @@ const MAX_LINE: usize = 64 << 20;
 #[derive(Clone, Debug)]
 pub(crate) struct Expiry(String);
 
+/// How much is left of an [`Expiry`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TimeLeft {
+    seconds: i64,
+    raft_term: u64,
+}
+
+impl TimeLeft {
+    /// Returns whether the holder has renewed the expiry since `earlier`. A new leader of etcd also gives
+    /// every lease its full time, which says nothing about the holder.
+    pub(crate) fn is_renewed_since(self, earlier: TimeLeft) -> bool {
+        self.raft_term == earlier.raft_term && earlier.seconds > 0 && self.seconds > earlier.seconds
+    }
+}
+
+/// A key that existed when a watch began.
+#[derive(Clone)]
+pub(crate) struct ListedKey {
+    pub key: String,
+    pub value: Vec<u8>,
+    pub expiry: Option<Expiry>,
+}
+
 /// A change to one key.
 pub(crate) enum KeyWrite {
     Put { key: String, value: String, expiry: Option<Expiry> },
@@ -36,7 +59,7 @@ pub(crate) enum KeyWrite {
 /// What [`Etcd::follow_prefix`] reports. The keys do not include the prefix.
 pub(crate) enum KeyEvent {
     /// All keys with their values. This is the first event.
-    Listed(Vec<(String, Vec<u8>)>),
+    Listed(Vec<ListedKey>),
     /// A key has a new value, or was deleted.
     Changed(String, Option<Vec<u8>>),
 }
@@ -86,6 +109,20 @@ impl Etcd {
             .is_some_and(|left| left > 0))
     }
 
+    /// Returns how much is left of an expiry, without renewing it.
+    pub(crate) async fn time_left(&self, expiry: &Expiry) -> Result<TimeLeft, StoreError> {
+        let body = json!({ "ID": expiry.0 });
+        let Unchecked::<Value>(response) = self.request_from_any("/v3/lease/timetolive", &body).await?;
+
+        Ok(TimeLeft {
+            seconds: response["TTL"].as_str().and_then(|left| left.parse().ok()).unwrap_or(0),
+            raft_term: response["header"]["raft_term"]
+                .as_str()
+                .and_then(|term| term.parse().ok())
+                .unwrap_or(0),
+        })
+    }
+
     /// Reports the keys below `prefix`, which must end with a slash, and then every change to them. It sends no
     /// further requests, and returns only with the error that ended the watch.
     pub(crate) async fn follow_prefix(&self, prefix: &str, mut report: impl FnMut(KeyEvent)) -> StoreError {
@@ -111,9 +148,14 @@ impl Etcd {
                 Ok(stream) => stream,
                 Err(fault) => return fault.into_store_error(&member),
             };
-        report(KeyEvent::Listed(
-            listed.kvs.into_iter().map(|entry| (name(&entry.key), entry.value)).collect(),
-        ));
+
+        let keys = listed.kvs.into_iter().map(|entry| ListedKey {
+            key: name(&entry.key),
+            value: entry.value,
+            expiry: entry.lease.filter(|id| id != "0").map(Expiry),
+        });
+        report(KeyEvent::Listed(keys.collect()));
+
         let mut rest = Vec::new();
         let why = 'watch: loop {
             match timeout(MAX_SILENCE, lines.frame()).await {
