@@ -1,6 +1,7 @@
 //! The cluster task carries the changes out when the dispatcher reports the new plan.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -22,6 +23,7 @@ pub(super) struct Changes {
     pub lease: Lease,
     pub network: Network,
     pub view: Arc<ArcSwap<View>>,
+    pub is_cut_off: Arc<AtomicBool>,
     /// The timing in effect.
     pub timing: Arc<ArcSwap<Timing>>,
 }
@@ -44,6 +46,7 @@ impl Review for Changes {
         }
         for plan in proposed {
             let Some(new) = &plan.failover else { continue };
+            self.check_nodes(&new.group)?;
             let splits = self.site.map(|site| new.splits(failover::guarded(plan), site)).unwrap_or_default();
             if let Some(split) = splits.first() {
                 let why = format!("{} is strict, and {split}", plan.tree.id);
@@ -88,6 +91,26 @@ impl Review for Changes {
 }
 
 impl Changes {
+    /// Refuses to take this node off the list of a group that it cannot hand over.
+    fn check_nodes(&self, new: &Group) -> Result<(), String> {
+        let view = self.view.load();
+        let is_here =
+            view.register.owner(&new.name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(&view.me));
+        let is_cut_off = view.term.is_some() && self.is_cut_off.load(Ordering::Relaxed);
+
+        if is_here && is_cut_off && !new.nodes.contains(&view.me) {
+            let why = format!(
+                "the new `nodes` would stop {}, and {} cannot hand it over without etcd",
+                new.name, view.me
+            );
+            return Err(refusal(
+                why,
+                "repeat the command when `woodward cluster status` shows that etcd responds",
+            ));
+        }
+        Ok(())
+    }
+
     fn check_timing(&self, new: Timing) -> Result<(), String> {
         if self.view.load().pause.is_some() {
             let why = "`timing` cannot be changed while the cluster is paused";

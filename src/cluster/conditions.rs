@@ -15,6 +15,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle) {
     while !cluster.requests.is_closed() {
         tokio::time::sleep(POLL_INTERVAL).await;
+        if cluster.is_cut_off() {
+            continue;
+        }
+
         let view = cluster.view();
         let mut conditions = None;
         for group in view.groups.iter().map(|group| &group.name).filter(|_| view.term.is_some()) {

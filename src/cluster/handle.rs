@@ -2,13 +2,14 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 use woodward_engine::cluster::failsafe::Status;
-use woodward_engine::cluster::{Name, Request, View};
+use woodward_engine::cluster::{Absence, Name, Request, View};
 
 use super::failsafe::Statuses;
 use super::looks::{AgentChecks, Look};
@@ -25,6 +26,7 @@ pub struct Handle {
     pub(super) refreshes: UnboundedSender<oneshot::Sender<()>>,
     pub(super) view: Arc<ArcSwap<View>>,
     pub(super) failsafe: Statuses,
+    pub(super) is_cut_off: Arc<AtomicBool>,
     pub(super) store: Arc<dyn Store>,
     pub(super) agent_checks: AgentChecks,
 }
@@ -66,6 +68,12 @@ impl Handle {
     /// Returns the status of each failsafe group, which is up to a second old.
     pub(crate) fn failsafe(&self) -> Arc<Vec<(Name, Status)>> {
         self.failsafe.load_full()
+    }
+
+    /// Returns whether this node has lost etcd, even if it still has a lease.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(Ordering::Relaxed)
+            && matches!(self.view().absence, None | Some(Absence::NoStore))
     }
 
     /// Returns the etcd members as they were last seen.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use woodward_engine::cluster::failsafe::Status;
 use woodward_engine::cluster::{Fact, Name, View};
 
-use super::problems::ClusterProblems;
+use super::problems::{ClusterProblems, ReleaseChange};
 use crate::alert::Alerter;
 pub use crate::alert::Settings;
 use crate::alert::monitor::finding::Survey;
@@ -54,6 +54,14 @@ impl Mail {
     pub fn tell(&self, fact: &Fact) {
         let event = self.update(|problems| problems.read(fact));
         if let Some((monitor, event)) = self.0.monitor.get().zip(event) {
+            monitor.announce(event);
+        }
+    }
+
+    /// Like [`Mail::tell`], for a move that changes the release.
+    pub(super) fn announce_release(&self, fact: &Fact, change: &ReleaseChange) {
+        let failover = self.update(|problems| problems.read(fact));
+        if let Some((monitor, event)) = self.0.monitor.get().zip(change.alert(failover)) {
             monitor.announce(event);
         }
     }

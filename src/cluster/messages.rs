@@ -84,6 +84,7 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
         Fact::StoreOlder { revision, seen } => {
             let what = match revision {
                 0 => "etcd was replaced by a different etcd cluster".to_owned(),
+                _ if revision >= seen => "etcd has lost writes that this node has seen, so it was restored from a backup".to_owned(),
                 _ => format!("etcd went back to revision {revision} from revision {seen}, so it was restored from a backup or emptied"),
             };
             ("store_older", format!("{what}; no group runs until an operator runs `woodward cluster confirm --etcd`"))

@@ -27,6 +27,7 @@
 //! * [`token`]: the file from which services read their fencing token.
 //! * [`messages`]: the texts and fields of cluster events.
 //! * [`failsafe`]: the port through which nodes keep their leases without etcd.
+//! * [`stops`] and [`deaths`]: what an outage of etcd keeps this node from storing or from knowing.
 //! * [`fence`]: power fencing with fence agents.
 //! * [`looks`]: periodic checks that the fence agents work.
 //! * [`problems`]: what is wrong in the cluster, which [`mail`] passes on to the list of problems.
@@ -50,11 +51,13 @@ pub mod store;
 #[doc(hidden)]
 pub use messages as words;
 mod conditions;
+mod deaths;
 pub(crate) mod deferral;
 mod network;
 mod problems;
 mod saved;
 mod state_watch;
+mod stops;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -277,8 +280,16 @@ impl Prepared {
         let (task, view) = task::Task::new(self, dispatcher, record, store, mail);
         let looks = looks::AgentChecks::new(os, checks_dispatcher, checks_record, node.clone(), view.clone());
         let failsafe = task.failsafe_statuses();
-        let handle =
-            Handle { node, requests, refreshes, view, failsafe, store: members, agent_checks: looks.clone() };
+        let handle = Handle {
+            node,
+            requests,
+            refreshes,
+            view,
+            failsafe,
+            is_cut_off: task.is_cut_off.clone(),
+            store: members,
+            agent_checks: looks.clone(),
+        };
         spawn(conditions::publish(handle.clone(), observed));
         (handle, spawn(task.run(asked, wanted, looks)))
     }

@@ -17,8 +17,9 @@
 //! Network interfaces may come up later than woodward, so a start waits for them for a while. If an interface
 //! appears after that, the group may run here again, as after `woodward cluster forgive`.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -36,6 +37,7 @@ use crate::os::{Os, TreeGroup};
 use crate::plan::failover::Failover;
 use crate::runtime::Handle;
 use crate::runtime::groups::{Happening, News, Token};
+use crate::util::sync::Locked;
 
 /// Processes that have not exited this long after being killed are reported as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(2);
@@ -71,6 +73,8 @@ pub(super) struct RunnerContext {
     pub(super) run: PathBuf,
     /// Held for reading while late `after_stop` hooks run.
     pub(super) late_hooks_lock: Arc<RwLock<()>>,
+    /// The groups that are about to start again in the epoch in which they were stopped.
+    pub(super) restarts: Arc<Mutex<HashSet<(Name, Epoch)>>>,
     /// The channel for input events to the cluster task.
     pub(super) events: UnboundedSender<Event>,
 }
@@ -171,7 +175,9 @@ impl GroupRunner {
     /// Does everything that must precede the first process: writes the token, creates the cgroup, sets up the
     /// gate and binds the group to the lease. Returns `None` if the start was canceled.
     async fn prepare(&mut self, epoch: Epoch, term: Term) -> Result<Option<Token>, String> {
-        if !self.load_saved().await? {
+        // Only the owner saves stops and variables, so it has them already, and etcd may be away.
+        let is_restart = self.context.restarts.locked().remove(&(self.group.clone(), epoch));
+        if !is_restart && !self.load_saved().await? {
             return Ok(None);
         }
         let file = token::place(&self.context.run, &self.group);

@@ -54,6 +54,8 @@ struct FailsafeJson {
     standbys: BTreeMap<String, Vec<(String, String)>>,
     changing: bool,
     extended: bool,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    retained: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -98,6 +100,8 @@ impl SavedFile {
             saved.standbys.insert(group.into(), standbys.collect());
         }
         (saved.is_changing, saved.is_extended) = (json.changing, json.extended);
+        saved.retained =
+            json.retained.into_iter().map(|(group, epoch)| (group.into(), Epoch(epoch))).collect();
         saved
     }
 
@@ -110,6 +114,7 @@ impl SavedFile {
             standbys: standbys.collect(),
             changing: saved.is_changing,
             extended: saved.is_extended,
+            retained: saved.retained.iter().map(|(group, epoch)| (group.to_string(), epoch.0)).collect(),
         };
     }
 

@@ -15,6 +15,7 @@ use std::collections::HashMap;
 use std::future::pending;
 use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -24,19 +25,22 @@ use tokio::task::{JoinError, JoinSet};
 use woodward_engine::ReqId;
 use woodward_engine::Time;
 use woodward_engine::cluster::{
-    Cluster, Config, Effect, Epoch, Event, Fact, Name, Request, Saved, Term, Timing, View,
+    Cluster, Config, Effect, Epoch, Event, Fact, Name, Request, Saved, Sight, Term, Timing, View,
 };
 
 use super::changes::Changes;
+use super::deaths::Deaths;
 use super::failsafe::{Failsafe, Statuses};
 use super::handle::RequestMessage;
 use super::links::Links;
 use super::looks::AgentChecks;
 use super::mail::Mail;
 use super::network::Network;
+use super::problems::ReleaseChange;
 use super::runner::{GroupRunner, RunnerContext, RunnerMessage};
 use super::saved::{SavedFile, cautious_timing};
 use super::state_watch::StateWatch;
+use super::stops::StopsFile;
 use super::{Prepared, config, deferral, failovers, fence, messages};
 use crate::cluster::store::{Snapshot, Store, StoreError};
 use crate::os::lease::{Lease, LeaseEvent, Refusal};
@@ -45,8 +49,10 @@ use crate::plan::failover::Agent;
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
+use crate::runtime::changes::release::Releases;
 use crate::runtime::command;
 use crate::runtime::groups::{Happening, News};
+use crate::util::sync::Locked;
 
 /// The delay before a failed read of the cluster state is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -75,6 +81,10 @@ pub(super) struct Task {
     settings: Name,
     keeper: i32,
     saved: SavedFile,
+    stops: StopsFile,
+    releases: Releases,
+    deaths: Deaths,
+    pub(super) is_cut_off: Arc<AtomicBool>,
     runners: HashMap<Name, UnboundedSender<RunnerMessage>>,
     runner_context: RunnerContext,
     /// Each runner holds a read lock while it runs late `after_stop` hooks.
@@ -155,6 +165,7 @@ impl Task {
         let late_hooks_lock = Arc::new(RwLock::new(()));
         let runner_context = RunnerContext {
             late_hooks_lock: late_hooks_lock.clone(),
+            restarts: Arc::default(),
             node: node.clone(),
             os: os.clone(),
             lease: lease.clone(),
@@ -167,6 +178,11 @@ impl Task {
         let failsafe = Failsafe::start(prepared.port, &record, &mut jobs);
         cluster.resume_failsafe(file.failsafe());
         failsafe.configure(&mut cluster, &prepared.plans);
+
+        let directory = dispatcher.durable_directory().unwrap_or(&runner_context.run);
+        let stops = StopsFile::open(directory, &node, &record, &mut jobs);
+        cluster.resume_stops(stops.get());
+
         let mut runners = HashMap::new();
         for group in names {
             let (runner, sender) =
@@ -176,7 +192,9 @@ impl Task {
         }
         let view = Arc::new(ArcSwap::from_pointee(cluster.view()));
         let timing = Arc::new(ArcSwap::from_pointee(cluster.timing()));
+        let is_cut_off = Arc::new(AtomicBool::new(false));
         prepared.groups.review_changes_by(Box::new(Changes {
+            is_cut_off: is_cut_off.clone(),
             site: prepared.site,
             lease: lease.clone(),
             network: network.clone(),
@@ -201,6 +219,10 @@ impl Task {
             settings,
             keeper,
             saved: file,
+            stops,
+            releases: Releases::default(),
+            deaths: Deaths::default(),
+            is_cut_off,
             runners,
             runner_context,
             jobs,
@@ -235,6 +257,7 @@ impl Task {
         looks: AgentChecks,
     ) {
         self.jobs.spawn(looks.run());
+        self.publish_releases();
         // An earlier release may have accepted other addresses without using them.
         self.update_network();
         self.check_links();
@@ -262,6 +285,8 @@ impl Task {
                 () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
                 _ = address_check.tick() => {
                     self.record_network_events(self.network.restore());
+                    self.publish_releases();
+                    self.report_lasting_silences();
                     self.check_links();
                     self.watch.review(&self.cluster);
                     self.failsafe.publish(&self.cluster, &self.record);
@@ -285,6 +310,7 @@ impl Task {
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
         self.propagate_timing();
         self.saved.set_failsafe(self.cluster.saved_failsafe());
+        self.stops.set(self.cluster.unstored_stops());
         match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
             Ok(false) => {}
             Ok(true) => {
@@ -304,7 +330,50 @@ impl Task {
         if has_events {
             self.record.keep();
         }
-        self.view.store(Arc::new(self.cluster.view()));
+        self.is_cut_off.store(self.cluster.is_cut_off(), Ordering::Relaxed);
+        self.view.store(Arc::new(self.cluster.informed_view()));
+    }
+
+    /// Returns the engine's configuration for the current trees, with their releases.
+    fn current_config(&mut self) -> Config {
+        let mut config = config(&self.node, &self.dispatcher.plan_headers(), self.after, &self.settings);
+        for group in &config.groups {
+            let release = self.releases.of(&self.dispatcher, &group.name, &self.node);
+            config.versions.extend(release.map(|release| release.entry(&group.name)));
+        }
+
+        config
+    }
+
+    /// A release also changes without a new plan, for example when a variable is saved.
+    fn publish_releases(&mut self) {
+        let versions = self.current_config().versions;
+        self.cluster.set_versions(versions);
+    }
+
+    fn report_lasting_silences(&mut self) {
+        let wait = self.cluster.timing().wait;
+        for death in
+            self.deaths.take_due(clock::lasting(), wait, |node| explains_silence(&self.cluster, node))
+        {
+            self.report(&death);
+            self.record.keep();
+        }
+    }
+
+    /// Records an event of the engine, and announces it if it calls for an alert.
+    fn report(&self, fact: &Fact) {
+        self.record_fact(fact);
+
+        let is_new_owner = matches!(fact, Fact::Given { to: Some(to), .. } if *to == self.node);
+        let change = is_new_owner.then(|| ReleaseChange::of(fact, &self.cluster.view().register)).flatten();
+        match change {
+            Some(change) => {
+                self.record.fact(change.event(clock::wall()));
+                self.mail.announce_release(fact, &change);
+            }
+            None => self.mail.tell(fact),
+        }
     }
 
     /// Passes a change of the timing in effect on to everything that depends on it.
@@ -392,8 +461,10 @@ impl Task {
             },
             Effect::Left => self.has_left = true,
             Effect::Fact(fact) => {
-                self.mail.tell(&fact);
-                self.record_fact(&fact);
+                let is_explained = |node: &Name| explains_silence(&self.cluster, node);
+                for fact in self.deaths.filter(fact, clock::lasting(), is_explained) {
+                    self.report(&fact);
+                }
             }
         }
     }
@@ -585,8 +656,7 @@ impl Task {
                 self.submit_request(Request::Start { group: news.group }, Requester::Internal);
             }
             Happening::Replanned => {
-                let plans = self.dispatcher.plan_headers();
-                let config = config(&self.node, &plans, self.after, &self.settings);
+                let config = self.current_config();
                 self.add_runners(&config);
                 self.cluster.configure(clock::lasting(), config);
                 self.failsafe.configure(&mut self.cluster, &self.dispatcher.plans());
@@ -616,6 +686,13 @@ impl Task {
     }
 
     fn submit_request(&mut self, request: Request, asked: Requester) {
+        if let Request::Start { group } = &request
+            && let Some(epoch) =
+                self.cluster.unstored_stops().get(group).filter(|_| self.cluster.is_retained(group))
+        {
+            self.runner_context.restarts.locked().insert((group.clone(), *epoch));
+        }
+
         self.last_request += 1;
         let id = ReqId(self.last_request);
         self.requesters.insert(id, asked);
@@ -645,6 +722,12 @@ impl Task {
         self.record.fact(FactLine::note(clock::wall(), 0, "", 0, kind, text));
         self.record.keep();
     }
+}
+
+/// Returns whether the heartbeats of `node` are missing because it or this node has lost etcd.
+fn explains_silence(cluster: &Cluster, node: &Name) -> bool {
+    let is_alive = |(name, sight): &(Name, Sight)| name == node && matches!(sight, Sight::Fresh { .. });
+    cluster.is_cut_off() || cluster.informed_view().seen.iter().any(is_alive)
 }
 
 /// Sleeps until `deadline`, or forever if there is none.

@@ -24,6 +24,7 @@ pub fn redirection() -> Option<Host> {
 }
 
 /// The `--socket` option of every command that talks to a daemon.
+#[derive(Clone)]
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Target {
     /// The daemon's socket [default: $WOODWARD_SOCKET, or all daemons]

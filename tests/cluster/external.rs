@@ -244,6 +244,51 @@ fn a_provider_whose_host_has_died_does_not_stay_ready() {
 }
 
 #[test]
+fn an_offer_from_before_a_power_cut_starts_nothing() {
+    let mut etcd = Etcd::with_members(1);
+    let central = host(&etcd, "gas01", CENTRAL);
+    let antenna = host(&etcd, "dv01", ANTENNA);
+    new_containers(&antenna, 0);
+
+    etcd.kill(0);
+    central.stop();
+    let booted = host(&etcd, "dv02", ANTENNA);
+    etcd.start(0);
+
+    wait_for_text(&booted, "waits_for", "no host provides it");
+    assert_eq!(booted.state("dv/containers"), "waiting");
+}
+
+#[test]
+fn an_operator_starts_dependents_without_etcd() {
+    let mut etcd = Etcd::with_members(1);
+    let central = host(&etcd, "gas01", CENTRAL);
+    central.wait_until_up();
+    etcd.kill(0);
+
+    let started = ["dv", "dv/manager", "dv/containers"].map(|path| {
+        let antenna = host(&etcd, &path.replace('/', "-"), ANTENNA);
+        wait_for_text(&antenna, "waits_for", "woodward start dv/manager");
+        antenna.client_ok(&["start", path]);
+        let first = new_containers(&antenna, 0);
+
+        antenna.client_ok(&["restart", path]);
+        (new_containers(&antenna, first), antenna)
+    });
+
+    etcd.start(0);
+    for (containers, antenna) in &started {
+        wait_for_text(antenna, "condition", "healthy");
+        assert_eq!(antenna.pid("dv/containers"), *containers);
+    }
+
+    crash_manager(&central);
+    for (containers, antenna) in &started {
+        new_containers(antenna, *containers);
+    }
+}
+
+#[test]
 fn dependents_follow_a_failover_group_and_explain_its_moves() {
     in_a_network(|etcd| {
         let failover = "[failover]\nnodes = [\"gas01\", \"gas02\"]\naddress = [\"10.9.0.9/24 dev v0\"]\ngate = false\n\

@@ -75,10 +75,58 @@ fn a_group_keeps_running_without_etcd_and_across_a_daemon_restart() {
     });
     kill(daemon_pid(owner).expect("the keeper has a daemon"), libc::SIGKILL);
     outlast_lease(GROUP);
+    wait_for_state(&nodes, "active", "degraded");
+    owner.client_ok(&["restart", "g/b"]);
 
     etcd.start(0);
     wait_for_state(&nodes, "ready", "healthy");
     assert_eq!((owner.pid("g/a"), group(owner)["epoch"].clone()), before);
+
+    let standby = &nodes[usize::from(group(owner)["node"] == "n0")];
+    etcd.kill(0);
+    wait_for_state(&nodes, "active", "degraded");
+    let output = words(standby, &["shutdown"]);
+    assert!(output.contains("warning: this shutdown stops g"), "{output}");
+}
+
+/// Returns the words of both outputs of a command, whatever its result.
+fn words(bed: &Bed, args: &[&str]) -> String {
+    let output = bed.client(args);
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn a_group_is_stopped_and_started_without_etcd_and_commands_name_the_outage() {
+    let mut etcd = Etcd::with_members(1);
+    let nodes = ["n0", "n1"].map(|name| node(name, &etcd.url(0), &format!("127.0.0.1:{}", free_port()), KEY));
+    wait_for_state(&nodes, "ready", "healthy");
+    let at = usize::from(group(&nodes[0])["node"] == "n1");
+    let owner = &nodes[at];
+    let standby = &nodes[1 - at];
+
+    etcd.kill(0);
+    wait_for_state(&nodes, "active", "degraded");
+    assert_eq!(owner.row("g")["condition"], "degraded");
+    for bed in &nodes {
+        let preview = words(bed, &["cluster", "what-if", "kill", &format!("n{}", 1 - at)]);
+        assert!(preview.contains("loses its lease without"), "{preview}");
+    }
+    let refusal = words(owner, &["cluster", "move", "g"]);
+    assert!(refusal.contains(&format!("n{at} cannot reach etcd")), "{refusal}");
+
+    owner.client_ok(&["stop", "g"]);
+    wait_for_state(&nodes, "active", "stopped");
+    owner.client_ok(&["start", "g"]);
+    assert_eq!(owner.state("g/a"), "up");
+    wait_for_state(&nodes, "active", "degraded");
+    assert!(!words(owner, &["cluster", "why", "g"]).contains("is dead"));
+
+    owner.client_ok(&["cluster", "stop", "g"]);
+    wait_for_state(&nodes, "active", "stopped");
+    etcd.start(0);
+    standby.wait("the stop to be stored", |bed| group(bed)["by"].is_string() && group(bed)["node"].is_null());
+    assert_eq!(group(standby)["why"], "stopped by an operator");
 }
 
 #[test]

@@ -22,6 +22,7 @@ mod operators;
 mod pacemaker;
 mod problems;
 mod proof;
+mod release;
 mod saved;
 mod scale;
 mod site;

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use http::Method;
 
 use super::selection::Selection;
-use crate::cli::deploy::cluster::refuse_on_standby;
+use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Shown, Step};
 use crate::control::target::{Target, invalid_response};
@@ -101,6 +101,10 @@ fn locate_here<'c>(
     let is_local = |path: &&str| !request.selection.all && (request.command != "start" || path.contains('/'));
     let paths: Vec<&str> = found.iter().map(|(_, path)| path.as_str()).filter(is_local).collect();
     refuse_on_standby(client, &paths, |path| format!("cannot {} {path} on this node", request.command))?;
+    if request.command == "stop" && !request.selection.all {
+        found.iter().try_for_each(|(endpoint, path)| check_group_stop(client, endpoint, path))?;
+    }
+
     Ok(found)
 }
 
@@ -137,7 +141,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
     Ok(Code::Done)
 }
 
-pub(super) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
+pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
     let subject =
         if request.selection.all { "all trees".to_owned() } else { request.selection.paths.join(", ") };
     let wait = WaitMonitor::start(&format!("{} {subject}", request.command), &args.timeout);

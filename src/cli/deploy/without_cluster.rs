@@ -12,6 +12,10 @@ pub fn refuse_on_standby(_: &Client, _: &[&str], _: impl Fn(&str) -> String) -> 
     Ok(())
 }
 
+pub fn check_group_stop(_: &Client, _: &Endpoint, _: &str) -> Result<(), Failure> {
+    Ok(())
+}
+
 pub fn locate_remote(_: &Client, _: &Endpoint, _: &str) -> Option<(String, String)> {
     None
 }

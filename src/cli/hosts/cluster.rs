@@ -65,7 +65,11 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failur
     // The owner of a group has the most events about it.
     nodes.sort_by_key(|(_, survey)| {
         let is_owner = survey.groups.iter().any(|group| Some(&group.name) == named && survey.owns(group));
-        (!is_current(survey), !is_owner)
+        // Only the owner can stop or start a group in failsafe mode. Everything else needs etcd.
+        let is_local =
+            is_owner && matches!(site.invocation.command.as_str(), "cluster stop" | "cluster start");
+        let is_cut_off = survey.groups.iter().any(|group| group.is_cut_off);
+        (!is_current(survey), is_cut_off && !is_local, !is_owner)
     });
     let Some(&(chosen, survey)) = nodes.first() else {
         let silent = hosts.iter().find(|host| host.answer.is_err());

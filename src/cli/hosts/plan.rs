@@ -8,11 +8,13 @@ use serde_json::Value;
 use super::change::{Change, Step};
 use super::invocation::Invocation;
 use super::site::{Site, Surveyed, includes_node};
+use crate::cli::deploy::cluster::confirm_shutdown;
 use crate::control::hosts::order::{Levels, Unit};
 use crate::control::hosts::protocol::{Group, Query, Request, Survey, tree_of};
 use crate::control::message::Problem;
+use crate::record::condition::Condition;
 use crate::record::format::{is_within, parent};
-use crate::util::report::{Code, Failure};
+use crate::util::report::{Code, Failure, print_stderr};
 
 /// The plan names at most this many paths of a step.
 const MAX_NAMED: usize = 4;
@@ -60,7 +62,10 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     match command.as_str() {
         "start" | "stop" => start_or_stop(site, &hosts, &running, &mut change),
         "restart" => restart(site, &running, &mut change),
-        "shutdown" => shut_down(site, &running, &mut change),
+        "shutdown" => {
+            confirm_loss_of_standbys(site, &hosts, &running)?;
+            shut_down(site, &running, &mut change);
+        }
         _ => running.iter().for_each(|(number, survey)| {
             let found = survey.paths();
             let arguments = match command.as_str() {
@@ -302,10 +307,34 @@ fn shut_down(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>)
         }
         let level = own().map(|tree| levels.of(&Unit::of(number, survey, tree))).min().unwrap_or(0);
         let is_standby = survey.groups.iter().all(|group| !survey.owns(group));
+        // In failsafe mode the owner goes first, because it needs its standbys to stop in order.
+        let goes_first =
+            is_standby != survey.groups.iter().any(|group| group.is_in_failsafe_mode && group.is_cut_off);
         change.add(
-            usize::MAX - 2 * level - usize::from(is_standby),
+            usize::MAX - 2 * level - usize::from(goes_first),
             number,
             step(site, &site.invocation, &trees),
         );
     }
+}
+
+/// Warns, before any host is shut down, if that stops a group on a host that was not selected.
+fn confirm_loss_of_standbys(
+    site: &Site,
+    hosts: &[Surveyed],
+    running: &[(usize, &Survey)],
+) -> Result<(), Failure> {
+    let groups = running.iter().flat_map(|(_, survey)| &survey.groups);
+    let at_risk: BTreeMap<&String, &String> = groups
+        .filter(|group| group.is_in_failsafe_mode && group.verdict.condition != Condition::Stopped)
+        .filter_map(|group| Some((&group.name, group.owner.as_ref()?)))
+        .filter(|(_, owner)| !includes_node(hosts, owner))
+        .collect();
+
+    for (group, owner) in &at_risk {
+        print_stderr(format_args!(
+            "warning: {group} runs on {owner} in failsafe mode, and stops without its standby"
+        ));
+    }
+    if at_risk.is_empty() || site.json { Ok(()) } else { confirm_shutdown() }
 }

@@ -109,7 +109,8 @@ fn read_daemons(
             let sheet = &cluster.sheet;
             survey.node = Some(sheet.node.clone());
             survey.members = sheet.nodes.iter().map(|node| node.name.clone()).collect();
-            if sheet.is_unread() && crate::ui::cluster::outage(sheet).is_none() {
+            let knows_a_group = sheet.groups.iter().any(|part| part.epoch > 0);
+            if sheet.is_unread() && !knows_a_group && crate::ui::cluster::outage(sheet).is_none() {
                 let error = "cannot tell where the failover groups run: this node has not read etcd yet";
                 survey.problem =
                     Some(Problem::with_code(Code::TryAgain, error).hint("try again in a moment"));
@@ -129,6 +130,7 @@ fn read_daemons(
                     verdict: cluster.verdict(part),
                     outage: outage.clone(),
                     is_in_failsafe_mode: matches!(cluster.failsafe(part), Some(Failsafe::Active)),
+                    is_cut_off: cluster.is_cut_off,
                 });
             }
         }
@@ -223,11 +225,12 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
     for group in &survey.groups {
         let is_selected = is_asked(group) || paths.iter().any(|path| tree_of(path) == group.name);
         if group.is_in_failsafe_mode {
-            // The owner's tree does not show the outage, and a standby knows the owner even without a lease.
+            // The rows of an older owner do not show the outage. A standby knows the owner without a lease.
             let is_owner = survey.owns(group);
             if is_whole || (is_owner && is_selected) {
                 let role = if is_owner { "" } else { "standby for " };
                 let reason = format!("{role}{}", explain(&group.name, &group.verdict));
+                verdicts.retain(|known| known.reason != reason);
                 verdicts.push(Verdict::new(group.verdict.condition, reason));
             }
             continue;

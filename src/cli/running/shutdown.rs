@@ -1,5 +1,6 @@
 //! `woodward shutdown`: chooses the daemons to shut down.
 
+use crate::cli::deploy::cluster::{confirm_shutdown, warn_before_shutdown};
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::{Problem, Step};
 use crate::control::offline;
@@ -45,7 +46,7 @@ pub fn run(args: Args) -> ExitCode {
 }
 
 fn shut_down(args: &Args) -> Result<(), Failure> {
-    let wait = WaitMonitor::start("shut down", &args.timeout);
+    let mut wait = WaitMonitor::start("shut down", &args.timeout);
     let stops_unit = unit_being_stopped();
     let client = match args.target.client() {
         // woodward has already been shut down, which is why systemd is now stopping its unit.
@@ -60,6 +61,15 @@ fn shut_down(args: &Args) -> Result<(), Failure> {
     let mut outcome = Ok(());
     let selected = select_daemons(args, &client, stops_unit.as_ref())?;
     selected.iter().for_each(|endpoint| announce_other_trees(&args.trees, &endpoint.daemon.trees));
+
+    let warnings = selected.iter().filter(|endpoint| warn_before_shutdown(&client, endpoint)).count();
+    if warnings > 0 && !args.json {
+        // The time that the operator takes to answer does not count toward the timeout.
+        drop(wait);
+        confirm_shutdown()?;
+        wait = WaitMonitor::start("shut down", &args.timeout);
+    }
+
     for endpoint in selected {
         // A failure in one daemon must not keep the others from shutting down.
         let ended = shut_down_with_progress(&client, endpoint, &request, Some(&wait));

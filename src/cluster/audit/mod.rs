@@ -191,7 +191,10 @@ impl Auditor<'_> {
     /// Checks that `a`, the lower epoch, ended before `b` began.
     fn check_sequence(&self, a: &EpochRun, b: &EpochRun) -> Sequencing {
         let names = format!("epoch {} on {} and epoch {} on {}", a.epoch, a.node, b.epoch, b.node);
-        if a.epoch == b.epoch {
+        // During an outage of etcd, an operator can stop and start a group within one epoch.
+        let is_restart =
+            a.record == b.record && a.until.is_some() && a.lines.1.is_some_and(|end| end <= b.lines.0);
+        if a.epoch == b.epoch && !is_restart {
             return Sequencing::Overlap(format!("{names}: one epoch has two owners"));
         }
         let gap = |until: u64| b.from as i64 - self.clocks.convert(a.record, b.record, until);

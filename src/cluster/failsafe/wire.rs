@@ -7,11 +7,18 @@ use blake2::{Blake2s256, Blake2sMac256};
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 use woodward_engine::cluster::failsafe::Message;
+use woodward_engine::cluster::register::Phase;
 use woodward_engine::cluster::{Epoch, Term};
 
 /// The size limit of a datagram. It fits into one packet on every IPv6 network.
 pub(super) const MAX_SIZE: usize = 1200;
 const TAG_SIZE: usize = 32;
+const PHASES: [(Phase, &str); 4] = [
+    (Phase::Starting, "starting"),
+    (Phase::Active, "active"),
+    (Phase::Stopping, "stopping"),
+    (Phase::Stopped, "stopped"),
+];
 
 /// The key that authenticates the messages of one cluster.
 #[derive(Clone)]
@@ -30,6 +37,8 @@ struct MessageJson {
     sent: u64,
     hold: u64,
     wait: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    phase: Option<String>,
 }
 
 impl Key {
@@ -61,6 +70,10 @@ impl Key {
             sent: message.sent.0,
             hold: millis(message.hold),
             wait: millis(message.wait),
+            phase: PHASES
+                .iter()
+                .find(|(phase, _)| Some(*phase) == message.phase)
+                .map(|(_, name)| (*name).to_owned()),
         };
         // Serializing numbers and strings cannot fail.
         self.sign(&serde_json::to_vec(&json).unwrap_or_default())
@@ -77,6 +90,8 @@ impl Key {
         (message.standby, message.group) = (json.standby.into(), json.group.into());
         (message.epoch, message.term, message.sent) = (Epoch(json.epoch), Term(json.term), Time(json.sent));
         (message.hold, message.wait) = (Duration::from_millis(json.hold), Duration::from_millis(json.wait));
+        message.phase =
+            PHASES.iter().find(|(_, name)| Some(*name) == json.phase.as_deref()).map(|(phase, _)| *phase);
         Some(message)
     }
 }

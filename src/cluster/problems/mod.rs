@@ -3,6 +3,7 @@
 //! A failover group that is not known to run anywhere is a fault, unless operators have decided that. The
 //! monitor measures how long each fault lasts, and `texts` has the wording.
 
+mod release;
 #[cfg(test)]
 mod tests;
 mod texts;
@@ -18,6 +19,7 @@ use super::messages;
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::record::condition::Condition;
 use crate::record::kinds::EventKind;
+pub(super) use release::ReleaseChange;
 
 /// How long a fault must last, in milliseconds, if waiting does not help.
 const CERTAIN: u64 = 3_000;
@@ -210,6 +212,8 @@ impl ClusterProblems {
             survey.conditions.insert(key_of(kind.name(), name), condition);
         }
 
+        release::survey(view, group, survey);
+
         let is_here =
             view.register.owner(name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(&self.me));
         if let Some(Status::Unavailable(why)) = self.failsafe_status(name).filter(|_| is_here) {
@@ -239,7 +243,11 @@ impl ClusterProblems {
         let is_here = node == Some(&self.me);
 
         let is_stopped = node.is_none() && owner.is_some_and(|owner| matches!(owner.why, Why::Stopped(_)));
-        if is_stopped || view.register.wish(name).is_some_and(|wish| wish.is_stop()) {
+        let is_retained = node.is_some()
+            && view.register.state(name).is_some_and(|state| {
+                state.phase == Phase::Stopped && assignment.is_some_and(|(epoch, _)| epoch == state.epoch)
+            });
+        if is_stopped || is_retained || view.register.wish(name).is_some_and(|wish| wish.is_stop()) {
             return Standing::NoFault(Condition::Stopped);
         }
         if self.failsafe_status(name) == Some(&Status::Active) {
@@ -247,7 +255,17 @@ impl ClusterProblems {
         }
 
         if view.term.is_none() && (is_here || self.is_cut_off() || self.barred.is_some()) {
-            let hears_owner = !is_here && self.failsafe_status(name) == Some(&Status::Ready);
+            if owner.is_some()
+                && node.is_none()
+                && let decided @ Standing::NoFault(_) = standing_without_node(view, group, owner)
+            {
+                return decided;
+            }
+
+            // The view gives an owner whose failsafe messages arrive the time of the view itself.
+            let is_in_contact = node.is_some_and(|node| sight(view, node) == Sight::Fresh { at: view.now });
+            let hears_owner =
+                !is_here && (is_in_contact || self.failsafe_status(name) == Some(&Status::Ready));
             if hears_owner || self.barred.is_some() {
                 return Standing::NoFault(Condition::Unknown);
             }
@@ -256,6 +274,11 @@ impl ClusterProblems {
                 texts::unseen(name, &self.me, was_killed),
                 if was_killed { REJOIN } else { GENERAL },
             );
+        }
+
+        // A daemon that was started during a pause has a lease, but has never read the cluster state.
+        if owner.is_none() && self.is_cut_off() {
+            return Standing::NoFault(Condition::Unknown);
         }
 
         let Some(node) = node else { return standing_without_node(view, group, owner) };

@@ -26,7 +26,7 @@ fn view(owner: Option<&str>, why: Why, other: Sight) -> View {
     let view = View {
         register: Register::default(),
         me: "a".into(),
-        now: Time(0),
+        now: Time(1),
         groups: vec![group],
         term: Some((Term(1), Time(1))),
         absence: None,

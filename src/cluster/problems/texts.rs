@@ -216,3 +216,41 @@ pub(super) fn no_failsafe(group: &str, why: &str) -> Finding {
     };
     text.until(EventKind::ProblemClosed, format!("failsafe mode is no longer a problem for {group}"))
 }
+
+fn update_command(group: &str, nodes: &str) -> String {
+    format!("woodward apply {group}.toml -H {nodes}")
+}
+
+pub(super) fn how_to_update(group: &str, nodes: &str) -> String {
+    format!("Run `{}` with the current tree file and its `--var` options.", update_command(group, nodes))
+}
+
+pub(super) fn outdated_standbys(group: &str, standbys: &str, owner: &str) -> Finding {
+    let cause = format!(
+        "The files or variables on {standbys} differ from those on {owner}. A failover would change the \
+         release, and the group does not fail back there."
+    );
+    outdated(group, standbys, cause)
+}
+
+pub(super) fn outdated_owner(group: &str, owner: &str, newer: &str) -> Finding {
+    outdated(group, owner, format!("Its node {owner} has an older release than {newer}."))
+}
+
+fn outdated(group: &str, nodes: &str, cause: String) -> Finding {
+    let text = Text {
+        kind: EventKind::NodeOutdated,
+        severity: Warning,
+        group,
+        headline: format!("{group} is outdated on {nodes}"),
+        cause,
+        advice: how_to_update(group, nodes),
+    };
+
+    let mut finding =
+        text.until(EventKind::ProblemClosed, format!("all nodes have the same release of {group}"));
+    if let Some(advice) = &mut finding.advice {
+        advice.command = update_command(group, nodes);
+    }
+    finding
+}

@@ -4,10 +4,10 @@ use std::collections::HashMap;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use woodward_engine::cluster::Name;
 use woodward_engine::cluster::failsafe::Status;
-use woodward_engine::cluster::{Name, View};
 
-use super::sheet::{Part, Seen, Sheet, phase_name};
+use super::sheet::{Part, Seen, Sheet};
 use crate::record::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
 use crate::record::condition::Verdict;
 
@@ -18,6 +18,8 @@ pub(crate) struct ClusterReport {
     pub sheet: Sheet,
     verdicts: HashMap<String, Verdict>,
     failsafe: HashMap<String, Failsafe>,
+    /// Whether the reporting node has lost etcd, even if it still has a lease.
+    pub is_cut_off: bool,
 }
 
 /// The state of failsafe mode for one group.
@@ -37,14 +39,15 @@ impl ClusterReport {
         ClusterReport {
             verdicts: sheet.groups.iter().map(verdict).collect(),
             failsafe: HashMap::new(),
+            is_cut_off: false,
             sheet,
         }
     }
 
-    /// Adds the state of failsafe mode. A node that asks for promises is alive, although it sends no heartbeats.
-    pub(crate) fn with_failsafe(mut self, statuses: &[(Name, Status)], view: &View) -> ClusterReport {
+    /// Adds the state of failsafe mode.
+    pub(crate) fn with_failsafe(mut self, statuses: &[(Name, Status)]) -> ClusterReport {
         for (group, status) in statuses {
-            let Some(part) = self.sheet.groups.iter_mut().find(|part| part.group == **group) else {
+            let Some(part) = self.sheet.groups.iter().find(|part| part.group == **group) else {
                 continue;
             };
             let state = match status {
@@ -53,21 +56,48 @@ impl ClusterReport {
                 _ => Failsafe::Ready,
             };
             self.failsafe.insert(part.group.clone(), state);
-            if *status != Status::Active {
-                continue;
-            }
             if let Some(node) =
-                self.sheet.nodes.iter_mut().find(|node| Some(&node.name) == part.node.as_ref())
+                part.node.as_deref().filter(|_| *status == Status::Active && self.sheet.is_up(part))
             {
-                node.state = Seen::Alive;
+                self.verdicts.insert(part.group.clone(), in_failsafe_mode(node));
             }
-            let published = view.register.state(group).filter(|state| state.epoch.0 == part.epoch);
-            part.phase = published.map(|state| phase_name(state.phase).to_owned());
-            let node = part.node.as_deref().unwrap_or("its node");
-            let reason = format!("It is running in failsafe mode, because {node} cannot reach etcd.");
-            self.verdicts.insert(part.group.clone(), Verdict::new(Degraded, reason));
         }
         self
+    }
+
+    /// Marks the report of a node without etcd, and removes what that node would blame on the others.
+    pub(crate) fn without_etcd(mut self) -> ClusterReport {
+        self.is_cut_off = true;
+        let me = self.sheet.node.clone();
+
+        for part in &mut self.sheet.groups {
+            let is_failsafe = matches!(self.failsafe.get(&part.group), Some(Failsafe::Active));
+            // A short delay of etcd must not make a command believe that the group has nowhere to go.
+            let blamed = part.candidates.iter_mut().filter(|one| is_failsafe || !one.why_not.is_empty());
+            for candidate in blamed.filter(|one| part.node.as_ref() != Some(&one.node)) {
+                candidate.why_not = vec![if candidate.node == me {
+                    "cannot reach etcd".to_owned()
+                } else if is_failsafe {
+                    "is alive, and has promised not to take the group over".to_owned()
+                } else {
+                    format!("unknown, because {me} cannot reach etcd")
+                }];
+            }
+
+            if let Some(verdict) = self.verdicts.get_mut(&part.group).filter(|it| it.condition == Unknown)
+                && let Some(node) = &part.node
+            {
+                verdict.reason = format!("It was last seen on {node}, and {me} cannot reach etcd.").into();
+            }
+        }
+        self
+    }
+
+    /// Returns the groups that run in failsafe mode, and stop if the reporting node does.
+    pub(crate) fn groups_at_risk(&self) -> impl Iterator<Item = &Part> {
+        self.sheet.groups.iter().filter(|part| {
+            matches!(self.failsafe(part), Some(Failsafe::Active)) && part.node.is_some() && !is_retained(part)
+        })
     }
 
     pub(crate) fn failsafe(&self, part: &Part) -> Option<&Failsafe> {
@@ -88,6 +118,9 @@ impl From<Sheet> for ClusterReport {
 impl From<ClusterReport> for Value {
     fn from(report: ClusterReport) -> Value {
         let mut whole = json!(report.sheet);
+        if report.is_cut_off {
+            whole["cut_off"] = true.into();
+        }
         for (at, part) in report.sheet.groups.iter().enumerate() {
             if let (Value::Object(group), Value::Object(verdict)) =
                 (&mut whole["groups"][at], json!(report.verdict(part)))
@@ -105,6 +138,7 @@ impl TryFrom<Value> for ClusterReport {
 
     fn try_from(whole: Value) -> Result<ClusterReport, serde_json::Error> {
         let mut report = ClusterReport::from(Sheet::deserialize(&whole)?);
+        report.is_cut_off = whole["cut_off"] == true;
         // An older daemon reports no verdicts, and then the computed ones remain.
         for (at, part) in report.sheet.groups.iter().enumerate() {
             if let Ok(verdict) = Verdict::deserialize(&whole["groups"][at]) {
@@ -116,6 +150,15 @@ impl TryFrom<Value> for ClusterReport {
         }
         Ok(report)
     }
+}
+
+pub(super) fn in_failsafe_mode(node: &str) -> Verdict {
+    Verdict::new(Degraded, format!("It is running in failsafe mode, because {node} cannot reach etcd."))
+}
+
+/// Returns whether an operator has stopped a group, and its node keeps it until etcd responds.
+pub(crate) fn is_retained(part: &Part) -> bool {
+    part.node.is_some() && part.phase.as_deref() == Some("stopped")
 }
 
 /// Returns whether the tree of a group was removed from all nodes, so that only the cluster state remembers it.

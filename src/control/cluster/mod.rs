@@ -5,6 +5,7 @@
 //! nodes act when their watches report it, and the result appears in later status responses.
 
 pub(crate) mod condition;
+pub(super) mod outage;
 pub mod sheet;
 
 use std::time::Duration;
@@ -26,7 +27,7 @@ use crate::record::kinds::EventKind;
 use crate::record::steady::steady;
 use crate::util::report::Code;
 use condition::ClusterReport;
-use sheet::{Foretold, Sheet};
+use sheet::Sheet;
 
 /// How long to wait for a command to be stored. It may still take effect after the timeout.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
@@ -48,7 +49,8 @@ pub(super) async fn show<H: DaemonApi>(
     let sheet = Sheet { agents: handle.looks(), ..sheet };
     let report =
         ClusterReport::assess(sheet, |group| handle.link_trouble(group).or_else(|| handle.trouble(group)));
-    Ok(json(StatusCode::OK, &report.with_failsafe(&handle.failsafe(), &handle.view())))
+    let report = report.with_failsafe(&handle.failsafe());
+    Ok(json(StatusCode::OK, &if handle.is_cut_off() { report.without_etcd() } else { report }))
 }
 
 /// `GET /v1/cluster/fence?node=`: tests the fence agents of a node without changing its power state.
@@ -101,9 +103,7 @@ pub(super) async fn preview<H: DaemonApi>(
         let error = format!("cannot predict the failure of {stranger}: there is no node with that name");
         return Err(Problem::with_code(Code::Usage, error).hint("woodward cluster status"));
     }
-    let foretold: Vec<Foretold> =
-        view.foresee(&dead).iter().map(|foreseen| Foretold::of(&view, foreseen)).collect();
-    Ok(json(StatusCode::OK, &foretold))
+    Ok(json(StatusCode::OK, &outage::foresee(&handle, &dead)?))
 }
 
 /// `POST /v1/cluster/COMMAND?group=&node=&on=&lasts=&now=&text=`.
@@ -153,6 +153,9 @@ pub(super) async fn handle_command<H: DaemonApi>(
                 .hint(COMMANDS));
         }
     };
+    let verb = if verb == "restored" { "confirm" } else { verb.as_str() };
+    outage::check(&handle, &request, &format!("{verb} {what}")).await?;
+
     let submit = async {
         // The request is checked against the view, which may concern nodes that this node does not watch.
         handle.refresh().await;
@@ -161,7 +164,6 @@ pub(super) async fn handle_command<H: DaemonApi>(
     match tokio::time::timeout(TIMEOUT, submit).await {
         Ok(Ok(())) => Ok(json(StatusCode::OK, &())),
         Ok(Err(why)) => {
-            let verb = if verb == "restored" { "confirm" } else { verb.as_str() };
             let problem = Problem::with_code(Code::Failed, format!("cannot {verb} {what}: {why}"));
             Err(problem.hint("woodward cluster status"))
         }

@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 use woodward_engine::cluster::register::{Order, Phase};
+use woodward_engine::cluster::release::Comparison;
 use woodward_engine::cluster::{Absence, Fenced, Fencing, Foreseen, Group, Key, Name, Sight, Timing, View};
 
 use crate::cluster::looks::Look;
@@ -233,7 +234,8 @@ pub struct Foretold {
     pub from: String,
     /// The node that it would move to, or `None` if it would stay down.
     pub to: Option<String>,
-    /// If it would stay down, why each node cannot take it. Otherwise a note if `to` is only an estimate.
+    /// If it would stay down, why each node cannot take it. Otherwise a note if `to` is only an estimate or
+    /// has another release.
     pub why: Option<String>,
     /// Its position in the start order on the new node, starting at 1.
     pub order: usize,
@@ -331,6 +333,11 @@ impl Foretold {
         let state = view.register.state(&foreseen.group);
         let why = match &foreseen.to {
             Err(why) => Some(why.clone()),
+            Ok(to)
+                if view.register.compare_release(&foreseen.group, to, &foreseen.from) != Comparison::Same =>
+            {
+                Some(format!("this changes the release, because its files or variables differ on {to}"))
+            }
             Ok(_) if view.groups.iter().any(|group| group.name == foreseen.group) => None,
             Ok(to) => Some(format!(
                 "this is an estimate, because {} does not have the tree file; run this command on {to} for an exact prediction",
@@ -409,6 +416,21 @@ fn differing_nodes(view: &View, of: &Name) -> Vec<String> {
     let members: Vec<(Name, Name)> = members.collect();
     let own =
         members.iter().find(|(node, _)| *node == view.me).or(members.first()).map(|(_, own)| own.clone());
+    let owner = view.register.owner(of).and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref()));
+    if let Some(owner) = owner {
+        // Releases are compared with the owner's, because only the owner knows which variables are saved.
+        let differs = |node: &Name| view.register.compare_release(of, node, owner) != Comparison::Same;
+        let differs_from_own = |node: &Name| match (differs(node), differs(&view.me)) {
+            (true, true) => view.register.compare_release(of, node, &view.me) != Comparison::Same,
+            (other, own) => other != own,
+        };
+        return members
+            .iter()
+            .filter(|(node, _)| differs_from_own(node))
+            .map(|(node, _)| node.to_string())
+            .collect();
+    }
+
     let others = members.iter().filter(|(_, version)| Some(version) != own.as_ref());
     others.map(|(node, _)| node.to_string()).collect()
 }
@@ -472,15 +494,18 @@ fn group_status(view: &View, name: &Name, now: Time, wall: u64) -> Part {
         from: owner.and_then(|owner| text(&owner.from)),
         epoch,
         since: owner.map_or(0, |owner| owner.since),
-        by: owner.map(|owner| owner.by.to_string()),
+        by: owner.map(|owner| owner.by.to_string()).filter(|by| !by.is_empty()),
         why: match owner {
+            Some(owner) if owner.by.is_empty() && owner.node.is_some() => {
+                "the reason is unknown until etcd responds".to_owned()
+            }
             Some(owner) => messages::why(&owner.why),
             // The revision is 0 only if the cluster state has never been read.
             None if register.revision == 0 => "unknown: etcd has not responded yet".to_owned(),
             None => "it has not been placed yet".to_owned(),
         },
         phase: phase.map(|state| phase_name(state.phase).to_owned()),
-        phase_since: phase.map(|state| state.since),
+        phase_since: phase.map(|state| state.since).filter(|since| *since > 0),
         start_took: state.and_then(|state| state.start_took),
         stop_took: state.and_then(|state| state.stop_took),
         wish: register.wish(name).map(|wish| Wish { to: text(&wish.to), by: Word::from(&wish.order) }),
@@ -507,7 +532,7 @@ fn candidates(view: &View, rules: &Group, wall: u64) -> Vec<Candidate> {
     rules.nodes.iter().map(one).collect()
 }
 
-pub(super) fn phase_name(phase: Phase) -> &'static str {
+fn phase_name(phase: Phase) -> &'static str {
     match phase {
         Phase::Starting => "starting",
         Phase::Active => "active",

@@ -9,9 +9,9 @@ use woodward_engine::cluster::{Name, Request};
 use super::{CommandTask, refusal};
 use crate::cluster::Handle;
 use crate::control::api::DaemonApi;
-use crate::control::cluster::TIMEOUT;
-use crate::control::cluster::condition::{is_stopped, why_nowhere_to_go};
+use crate::control::cluster::condition::{is_retained, is_stopped, why_nowhere_to_go};
 use crate::control::cluster::sheet::{Seen, Sheet};
+use crate::control::cluster::{TIMEOUT, outage};
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
 use crate::record::fact::FactLine;
@@ -42,25 +42,30 @@ impl<H: DaemonApi> CommandTask<H> {
             Err(problem) => Err(problem),
         };
 
-        let problem = result.err().map(|problem| problem.hint(format!("woodward cluster why {}", self.path)));
+        let problem = result.err().map(|mut problem| {
+            problem.hint.get_or_insert_with(|| format!("woodward cluster why {}", self.path));
+            problem
+        });
         self.daemon.caught_up().await;
         self.send(&self.outcome(&self.path, problem, Vec::new())).await;
     }
 
     /// Stores the request in the cluster state, and returns the group's epoch before it.
     async fn request_placement(&self, cluster: &Handle) -> Result<u64, Problem> {
+        let request = Request::Start { group: Name::from(self.path.as_str()) };
+
         // After a stop, this node owns the group until its hooks have run. An earlier request would be lost.
         let epoch = loop {
+            outage::check(cluster, &request, &format!("start {}", self.path)).await?;
             let sheet = self.cluster_status(cluster).await?;
             let part = sheet.group(&self.path);
             let is_owner = part.is_some_and(|part| part.node.as_ref() == Some(&sheet.node));
-            if !is_owner || !self.is_stopped_here() {
+            if !is_owner || !self.is_stopped_here() || part.is_some_and(is_retained) {
                 break part.map_or(0, |part| part.epoch);
             }
             sleep(POLL_INTERVAL).await;
         };
 
-        let request = Request::Start { group: Name::from(self.path.as_str()) };
         match timeout(TIMEOUT, cluster.request(request)).await {
             Ok(Ok(())) => Ok(epoch),
             Ok(Err(why)) => {
@@ -93,6 +98,7 @@ impl<H: DaemonApi> CommandTask<H> {
                     self.send(&Step::Fact(event.with("remote", true))).await;
                     return Ok(());
                 }
+                Some(_) if is_retained(part) => return Err(cannot("an operator has stopped it again")),
                 None if is_new && is_stopped(part) => return Err(cannot(&part.why)),
                 _ => {}
             }

@@ -179,6 +179,9 @@ pub(crate) struct Group {
     /// Whether the group is running in failsafe mode. The nodes then hear from its owner directly.
     #[serde(default)]
     pub is_in_failsafe_mode: bool,
+    /// Whether this node has lost etcd, even if it still has a lease.
+    #[serde(default)]
+    pub is_cut_off: bool,
 }
 
 /// What one PATH argument means on a host.

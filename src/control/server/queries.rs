@@ -132,6 +132,15 @@ pub(in crate::control) async fn status<H: DaemonApi>(
     let encoding = if params.flag("compact")? { Encoding::Compact } else { Encoding::Full };
     params.finish()?;
     let top = resolve_one_or_all(&server.daemon, path.map(|Path(path)| path))?;
+    #[cfg(feature = "full")]
+    if let Some(cluster) = &server.cluster
+        && let Some(rows) = crate::control::cluster::outage::degraded_rows(cluster, || {
+            server.daemon.encoded_status(&top, Encoding::Full)
+        })
+    {
+        return Ok(json(StatusCode::OK, &rows));
+    }
+
     Ok(raw_json(StatusCode::OK, server.daemon.encoded_status(&top, encoding)))
 }
 

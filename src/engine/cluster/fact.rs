@@ -103,7 +103,7 @@ pub enum Fact {
     /// The store is older than data already seen, because it was restored or emptied. No group runs until its
     /// revision has caught up, which an operator can force with [`super::Request::Restored`].
     StoreOlder {
-        /// The store's revision.
+        /// The store's revision. A restore may have raised it above `seen`.
         revision: u64,
         /// The highest revision that this node has seen.
         seen: u64,

@@ -3,7 +3,8 @@
 //! The owner considers the first eligible node that precedes it in the group's list. All of these conditions
 //! must be met:
 //!
-//! * That node's heartbeats have arrived without a gap for `steady`.
+//! * That node has the same release of the group, and of the groups that would follow it.
+//! * That node's heartbeats have arrived without a gap for `steady`, and none is overdue.
 //! * The group is up, and none of its services was restarted for `quiet`.
 //! * The last observed failback of the group was more than `flap` ago.
 //! * The group's probe, if it has one, succeeds on that node. The owner requests it by writing
@@ -80,7 +81,8 @@ impl Cluster {
             return None;
         }
         let placement = self.placement();
-        let better = group.nodes[..own].iter().find(|node| placement.obstacles(group, node).is_empty())?;
+        let eligible = group.nodes[..own].iter().filter(|node| placement.obstacles(group, node).is_empty());
+        let better = eligible.min_by_key(|node| self.changes_release(&group.name, node))?;
         // A group follows the colocated groups that start before it, and does not move ahead of them.
         let mut leaders = self.config.groups[..i].iter().filter(|other| are_colocated(group, other));
         leaders
@@ -96,6 +98,9 @@ impl Cluster {
         let GroupState::Active { quiet, .. } = self.local_groups[i].here else {
             return FailbackCheck::Blocked(String::new(), None);
         };
+        if let Some(group) = self.group_with_other_release(i, to) {
+            return FailbackCheck::Blocked(format!("{to} has a different release of {group}"), None);
+        }
         let Some(steady) = self.peers.get(to).map(|seen| seen.steady + earned.steady) else {
             return FailbackCheck::Blocked(format!("no heartbeat from {to} has been seen"), None);
         };
@@ -119,7 +124,23 @@ impl Cluster {
                 Some(flap),
             );
         }
+        if self.is_overdue(to) {
+            let again = now + self.config.timing.beat;
+            return FailbackCheck::Blocked(format!("a heartbeat of {to} is overdue"), Some(again));
+        }
         if earned.probe { self.check_probe(i, epoch, to, &earned) } else { FailbackCheck::Allowed }
+    }
+
+    /// Returns group `i`, or a local group that would follow it, if `to` has another release of that group.
+    fn group_with_other_release(&self, i: usize, to: &Name) -> Option<&Name> {
+        let leader = &self.config.groups[i].name;
+        let groups = self.config.groups.iter().zip(&self.local_groups);
+        groups
+            .filter(|(group, local)| {
+                group.name == *leader || group.with.contains(leader) && local.epoch().is_some()
+            })
+            .map(|(group, _)| &group.name)
+            .find(|group| self.changes_release(group, to))
     }
 
     /// Checks the result of the probe on node `to`, and requests a probe if necessary. A failed probe is

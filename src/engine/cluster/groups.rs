@@ -6,10 +6,12 @@
 //! ```
 //!
 //! A group runs at most once per epoch: after it was released, it starts again only if it is assigned again.
+//! The exception is a group that this node has retained during an outage; see `outage`.
 //! This node accepts an assignment only while its lease is valid, and only if the epoch is later than both
 //! the start of its term and every epoch that the group had here.
 
 use super::machine::Cluster;
+use super::outage::stopped_by_an_operator;
 use super::prepare::Preparation;
 use super::register::{State, Why};
 use super::term::Membership;
@@ -98,7 +100,7 @@ impl Handover {
 
 impl LocalGroup {
     /// Sets the state and records its epoch. Nothing else may write `here`.
-    fn set_state(&mut self, here: GroupState) {
+    pub fn set_state(&mut self, here: GroupState) {
         self.here = here;
         if let Some(epoch) = self.epoch() {
             self.seen = self.seen.max(epoch);
@@ -271,21 +273,25 @@ impl Cluster {
         let Some(i) = self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch)) else {
             return;
         };
+        let is_stopped = how == Down::Stopped;
         let (took, then) = match (&self.local_groups[i].here, how) {
             (GroupState::Absent | GroupState::Released { .. }, _) => return,
             (GroupState::Stopping { since, .. }, Down::Stopped) => {
-                (Some(*since), Handover::because(Why::Stopped("stopped by an operator".into())))
+                (Some(*since), Handover::because(stopped_by_an_operator()))
             }
             (GroupState::Stopping { since, then, .. }, _) => (Some(*since), then.clone()),
             (_, Down::GaveUp(why)) => (None, self.handover_after_failure(i, why)),
             (_, Down::Asked) => (None, self.handover_after_failure(i, "it stopped unexpectedly".into())),
             (_, Down::Done) => (None, Handover::because(Why::Stopped("it has finished".into()))),
-            (_, Down::Stopped) => (None, Handover::because(Why::Stopped("stopped by an operator".into()))),
+            (_, Down::Stopped) => (None, Handover::because(stopped_by_an_operator())),
         };
         let took = took.map(|since| self.now.since(since).as_millis() as u64);
         let part = &mut self.local_groups[i];
         part.stop_took = took.or(part.stop_took);
         part.set_state(GroupState::Released { epoch, then });
+        if is_stopped {
+            self.note_stop(group, epoch);
+        }
         effects.push(Effect::Fact(Fact::Down { group: group.clone(), epoch, took: took.unwrap_or(0) }));
         self.dirty = true;
     }

@@ -148,8 +148,10 @@ impl Cluster {
         self.config.groups[..i].iter().filter(|leader| group.with.contains(&leader.name)).find_map(|leader| {
             let (since, owner) = self.register.owner(&leader.name)?;
             let Owner { node: Some(node), .. } = owner else { return None };
-            let follows =
-                since > epoch && *node != self.config.me && placement.obstacles(group, node).is_empty();
+            let follows = since > epoch
+                && *node != self.config.me
+                && placement.obstacles(group, node).is_empty()
+                && !self.changes_release(&group.name, node);
             follows.then(|| Handover {
                 to: Some(node.clone()),
                 ..Handover::because(Why::Follows(leader.name.clone()))

@@ -116,6 +116,12 @@ impl Cluster {
         self.peers.get(node).is_some_and(|seen| seen.at + beat * MAX_MISSED_HEARTBEATS <= self.now)
     }
 
+    /// Returns whether a node has missed a heartbeat, so that it may just have died.
+    pub(super) fn is_overdue(&self, node: &Name) -> bool {
+        let beat = self.register.member(node).map_or(Duration::ZERO, |member| member.timing.beat);
+        self.peers.get(node).is_none_or(|seen| seen.at + beat * 2 <= self.now)
+    }
+
     /// Returns what is known about whether a node is alive, as placement needs it.
     pub(super) fn presence(&self, node: &Name) -> Presence {
         let Some(member) = self.register.member(node) else { return Presence::Absent };

@@ -27,12 +27,15 @@
 //! | publishing group states and probe results | `status_writer` |
 //! | operator requests | `requests` |
 //! | stopping a group on all nodes | `stop` |
+//! | stops, starts and reports while the store is away | `outage` |
+//! | comparing the releases of nodes | `release` |
 //! | previews of node failures | `foresee` |
 
 use super::failsafe::Failsafe;
 use super::fencing::FenceAttempt;
 use super::groups::LocalGroup;
 use super::liveness::Peer;
+use super::outage::Outage;
 use super::pause::ObservedPause;
 use super::place::sort_into_start_order;
 use super::scope::Scope;
@@ -72,6 +75,8 @@ pub struct Cluster {
     pub(super) behind_since: Option<Time>,
     /// The store's revision, if the store is older than `seen`.
     pub(super) outdated_revision: Option<u64>,
+    /// The writes that a restored store has lost although its revision is high enough, by revision and key.
+    pub(super) lost_writes: Vec<(u64, Key)>,
     /// Until when another node may still have a lease that was granted before the store lost data.
     pub(super) others_active_until: Time,
     /// The last term known to have belonged to this machine.
@@ -82,6 +87,7 @@ pub struct Cluster {
     pub(super) name_conflict: bool,
     pub(super) pause: Option<ObservedPause>,
     pub(super) failsafe: Failsafe,
+    pub(super) outage: Outage,
     pub(super) peers: BTreeMap<Name, Peer>,
     /// The local state of each group, in the same order as `config.groups`.
     pub(super) local_groups: Vec<LocalGroup>,
@@ -143,12 +149,14 @@ impl Cluster {
             seen,
             behind_since: None,
             outdated_revision: None,
+            lost_writes: Vec::new(),
             others_active_until: now,
             last_own_term,
             own_keys_changed_at: now,
             name_conflict: false,
             pause: None,
             failsafe: Failsafe::default(),
+            outage: Outage::default(),
             peers: BTreeMap::new(),
             local_groups,
             fences: BTreeMap::new(),
@@ -188,6 +196,7 @@ impl Cluster {
         if self.dirty || self.reevaluate_at.is_some_and(|wake| wake <= self.now) {
             self.dirty = false;
             self.reevaluate_at = None;
+            self.forget_stored_stops();
             self.update_standbys();
             self.start_assigned_groups(effects);
             self.stop_departing_groups(effects);
@@ -296,7 +305,7 @@ impl Cluster {
             .collect();
         self.local_groups = groups.iter().map(|g| old.remove(&g.name).unwrap_or_default()).collect();
         self.config.groups = groups;
-        self.config.versions = config.versions;
+        self.set_versions(config.versions);
         self.set_wanted_timing(config.timing);
         self.dirty = true;
     }

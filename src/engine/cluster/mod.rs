@@ -33,6 +33,7 @@
 //! | the main loop, with an index of the private modules | `machine` |
 //! | keeping a lease without the store | [`failsafe`] |
 //! | placement of groups on nodes | [`place`] |
+//! | which release of a group each node has | [`release`] |
 //! | previews of node failures | [`foresee`] |
 //! | input events, effects, and events for the history | [`event`], [`effect`], [`fact`] |
 
@@ -50,11 +51,13 @@ mod handover;
 mod links;
 mod liveness;
 mod machine;
+mod outage;
 mod owners;
 mod pause;
 pub mod place;
 mod prepare;
 pub mod register;
+pub mod release;
 mod requests;
 mod retiming;
 mod scope;

@@ -174,6 +174,7 @@ impl Cluster {
             }
             let stops = self.requested_stop(&self.config.groups[i].name).is_some();
             match &self.local_groups[i].here {
+                GroupState::Released { .. } if self.is_retained(&self.config.groups[i].name) => {}
                 GroupState::Released { epoch, then } if self.owned_epoch(i) == Some(*epoch) => {
                     let by_person = matches!(then.why, Why::Moved(_) | Why::Stopped(_) | Why::Left);
                     if by_person || stops || !maintenance {
@@ -224,6 +225,15 @@ impl Cluster {
         let elsewhere =
             PlacementOptions { prefer: then.to.as_ref().or(wish), except: Some(me), patient: false };
         match placement.place(group, elsewhere) {
+            // The target may have died or have got another release while the group was stopping.
+            PlacementResult::On(node)
+                if matches!(then.why, Why::Failback | Why::Follows(_))
+                    && (self.is_overdue(&node) || self.changes_release(&group.name, &node)) =>
+            {
+                let why = Why::Rollback(format!("{node} missed a heartbeat or has a different release"));
+                let stays = PlacementOptions { prefer: Some(me), ..PlacementOptions::default() };
+                self.assign_to_best_node(i, why, stays, placement, draft);
+            }
             PlacementResult::On(node) => self.assign(i, Some(&node), then.why.clone(), placement, draft),
             // Run the group here again rather than nowhere, unless it failed here or this node is leaving.
             _ => self.assign_to_best_node(i, then.why.clone(), PlacementOptions::default(), placement, draft),
@@ -273,7 +283,8 @@ impl Cluster {
             }
             let wait = self.register.wait_for(node).unwrap_or(member.timing.wait);
             let Some(allowed) = self.takeover_time(node) else { continue };
-            let moment = allowed.max(seen.at + wait) + STAGGER * self.takeover_rank(node);
+            let moment = allowed.max(seen.at + wait).max(self.time_to_rejoin(node, seen.at))
+                + STAGGER * self.takeover_rank(node);
             if moment > self.now {
                 wake.push(moment);
                 continue;
@@ -309,6 +320,16 @@ impl Cluster {
             return Some(node.clone());
         }
         None
+    }
+
+    /// Returns until when an outdated node waits for an owner that it has not seen in its own term. After a
+    /// power cut or an outage of the store, both come back at about the same time.
+    fn time_to_rejoin(&self, owner: &Name, last_seen: Time) -> Time {
+        let mut groups = self.owned_groups().filter(|(_, node)| *node == owner);
+        let is_outdated = groups.any(|(group, _)| self.register.is_outdated(group, &self.config.me));
+
+        let term = self.active_term().filter(|standing| is_outdated && last_seen <= standing.since);
+        term.map_or(last_seen, |standing| standing.since + self.config.timing.wait * 2)
     }
 
     fn owns_anything(&self, node: &Name) -> bool {

@@ -9,9 +9,9 @@
 //! * The node runs no group that must be kept `apart` from this one.
 //! * The interfaces of the group's addresses have a link, unless that is true of no eligible node.
 //!
-//! The eligible node that colocates the group with most of its `with` groups wins. Ties go to the node that
-//! comes first in the group's list. Placement is consulted only when a group needs a node, so it never moves
-//! a running group by itself.
+//! Nodes with an outdated release come last. Among the others, the node that colocates the group with most of
+//! its `with` groups wins. Ties go to the node that comes first in the group's list. Placement is consulted
+//! only when a group needs a node, so it never moves a running group by itself.
 
 use super::register::Order;
 use super::{Group, Name, Register, Value};
@@ -100,6 +100,9 @@ pub(super) struct PlacementOptions<'a> {
     /// Wait for a better-ranked node that is not alive yet, because it may still join.
     pub patient: bool,
 }
+
+/// Orders the nodes for a group: not requested, outdated, separated groups, and position. The lowest wins.
+type Rank = (bool, bool, usize, usize);
 
 /// The result of placing a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -208,15 +211,17 @@ impl<'a> Placement<'a> {
 
     /// Chooses the node on which a group should run.
     pub fn place(&self, group: &Group, wanted: PlacementOptions) -> PlacementResult {
-        let mut best: Option<((bool, usize, usize), &Name)> = None;
-        let mut hoped: Option<((bool, usize, usize), &Name)> = None;
+        let mut best: Option<(Rank, &Name)> = None;
+        let mut hoped: Option<(Rank, &Name)> = None;
         let mut reasons = Vec::new();
         for (index, node) in group.nodes.iter().enumerate() {
             let mut obstacles = self.obstacles(group, node);
             if wanted.except == Some(node) {
                 obstacles.push(Obstacle::Leaves);
             }
-            let rank = (wanted.prefer != Some(node), self.separated_group_count(group, node), index);
+            let is_outdated = self.register.is_outdated(&group.name, node);
+            let rank =
+                (wanted.prefer != Some(node), is_outdated, self.separated_group_count(group, node), index);
             let better = |best: &Option<(_, _)>| best.as_ref().is_none_or(|(found, _)| rank < *found);
             let may_come = match obstacles.as_slice() {
                 [Obstacle::Away(presence)] => wanted.patient || *presence == Presence::Doubtful,

@@ -82,8 +82,8 @@ pub struct Member {
     /// Pairs of the node's groups that must not share a node. They are published so that other nodes can
     /// respect them without having both trees.
     pub apart: Vec<(Name, Name)>,
-    /// A fingerprint of each tree file by name, and of the settings under an empty name. It is used only to
-    /// warn operators when nodes differ. Entries whose names contain a slash belong to [`super::failsafe`].
+    /// A fingerprint of each tree file by name, and of the settings under an empty name. Entries whose
+    /// names contain a slash belong to [`super::release`] and [`super::failsafe`].
     pub versions: Vec<(Name, Name)>,
     /// The groups that have an address on an interface without a link, each with that interface. `None` for
     /// a node of a release that does not watch its links.

@@ -32,6 +32,11 @@ impl Cluster {
         if request == Request::Restored {
             return self.accept_restored_store(id, effects);
         }
+        if let Request::Start { group } = &request
+            && self.start_retained_group(group, effects)
+        {
+            return effects.push(Effect::Reply { id, result: Ok(()) });
+        }
         let removed = match &request {
             Request::Remove { node } => Some(node.clone()),
             _ => None,

@@ -354,7 +354,14 @@ impl Cluster {
     pub(super) fn handle_heartbeat_confirmed(&mut self, sent: Time, under: u64, effects: &mut Vec<Effect>) {
         self.adopt_timing(sent, under, effects);
         let hold = self.lease_duration(sent, under);
+        let was_promised = self.is_lease_promised();
         self.replace_promises(sent + hold);
+        if was_promised && !self.is_lease_promised() {
+            // The store may have been restored during the outage, which a watch need not notice.
+            self.request_read(effects);
+        }
+        self.release_retained_groups(sent);
+
         let Some(standing) = self.active_term_mut() else { return };
         standing.confirmed = standing.confirmed.max(sent);
         let back = std::mem::take(&mut standing.away);
@@ -446,6 +453,7 @@ impl Cluster {
         };
         self.reset_groups();
         self.reset_failsafe_term();
+        self.release_retained_groups(self.now);
         self.decision_slot = super::transactions::SlotState::Free;
         self.status_slot = super::transactions::SlotState::Free;
         self.membership = Membership::Outside { again };
@@ -453,8 +461,12 @@ impl Cluster {
     }
 
     fn report_term_end(&self, term: Term, why: String, effects: &mut Vec<Effect>) {
-        let held =
-            self.config.groups.iter().zip(&self.local_groups).filter(|(_, part)| part.epoch().is_some());
+        let held = self
+            .config
+            .groups
+            .iter()
+            .zip(&self.local_groups)
+            .filter(|(group, part)| part.epoch().is_some() && !self.is_retained(&group.name));
         let groups = held.map(|(group, _)| group.name.clone()).collect();
         effects.push(Effect::Fact(Fact::TermOver { term, groups, why }));
     }

@@ -5,6 +5,9 @@
 //! Revisions only increase, so a store that reports a lower revision than was seen before has been emptied or
 //! restored. The current term is then ended, and the store is not trusted until its revision has caught up.
 //! An operator can force that with [`super::Request::Restored`], after which all nodes trust the store again.
+//!
+//! A restore can also raise the store's revision. It then shows in keys that are older than this node has seen
+//! them, and the store is not trusted for as long as one of them is.
 
 use super::machine::Cluster;
 use super::register::{Owner, Why};
@@ -88,6 +91,10 @@ impl Cluster {
             _ if revision < self.register.revision || !self.watch.is_known() => return,
             _ => {}
         }
+        if self.finds_lost_writes(revision, &entries) {
+            return self.handle_outdated_store(revision, effects);
+        }
+
         let first = self.register.revision == 0;
         self.watch = WatchState::Known;
         self.outdated_revision = None;
@@ -115,6 +122,19 @@ impl Cluster {
         self.date_unwatched_heartbeats(earlier);
         self.report_maintenance_change(maintenance, effects);
         self.after_state_update(revision, effects);
+    }
+
+    /// Returns whether a read at `revision` lacks a write that it should include.
+    fn finds_lost_writes(&mut self, revision: u64, entries: &[(Key, u64, Value)]) -> bool {
+        let earlier: BTreeMap<Key, u64> = self.lost_writes.drain(..).map(|(at, key)| (key, at)).collect();
+        for (key, at, _) in entries {
+            let known = earlier.get(key).copied().unwrap_or_else(|| self.register.revision_of(key));
+            if *at < known && known <= revision {
+                self.lost_writes.push((known, key.clone()));
+            }
+        }
+
+        !self.lost_writes.is_empty()
     }
 
     pub(super) fn handle_changes(

@@ -23,6 +23,8 @@ mod play;
 mod random;
 #[path = "cluster/rules/reconfigure.rs"]
 mod reconfigure;
+#[path = "cluster/rules/release.rs"]
+mod release;
 #[path = "cluster/rules/requests.rs"]
 mod requests;
 #[path = "cluster/rules/scope.rs"]

@@ -300,6 +300,9 @@ kinds! {
     FenceAgent "fence_agent" Warning
         "A fence agent failed its check"
         "No node has failed yet, but fencing may not work when one does. To see the agent's response, run: woodward cluster fence --test NODE.";
+    NodeOutdated "node_outdated" Warning
+        "The nodes of a failover group have different releases"
+        "A failover would change the release. Update the outdated node with: woodward apply FILE -H NODE.";
     NodeStaysOff "node_stays_off" Warning
         "A fenced node is still powered off"
         "The node was fenced, and its fence agent has not powered it on again. Inspect the node and power it on manually.";
@@ -342,6 +345,9 @@ kinds! {
     Ready "ready" Info
         "A service is ready"
         "It has finished starting. Services that were waiting for it can now start.";
+    ReleaseChanged "release_changed" Warning
+        "A failover group has moved to a node with another release"
+        "Its files or variables differ from those on its previous node. To compare the nodes, run: woodward revisions -H all.";
     Released "released" Notice
         "Automatic restarts are enabled again"
         "An earlier `woodward hold` has expired, or an operator ran `woodward release`.";

@@ -8,6 +8,8 @@ mod first_start;
 mod list;
 pub(crate) mod machine;
 mod next_start;
+#[cfg(feature = "full")]
+pub(crate) mod release;
 mod report;
 mod served;
 pub(crate) mod store;

@@ -8,6 +8,7 @@ use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::runtime::applied::Source;
 use crate::runtime::apply::{Operation, Purpose, Refused};
+use crate::runtime::changes::release::BY_THE_CLUSTER;
 use crate::runtime::changes::{Following, Terms};
 use crate::runtime::inbox::Input;
 use crate::runtime::{Handle, Who};
@@ -29,6 +30,11 @@ fn parse(entries: Vec<(String, Vec<u8>)>) -> Result<Decisions, String> {
 }
 
 impl Handle {
+    /// Returns the directory for what has to survive a reboot, if there is one.
+    pub(crate) fn durable_directory(&self) -> Option<&Path> {
+        self.saved.directory.as_deref()
+    }
+
     /// Sets the store for the decisions of failover groups.
     pub(crate) fn save_groups_in(&self, store: Box<dyn SharedStore>) {
         self.saved.store.get_or_init(|| store);
@@ -66,7 +72,7 @@ impl Handle {
             });
             let vars = overlay(&kept, variables(decisions.iter()));
             if vars != source.vars {
-                let who = Who { by: "the cluster".to_owned(), text: Some("saved variables".to_owned()) };
+                let who = Who { by: BY_THE_CLUSTER.to_owned(), text: Some("saved variables".to_owned()) };
                 let operation = Operation::Variables(vec![Source { vars, ..source }], Purpose::Set);
                 let applied = self.submit(operation, Terms { who, ..Terms::default() }).switched().await;
                 applied.map_err(|it| format!("cannot use its saved variables: {}", it.failure.message))?;

@@ -276,7 +276,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         out.push_str(&format!("    {line}\n"));
     }
     if !part.differ.is_empty() {
-        let text = format!("its tree file differs on {}", part.differ.join(", "));
+        let text = format!("its tree file differs on {}, or its variables do", part.differ.join(", "));
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
     }
     for candidate in &part.candidates {
@@ -298,9 +298,12 @@ pub fn why_not_running(sheet: &Sheet, part: &Part) -> Option<String> {
         return Some(format!("{waits}; power off {name}, then run woodward cluster confirm {name}"));
     }
     let node = sheet.node(name)?;
+    let has_no_etcd = !sheet.store.is_empty() && sheet.store.iter().all(|member| member.fault.is_some());
     match node.state {
         _ if name == sheet.node && sheet.term.is_none() => Some(format!("{name} has no lease")),
-        Seen::Silent if sheet.term.is_none() => Some(format!("this node sees no heartbeats from {name}")),
+        Seen::Silent if sheet.term.is_none() || has_no_etcd && sheet.pause.is_none() => {
+            Some(format!("this node sees no heartbeats from {name}"))
+        }
         Seen::Silent if sheet.pause.is_some() => {
             Some(format!("{name} sends no heartbeats but may still be running the group"))
         }

@@ -187,6 +187,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
         let message = format!("cannot move {group}: the move did not happen, and it is still on {on}");
         return Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")));
     }
+    warn_about_release(&part);
     let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
     let gap = progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
     if let (Some(on), None, Some("active")) = (&part.node, missed, part.phase.as_deref()) {
@@ -251,6 +252,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
             "it moves as soon as another node can run it; to stop it instead, run `woodward cluster stop {group}`, or cancel with `woodward cluster undrain {node}`"
         )));
     }
+    moved.iter().filter_map(|name| sheet.group(name)).for_each(warn_about_release);
     let down: Vec<&str> = moved
         .iter()
         .filter_map(|name| sheet.group(name))
@@ -262,6 +264,16 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
     let code = print_result(&mut member, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })
+}
+
+/// Warns if a group has moved between nodes that have different releases.
+fn warn_about_release(part: &Part) {
+    if let (Some(from), Some(to)) = (&part.from, &part.node)
+        && part.differ.contains(from) != part.differ.contains(to)
+    {
+        let group = &part.group;
+        report::print_stderr(format_args!("warning: {to} has a different release of {group} than {from}"));
+    }
 }
 
 /// Fails if Pacemaker has lost a node and not fenced it. It then stops resources but starts none.

@@ -7,6 +7,7 @@
 mod act;
 mod admin;
 mod audit;
+mod outage;
 mod standby;
 mod start_stop;
 mod status;
@@ -24,6 +25,7 @@ use crate::control::message::Problem;
 use crate::control::target::Target;
 use crate::tools::pacemaker;
 use crate::util::report::{self, Code, Failure};
+pub use outage::{check_group_stop, confirm_shutdown, warn_before_shutdown};
 pub use standby::{
     explain_not_found, locate_remote, locate_remote_in_any, refuse_on_standby, remote_group_lines,
 };

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 
 use crate::control::client::{Client, Endpoint};
-use crate::control::cluster::condition::is_retired;
-use crate::control::cluster::sheet::{Part, Sheet};
+use crate::control::cluster::condition::{ClusterReport, is_retired};
+use crate::control::cluster::sheet::{Away, Part, Sheet};
 use crate::control::message::Problem;
 use crate::util::report::{Code, Failure};
 use crate::util::values::durations::compact;
@@ -14,6 +14,10 @@ const TARGET_OPTIONS: [&str; 3] = ["--socket", "--host", "-H"];
 
 /// Returns the cluster status, or `None` if the daemon is not in a cluster or is too old to report it.
 fn cluster_status(client: &Client, endpoint: &Endpoint) -> Option<Sheet> {
+    cluster_report(client, endpoint).map(|report| report.sheet)
+}
+
+pub(super) fn cluster_report(client: &Client, endpoint: &Endpoint) -> Option<ClusterReport> {
     if client.is_standalone(endpoint) {
         return None;
     }
@@ -32,13 +36,22 @@ fn remote_group_of<'s>(sheet: &'s Sheet, path: &str) -> Option<&'s Part> {
 
 /// Returns a status line for each group that this node stands by for, and one line for all other groups.
 pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
-    cluster_status(client, endpoint).map(|sheet| summarize(&sheet)).unwrap_or_default()
+    let Some(report) = cluster_report(client, endpoint) else { return Vec::new() };
+    let mut lines = summarize(&report.sheet);
+    lines.extend(report.groups_at_risk().map(|part| {
+        format!(
+            "warning: {} is in failsafe mode, and stops if any of its nodes is shut down or rebooted",
+            part.group
+        )
+    }));
+
+    lines
 }
 
 fn summarize(sheet: &Sheet) -> Vec<String> {
     let groups = remote_groups(sheet).filter(|part| !is_retired(sheet, part));
     let (own, others): (Vec<&Part>, Vec<&Part>) = groups.partition(|part| !part.candidates.is_empty());
-    let mut lines: Vec<String> = own.iter().map(|part| describe_location(part, sheet.at)).collect();
+    let mut lines: Vec<String> = own.iter().map(|part| describe(sheet, part)).collect();
     if !others.is_empty() {
         let up = others.iter().filter(|part| sheet.is_up(part)).count();
         let all = others.len();
@@ -51,7 +64,7 @@ fn summarize(sheet: &Sheet) -> Vec<String> {
 /// on none.
 pub fn locate_remote(client: &Client, endpoint: &Endpoint, path: &str) -> Option<(String, String)> {
     let sheet = cluster_status(client, endpoint)?;
-    remote_group_of(&sheet, path).map(|part| (part.group.clone(), describe_location(part, sheet.at)))
+    remote_group_of(&sheet, path).map(|part| (part.group.clone(), describe(&sheet, part)))
 }
 
 /// Like [`locate_remote`], but queries every daemon on this host. It is for a path that none of them runs.
@@ -79,13 +92,13 @@ pub fn refuse_on_standby(
     for sheet in endpoints.filter_map(|endpoint| cluster_status(client, endpoint)) {
         let found = paths.iter().find_map(|path| Some((path, remote_group_of(&sheet, path)?)));
         let Some((path, part)) = found else { continue };
-        if sheet.is_unread() {
+        if sheet.is_unread() && part.epoch == 0 {
             let message = format!("{}: this node has not read the cluster state from etcd yet", lead(path));
             return Err(
                 Failure::new(Code::TryAgain, message).hint("try again, or run woodward cluster status")
             );
         }
-        let message = format!("{}: {}", lead(path), describe_location(part, sheet.at));
+        let message = format!("{}: {}", lead(path), describe(&sheet, part));
         let arguments = std::env::args_os().skip(1).map(|argument| argument.to_string_lossy().into_owned());
         return Err(Failure::new(Code::Failed, message).hint(match &part.node {
             Some(node) => command_for_node(arguments, node),
@@ -112,10 +125,21 @@ fn command_for_node(mut arguments: impl Iterator<Item = String>, node: &str) -> 
 }
 
 /// Returns the status line for a group that does not run on this node.
+fn describe(sheet: &Sheet, part: &Part) -> String {
+    match &part.node {
+        Some(node) if sheet.absence == Some(Away::NoStore) && part.phase.is_none() => {
+            format!("{}: last seen on {node}; this node cannot reach etcd", part.group)
+        }
+        _ => describe_location(part, sheet.at),
+    }
+}
+
 fn describe_location(part: &Part, now: u64) -> String {
     let group = &part.group;
     let ago = compact(now.saturating_sub(part.since));
     match (&part.node, part.phase.as_deref()) {
+        (Some(node), Some("active") | None) if part.since == 0 => format!("{group}: on {node}"),
+        (Some(node), Some("stopped")) => format!("{group}: stopped on {node}"),
         (Some(node), Some("active") | None) => format!("{group}: on {node} for {ago}: {}", part.why),
         (Some(node), Some(phase)) => format!("{group}: {phase} on {node}: {}", part.why),
         (None, _) if part.since == 0 => format!("{group}: on no node: {}", part.why),

@@ -8,9 +8,12 @@ use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
     print_result, refuse_while_unfenced, submit, timed_out,
 };
-use crate::control::cluster::condition::{is_stopped, why_nowhere_to_go};
+use crate::cli::control::act as local;
+use crate::cli::control::selection::Selection;
+use crate::control::cluster::condition::{ClusterReport, is_retained, is_stopped, why_nowhere_to_go};
 use crate::control::cluster::sheet::{Part, Wish};
 use crate::os::clock;
+use crate::ui::wait::Timeout;
 use crate::util::report::{Code, Failure};
 
 /// Stop a group and keep it stopped on every node until `start`
@@ -44,6 +47,14 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("stop {}", args.group));
     let mut member = Connection::find_for_waiting(&output.target, &args.wait)?;
     let group = member.resolve_group(&args.group)?;
+    if member
+        .get::<ClusterReport>("/v1/cluster")?
+        .is_some_and(|report| runs_here_without_etcd(&report, &group))
+    {
+        drop(watch);
+        return stop_here(args, group);
+    }
+
     submit(
         &member,
         "stop",
@@ -83,14 +94,39 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     )))
 }
 
+fn runs_here_without_etcd(report: &ClusterReport, group: &str) -> bool {
+    let mut groups = report.groups_at_risk();
+    report.is_cut_off
+        && groups.any(|part| part.group == group && part.node.as_ref() == Some(&report.sheet.node))
+}
+
+/// Stops a group like `woodward stop`, which needs no etcd.
+fn stop_here(args: &StopArgs, group: String) -> Result<Code, Failure> {
+    let options = local::RequestArgs {
+        message: args.request.message.clone(),
+        no_wait: args.wait.no_wait,
+        timeout: Timeout { timeout: Some(args.wait.timeout) },
+        json: args.request.output.json,
+        target: args.request.output.target.clone(),
+    };
+
+    let selection = Selection::from_paths(vec![group]);
+    let query = local::flags([("now", args.now)]);
+    local::send_all(&options, &local::ChildRequest { command: "stop", selection: &selection, query })
+}
+
 /// Runs `cluster start` for `woodward start`. Returns `None` unless `group` is a failover group that is on no node.
 pub(in crate::cli) fn start_unplaced_group(
     group: &str,
-    request: crate::cli::control::act::RequestArgs,
+    request: local::RequestArgs,
 ) -> Option<Result<Code, Failure>> {
     let member = Connection::find_daemon(&request.target).ok()?;
-    let group =
-        member.status.group(group.trim_matches('/')).filter(|part| part.node.is_none())?.group.clone();
+    let group = member
+        .status
+        .group(group.trim_matches('/'))
+        .filter(|part| part.node.is_none() || is_retained(part))?
+        .group
+        .clone();
     // `start` has no time limit by default.
     let timeout = request.timeout.timeout.unwrap_or(Duration::from_secs(u64::from(u32::MAX)));
     let wait = WaitArgs { no_wait: request.no_wait, timeout };

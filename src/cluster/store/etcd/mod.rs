@@ -572,7 +572,8 @@ impl Shared {
             .request_unchecked::<RangeResponse>(&members, gateway::RANGE, gateway::get_offset(&self.prefix))
             .await?;
         let (before, _) = self.offset_from_response(&answer);
-        let add = beyond.saturating_add(REVISION_GAP).saturating_sub(answer.header.revision).max(before.add);
+        // The offset lifts even the oldest key, because a restore may have raised only etcd's own revision.
+        let add = beyond.saturating_add(REVISION_GAP).max(before.add);
         let body = gateway::put_offset(&self.prefix, StoredOffset { add, cluster }, before.at);
         let done = self.request_unchecked::<TxnResponse>(&members, gateway::TXN, body).await?;
         if !done.succeeded {

@@ -22,7 +22,7 @@ mod owner;
 mod standby;
 
 use super::machine::Cluster;
-use super::register::Member;
+use super::register::{Member, Phase};
 use super::{Effect, Epoch, Name, Term};
 use crate::time::Time;
 use std::collections::BTreeMap;
@@ -68,6 +68,8 @@ pub struct Message {
     pub hold: Duration,
     /// How long the promise binds the standby.
     pub wait: Duration,
+    /// The phase of the group on its owner. An earlier release sends none.
+    pub phase: Option<Phase>,
 }
 
 /// The state that the next daemon needs to stay in failsafe mode. It is saved together with [`super::Saved`].
@@ -80,6 +82,8 @@ pub struct Saved {
     pub is_changing: bool,
     /// The deadline may rest on promises.
     pub is_extended: bool,
+    /// The stopped groups for which the node still asks for promises, with their epochs.
+    pub retained: BTreeMap<Name, Epoch>,
 }
 
 /// The state of failsafe mode for one group, as this node sees it.
@@ -113,6 +117,8 @@ pub(super) struct Failsafe {
     asked: Option<Time>,
     /// When this node last tested the connections.
     tested: Option<Time>,
+    /// When to ask ahead of time, because a group was stopped or started.
+    notify_at: Option<Time>,
     /// The latest promise to this node, by group and standby.
     received: BTreeMap<(Name, Name), Promise>,
     /// The latest promise of this node, by group and owner.
@@ -142,11 +148,18 @@ impl Cluster {
         let Some(deadline) = self.active_term().map(|standing| standing.deadline) else { return };
         self.failsafe.extended = saved.is_extended.then(|| deadline.min(self.now + self.config.timing.hold));
         self.failsafe.saved = saved;
+
+        let retained = std::mem::take(&mut self.failsafe.saved.retained);
+        self.resume_retained_groups(retained);
     }
 
     /// Returns the state for [`Cluster::resume_failsafe`].
     pub fn saved_failsafe(&self) -> Saved {
-        Saved { is_extended: self.failsafe.extended.is_some(), ..self.failsafe.saved.clone() }
+        Saved {
+            is_extended: self.failsafe.extended.is_some(),
+            retained: self.retained_groups(),
+            ..self.failsafe.saved.clone()
+        }
     }
 
     /// Queues an authenticated message for the next call of [`Cluster::handle`].
@@ -166,7 +179,11 @@ impl Cluster {
             let is_here = self.running_groups().any(|(running, _)| running == group);
             let mut given = self.failsafe.given.iter();
             let is_promised = given.any(|((of, _), promise)| of == group && promise.until > self.now);
-            let is_active = if is_here { self.failsafe.extended.is_some() } else { is_promised };
+            let is_active = if is_here {
+                self.failsafe.extended.is_some()
+            } else {
+                is_promised && !self.owner_has_store(group)
+            };
             if is_active {
                 return Some((group.clone(), Status::Active));
             }

@@ -89,11 +89,29 @@ impl Cluster {
         failsafe.received.clear();
     }
 
-    /// Returns the groups that may have processes on this node.
+    /// Returns the groups that may have processes on this node, now or after an operator's start.
     pub(super) fn running_groups(&self) -> impl Iterator<Item = (&Name, Epoch)> {
         let groups = self.config.groups.iter().zip(&self.local_groups);
-        let running = groups.filter(|(_, part)| !matches!(part.here, GroupState::Released { .. }));
+        let running = groups.filter(|(group, part)| {
+            !matches!(part.here, GroupState::Released { .. }) || self.is_retained(&group.name)
+        });
         running.filter_map(|(group, part)| Some((&group.name, part.epoch()?)))
+    }
+
+    /// Returns whether a group may run on promises.
+    pub(in crate::cluster) fn has_standbys(&self, group: &Name) -> bool {
+        self.failsafe.saved.standbys.contains_key(group)
+    }
+
+    /// Returns the standbys whose promises are valid.
+    pub(in crate::cluster) fn promising_nodes(&self) -> impl Iterator<Item = &Name> {
+        let valid = self.failsafe.received.iter().filter(|(_, promise)| promise.until > self.now);
+        valid.map(|((_, standby), _)| standby)
+    }
+
+    /// Makes the next questions due. They need a later time than the last ones, or they would count as replays.
+    pub(in crate::cluster) fn notify_standbys(&mut self) {
+        self.failsafe.notify_at = Some(self.now + Duration::from_millis(1));
     }
 
     fn needs_promises(&self) -> bool {
@@ -117,13 +135,15 @@ impl Cluster {
         } else {
             (self.failsafe.tested, timing.hold)
         };
-        Some(last.map_or(self.now, |last| self.now.max(last + interval)))
+        let due = last.map_or(self.now, |last| last + interval);
+        Some(self.failsafe.notify_at.map_or(due, |at| at.min(due)).max(self.now))
     }
 
     pub(in crate::cluster) fn ask_standbys_if_due(&mut self, effects: &mut Vec<Effect>) {
         if self.failsafe_deadline().is_none_or(|due| due > self.now) {
             return;
         }
+        self.failsafe.notify_at = None;
         let mut question = Message {
             owner: self.config.me.clone(),
             address: self.failsafe.config.address.clone().unwrap_or_default(),
@@ -141,8 +161,13 @@ impl Cluster {
         let mut questions = Vec::new();
         for (group, epoch) in self.running_groups() {
             for (standby, address) in self.failsafe.saved.standbys.get(group).into_iter().flatten() {
-                let message =
-                    Message { standby: standby.clone(), group: group.clone(), epoch, ..question.clone() };
+                let message = Message {
+                    standby: standby.clone(),
+                    group: group.clone(),
+                    epoch,
+                    phase: self.local_phase(group),
+                    ..question.clone()
+                };
                 questions.push((address.clone(), message));
             }
         }
@@ -154,6 +179,7 @@ impl Cluster {
     /// Stops the groups of a node that is shutting down. It cannot hand them over, but its lease then expires.
     fn stop_groups_to_leave(&mut self, effects: &mut Vec<Effect>) {
         if self.leaving.is_some() {
+            self.release_retained_groups(self.now);
             (0..self.local_groups.len())
                 .for_each(|i| self.stop_group(i, Handover::because(Why::Left), effects));
         }

@@ -12,6 +12,7 @@ impl Cluster {
             return;
         }
         self.failsafe.contacts.insert(question.owner.clone(), self.now);
+        self.note_question(&question);
         if !question.hold.is_zero() {
             let key = (question.group.clone(), question.owner.clone());
             let epoch = question.epoch;

@@ -427,7 +427,7 @@ impl World {
 
     /// Raises all revisions above `beyond`, as after a confirmed restore. Every watch reports a gap.
     pub fn raise(&mut self, beyond: u64) -> u64 {
-        let by = beyond + 1000 - self.register.revision;
+        let by = beyond + 1000;
         self.register.entries.values_mut().for_each(|(revision, _)| *revision += by);
         self.register.revision += by;
         let now = self.now;

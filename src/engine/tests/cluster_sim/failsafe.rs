@@ -8,7 +8,7 @@ use crate::world::World;
 use crate::{after, report, simulate};
 use std::time::Duration;
 use woodward_engine::cluster::failsafe::{Message, Status};
-use woodward_engine::cluster::register::Order;
+use woodward_engine::cluster::register::{Order, Why};
 use woodward_engine::cluster::{Event, Fencing, Name, Request, Timing};
 
 /// How a world uses failsafe mode.
@@ -261,6 +261,77 @@ fn tokens_do_not_go_backwards_if_the_store_returns_from_an_older_backup() {
     world.send_request(0, Request::Restored);
     world.run(BEGIN + 40_000);
     assert!(world.checker.violation.is_none() && token(&world) > before, "{:?}", world.checker.violation);
+}
+
+#[test]
+fn a_restore_that_raises_the_revision_needs_a_confirmation_too() {
+    for seed in 0..SEEDS {
+        // The first fault only makes the backup.
+        let mut plan = scenario(seed, &["n1 n2"], &[(0, 0, Tear(2)), (3000, 10_000, Bumped)]);
+        plan.failsafe.groups.truncate(seed as usize % 2);
+        let mut world = run(&plan, 30_000);
+        assert_eq!(up_at(&world), [], "{}", report("a scenario", seed, &plan));
+
+        world.send_request(1, Request::Restored);
+        world.run(BEGIN + 45_000);
+        assert_eq!((up_at(&world).len(), &world.checker.violation), (1, &None));
+    }
+}
+
+#[test]
+fn a_stop_during_an_outage_stays_in_effect() {
+    let later = [(100, Tear(2)), (100, Death(0)), (100, Death(1)), (5000, Power(1)), (30_000, Power(0))];
+    for (lasts, what) in later {
+        for (outage, delay) in [(StoreAway, 100), (StoreAway, 5000), (Away(0), 5000)] {
+            // A standby that has rebooted cannot learn of the stop from an owner without a lease or the store.
+            if what == Power(1) && outage == Away(0) {
+                continue;
+            }
+
+            let faults = [(0, 20_000, outage), (delay, 0, Stopped(0)), (8000, lasts, what.clone())];
+            let plan = scenario(1, &["n1 n2"], &faults);
+            let world = run(&plan, 50_000);
+
+            let (_, owner) = world.store.register.owner(&name("g0")).expect("it was placed");
+            assert!(matches!(owner.why, Why::Stopped(_)) && world.checker.starts == 1, "{owner:?}\n{plan}");
+        }
+    }
+}
+
+#[test]
+fn a_group_that_was_stopped_during_an_outage_starts_again_without_the_store() {
+    let start = Ask(0, Request::Start { group: name("g0") });
+    for outage in [StoreAway, Away(0)] {
+        let faults =
+            [(0, 30_000, outage), (100, 0, Stopped(0)), (8000, 100, Death(0)), (15_000, 0, start.clone())];
+        let plan = scenario(1, &["n1 n2"], &faults);
+
+        assert_eq!([14_000, 16_000, 50_000].map(|at| up_at(&run(&plan, at))), [vec![], vec![0], vec![0]]);
+        assert_eq!(run(&plan, 50_000).checker.starts, 2);
+    }
+}
+
+#[test]
+fn stops_and_starts_during_random_faults_are_safe() {
+    for seed in 0..200 {
+        let mut plan = random_plan(seed);
+        let r = &mut Random::new(seed ^ 0x5709);
+        let outages = plan.faults.iter().filter(|fault| matches!(fault.what, StoreAway | Away(_) | Mute(_)));
+
+        for begin in outages.map(|fault| fault.at).collect::<Vec<_>>() {
+            let g = r.below(plan.groups.len());
+            let stop = (begin + r.below(4000) as u64).min(plan.heal);
+            plan.faults.push(Fault { at: stop, lasts: 0, what: Stopped(g) });
+
+            for n in 0..plan.nodes.len() {
+                let what = Ask(n, Request::Start { group: plan.groups[g].name.clone() });
+                plan.faults.push(Fault { at: (stop + r.below(6000) as u64).min(plan.heal), lasts: 0, what });
+            }
+        }
+
+        plan.faults.sort_by_key(|fault| fault.at);
+        run(&plan, plan.heal);
+    }
 }
 
 /// Checks that the worlds are safe, and that one of them has an overlap once `break_rule` has changed it.

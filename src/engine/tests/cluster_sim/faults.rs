@@ -12,7 +12,7 @@ impl World {
         self.note(|| format!("** {what:?} {}", if begins { "begins" } else { "ends" }));
         let count = |n: &mut u32| if begins { *n += 1 } else { *n -= 1 };
         let backup = self.store.register.clone();
-        if begins && self.store_away == 0 && what != FaultKind::Restored {
+        if begins && self.store_away == 0 && !matches!(what, FaultKind::Restored | FaultKind::Bumped) {
             self.backup = backup;
         }
         match what {
@@ -51,10 +51,13 @@ impl World {
             | FaultKind::Unlisted(..)
             | FaultKind::FailsafeOff(..) => self.toggle_failsafe_fault(what, begins),
             FaultKind::StoreAway => count(&mut self.store_away),
-            FaultKind::Restored => {
+            FaultKind::Restored | FaultKind::Bumped => {
                 count(&mut self.store_away);
                 if !begins {
                     self.store.restore(self.backup.clone());
+                    if what == FaultKind::Bumped {
+                        self.store.register.revision += 1_000_000;
+                    }
                     // Fencing tokens are only guaranteed to increase again once an operator has confirmed the
                     // restore.
                     self.checker.forget_tokens();
@@ -68,7 +71,7 @@ impl World {
                 self.schedule_within(20 * MS, SimEvent::Input(n, life, Event::Lost));
             }
             FaultKind::Stall(n) => count(&mut self.hosts[n].stalled),
-            FaultKind::GiveUp(g) if begins => {
+            FaultKind::GiveUp(g) | FaultKind::Stopped(g) if begins => {
                 for n in 0..self.hosts.len() {
                     let group = &self.plan.groups[g].name;
                     if let Some(run) =
@@ -76,7 +79,10 @@ impl World {
                     {
                         let epoch = run.epoch;
                         let life = self.hosts[n].keeper_incarnation;
-                        let how = Progress::Down(Down::GaveUp("too many restarts".into()));
+                        let how = Progress::Down(match what {
+                            FaultKind::Stopped(_) => Down::Stopped,
+                            _ => Down::GaveUp("too many restarts".into()),
+                        });
                         self.schedule_within(MS, SimEvent::Tree(n, life, g, epoch, how));
                     }
                 }

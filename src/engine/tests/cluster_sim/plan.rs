@@ -73,6 +73,8 @@ pub enum FaultKind {
     StoreAway,
     /// The store has an outage, and is then restored from an earlier backup.
     Restored,
+    /// Like `Restored`, but the restore raises the revision of the store.
+    Bumped,
     /// This percentage of the node's messages is lost.
     Loss(usize, u64),
     /// The node's messages take up to this many milliseconds longer.
@@ -83,6 +85,8 @@ pub enum FaultKind {
     Stall(usize),
     /// The group gives up wherever it runs.
     GiveUp(usize),
+    /// An operator stops the group on the node that runs it.
+    Stopped(usize),
     /// The group (first index) gives up each time it is started on the node (second index).
     Bad(usize, usize),
     /// The group's starts take this many times longer.

@@ -65,7 +65,7 @@ impl Store {
 
     /// Raises the revisions of the store and of all its entries above `beyond`.
     pub fn raise(&mut self, beyond: u64) -> u64 {
-        let by = beyond + 1000 - self.register.revision.min(beyond);
+        let by = beyond + 1000;
         self.register.entries.values_mut().for_each(|(revision, _)| *revision += by);
         self.register.revision += by;
         self.past.clear();

@@ -68,6 +68,25 @@ impl Snapshot {
         format!("{:016x}-{:016x}", fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())), fnv1a(places))
     }
 
+    /// Returns a digest of the files that all nodes of a failover group should share. It leaves out files that
+    /// are named after `host`, and environment files outside the directory of the tree file.
+    #[cfg(feature = "full")]
+    pub(in crate::runtime) fn shared_files_digest(&self, host: &str) -> u64 {
+        let directory = self.source.file.parent().unwrap_or(&self.source.file);
+        let is_shared = |path: &Path| {
+            let name = path.strip_prefix(directory).unwrap_or(path);
+            let is_of_host =
+                name.iter().any(|part| Path::new(part).file_stem().is_some_and(|stem| stem == host));
+            path == self.source.file || !is_of_host && (is_toml(path) || name.is_relative())
+        };
+
+        let shared = self.files().into_iter().filter(|(path, _)| is_shared(&to_path(path)));
+        let mut parts: Vec<u64> = shared.map(|(_, content)| fnv1a(content.iter().copied())).collect();
+        parts.sort_unstable();
+
+        fnv1a(parts.iter().flat_map(|part| part.to_le_bytes()))
+    }
+
     /// Returns the variables and the names of the files that differ from `earlier`.
     pub(in crate::runtime) fn summary(&self, earlier: Option<&Snapshot>) -> String {
         let vars = self.vars();

@@ -66,6 +66,7 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
                 || matches!(
                     fact.event_kind(),
                     EventKind::FailbackWaits
+                        | EventKind::ReleaseChanged
                         | EventKind::TermOver
                         | EventKind::LimitExceeded
                         | EventKind::TreeEnded
@@ -199,7 +200,7 @@ fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
         }
         (Some(_), Some("active")) => {
             let time = part.phase_since.map(|since| compact(sheet.at.saturating_sub(since)));
-            parts.push(format!("up for {}", time.unwrap_or_else(|| "?".to_owned())));
+            parts.push(time.map_or_else(|| "up".to_owned(), |time| format!("up for {time}")));
         }
         (Some(_), Some(phase)) => parts.push(phase.to_owned()),
         (Some(node), None) => parts.push(format!("assigned to {node}, not started yet")),

@@ -148,3 +148,14 @@ fn a_stale_probe_result_is_ignored() {
     world.run(10_000);
     assert_eq!(world.runs_on("db"), Some("h2"), "it was asked again");
 }
+
+#[test]
+fn a_group_does_not_fail_back_to_a_node_that_has_just_died() {
+    let mut world = preferred_node_is_back(with_auto_failback(group("db", "h1 h2"), false));
+    let started = world.last_start("db");
+
+    world.run(3600);
+    world.kill("h1");
+    world.run(20_000);
+    assert_eq!((world.runs_on("db"), world.last_start("db")), (Some("h2"), started));
+}

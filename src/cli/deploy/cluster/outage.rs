@@ -1,0 +1,72 @@
+//! What `stop` and `shutdown` check first, because it is different while a node has lost etcd.
+
+use std::io::{IsTerminal, stdin, stdout};
+
+use super::standby::cluster_report;
+use crate::control::client::{Client, Endpoint};
+use crate::control::cluster::condition::{Failsafe, is_stopped};
+use crate::util::report::{self, Code, Failure, print_stderr};
+
+/// Refuses to stop a whole group if the stop would not last, and warns if it cannot be undone without etcd.
+pub fn check_group_stop(client: &Client, endpoint: &Endpoint, path: &str) -> Result<(), Failure> {
+    let report = (!path.contains('/')).then(|| cluster_report(client, endpoint)).flatten();
+    let Some(report) = report.filter(|report| report.is_cut_off) else { return Ok(()) };
+    let Some(part) = report.sheet.group(path).filter(|part| !is_stopped(part)) else { return Ok(()) };
+    let me = &report.sheet.node;
+
+    if report.sheet.term.is_none() && part.node.as_ref() == Some(me) {
+        let message = format!(
+            "cannot stop {path}: it is not running on {me}, and keeping it stopped needs etcd, which does not respond"
+        );
+        return Err(Failure::new(Code::TryAgain, message)
+            .hint("to keep it from starting when etcd is back, shut woodward down on all its nodes"));
+    }
+
+    if part.node.as_ref() == Some(me)
+        && !matches!(report.failsafe(part), Some(Failsafe::Active | Failsafe::Ready))
+    {
+        print_stderr(format_args!("warning: {path} cannot be started again until {me} reaches etcd"));
+    }
+    Ok(())
+}
+
+/// Warns about the groups that a shutdown stops instead of handing them over. Returns whether there are any.
+pub fn warn_before_shutdown(client: &Client, endpoint: &Endpoint) -> bool {
+    let Some(report) = cluster_report(client, endpoint) else { return false };
+    let me = &report.sheet.node;
+
+    let mut has_warned = false;
+    for part in &report.sheet.groups {
+        let group = &part.group;
+        let Some(owner) = &part.node else { continue };
+
+        let effect = if owner == me && report.is_cut_off && report.sheet.is_up(part) {
+            format!("{me} cannot hand it over without etcd")
+        } else if report.groups_at_risk().any(|one| one.group == *group) {
+            format!("{owner} cannot reach etcd, and runs it in failsafe mode only as long as {me} answers")
+        } else {
+            continue;
+        };
+        print_stderr(format_args!(
+            "warning: this shutdown stops {group}, because {effect}; it stays down until one of its nodes reaches etcd"
+        ));
+        has_warned = true;
+    }
+
+    has_warned
+}
+
+/// Asks an operator at a terminal whether to shut down despite a warning.
+pub fn confirm_shutdown() -> Result<(), Failure> {
+    if !stdin().is_terminal() || !stdout().is_terminal() {
+        return Ok(());
+    }
+
+    report::print("Shut down anyway? [y/N]\n");
+    let answer = stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    if matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+        Ok(())
+    } else {
+        Err(Failure::new(Code::Failed, "cannot shut down: it was not confirmed; nothing was stopped"))
+    }
+}

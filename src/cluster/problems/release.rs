@@ -1,0 +1,96 @@
+//! Reports nodes whose release of a group differs, and moves that change the release.
+
+use woodward_engine::cluster::register::Why;
+use woodward_engine::cluster::release::Comparison;
+use woodward_engine::cluster::{Fact, Group, Name, Register, View};
+
+use super::{GENERAL, after, is_alive, texts};
+use crate::alert::monitor::finding::{Finding, Survey, key_of};
+use crate::record::condition::Condition;
+use crate::record::fact::FactLine;
+use crate::record::kinds::EventKind;
+
+/// The time for an operator who deploys on one node after another to reach the standby.
+const NEXT_NODE: u64 = 15_000;
+
+/// A move to a node that has another release of the group.
+pub(in crate::cluster) struct ReleaseChange {
+    group: Name,
+    from: Name,
+    to: Name,
+    why: Why,
+    comparison: Comparison,
+}
+
+impl ReleaseChange {
+    pub(in crate::cluster) fn of(fact: &Fact, register: &Register) -> Option<ReleaseChange> {
+        let Fact::Given { group, from: Some(from), to: Some(to), why, .. } = fact.clone() else {
+            return None;
+        };
+        let comparison = register.compare_release(&group, &to, &from);
+
+        (comparison != Comparison::Same).then_some(ReleaseChange { group, from, to, why, comparison })
+    }
+
+    fn release(&self) -> &'static str {
+        match self.comparison {
+            Comparison::Older => "an older release",
+            Comparison::Newer => "a newer release",
+            _ => "a different release",
+        }
+    }
+
+    pub(in crate::cluster) fn event(&self, at: u64) -> FactLine {
+        let ReleaseChange { group, from, to, .. } = self;
+        let text = format!("changes its release: {to} has {} than {from}", self.release());
+
+        let event = FactLine::note(at, 0, group, 0, EventKind::ReleaseChanged.name(), text);
+        event.with("from", &**from).with("to", &**to)
+    }
+
+    /// Adds the change to the alert about a failover. Other moves get one too, unless an operator chose the node.
+    pub(in crate::cluster) fn alert(&self, failover: Option<Finding>) -> Option<Finding> {
+        if matches!(self.why, Why::Moved(_)) {
+            return None;
+        }
+
+        let ReleaseChange { group, from, to, why, .. } = self;
+        let mut alert = failover.unwrap_or_else(|| texts::failover(group, Some(from), to, why));
+        alert.headline = Some(format!("{}, which has {}", alert.summary(), self.release()));
+        if let Some(advice) = alert.advice.as_mut().filter(|_| self.comparison != Comparison::Newer) {
+            advice.text = format!("{} {}", texts::how_to_update(group, to), advice.text);
+        }
+
+        Some(alert)
+    }
+}
+
+/// Adds the fault of a group whose nodes have different releases. Its owner announces it.
+pub(super) fn survey(view: &View, group: &Group, survey: &mut Survey) {
+    let name = &group.name;
+    let key = key_of(EventKind::NodeOutdated.name(), name);
+    let assignment = view.register.owner(name).filter(|_| view.register.revision > 0);
+    let Some(owner) = assignment.and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref())) else {
+        survey.conditions.insert(key, Condition::Unknown);
+        return;
+    };
+
+    let compare = |node: &Name| view.register.compare_release(name, node, owner);
+    let differing: Vec<&Name> = group.nodes.iter().filter(|node| compare(node) != Comparison::Same).collect();
+    survey.conditions.insert(key, if differing.is_empty() { Condition::Healthy } else { Condition::Unknown });
+
+    // A node that is down can be updated only when it is back.
+    let standbys: Vec<&str> =
+        differing.iter().filter(|node| is_alive(view, node)).map(|node| &***node).collect();
+    let mut finding = match differing.iter().find(|node| compare(node) == Comparison::Newer) {
+        // A rollout reaches the owner last, and may have to wait there.
+        Some(newer) => after(GENERAL, texts::outdated_owner(name, owner, newer)),
+        None if standbys.is_empty() => return,
+        None => after(NEXT_NODE, texts::outdated_standbys(name, &standbys.join(","), owner)),
+    };
+
+    if let Some(details) = &mut finding.cluster {
+        details.is_delegated = *owner != view.me && is_alive(view, owner);
+    }
+    survey.faults.push(finding);
+}

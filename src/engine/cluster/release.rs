@@ -1,0 +1,136 @@
+//! Which release of a group each node has, so that no automatic move of a healthy group changes it.
+//!
+//! A node publishes its releases in [`super::register::Member::versions`]. A node of an earlier woodward
+//! publishes only the fingerprint of its tree files, which is then compared instead.
+
+use super::groups::GroupState;
+use super::machine::Cluster;
+use super::{Name, Register};
+use std::collections::BTreeMap;
+
+/// The start of the name of a group's entry. No tree has a slash in its name.
+const ENTRY: &str = "release/";
+
+/// What a node would run as a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Release {
+    /// A fingerprint of the files.
+    pub files: u64,
+    /// The fingerprint of each variable's value, by that of its name. A saved variable has none, because every
+    /// node reads its value from the store before it starts the group.
+    pub variables: BTreeMap<u32, Option<u32>>,
+    /// When an operator last deployed it on the node, in milliseconds since 1970, or 0 if none has.
+    pub deployed: u64,
+}
+
+/// How the release of one node relates to that of another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Comparison {
+    /// No difference is known.
+    Same,
+    /// The release differs, and was deployed later.
+    Newer,
+    /// The release differs, and was deployed earlier.
+    Older,
+    /// The release differs, and the order is unknown.
+    Different,
+}
+
+impl Release {
+    /// Returns the entry for [`super::Config::versions`].
+    pub fn entry(&self, group: &str) -> (Name, Name) {
+        let mut text = format!("{} {}", self.files, self.deployed);
+        for (name, value) in &self.variables {
+            text += &format!(" {name}={}", value.map(|value| value.to_string()).unwrap_or_default());
+        }
+
+        (format!("{ENTRY}{group}").into(), text.into())
+    }
+
+    fn find(versions: &[(Name, Name)], group: &str) -> Option<Release> {
+        let (_, text) = versions.iter().find(|(name, _)| name.strip_prefix(ENTRY) == Some(group))?;
+        let mut words = text.split(' ');
+
+        let files = words.next()?.parse().ok()?;
+        let deployed = words.next()?.parse().ok()?;
+        let variables = words.filter_map(|word| {
+            let (name, value) = word.split_once('=')?;
+            Some((name.parse().ok()?, value.parse().ok()))
+        });
+
+        Some(Release { files, variables: variables.collect(), deployed })
+    }
+
+    /// Only the node that runs a group knows for certain which variables are saved.
+    fn matches(&self, running: &Release) -> bool {
+        let is_same = |name: &u32| match running.variables.get(name) {
+            Some(None) => true,
+            value => value.copied().flatten() == self.variables.get(name).copied().flatten(),
+        };
+
+        self.files == running.files && self.variables.keys().chain(running.variables.keys()).all(is_same)
+    }
+}
+
+fn compare(group: &str, other: &[(Name, Name)], running: &[(Name, Name)]) -> Comparison {
+    if let (Some(other), Some(running)) = (Release::find(other, group), Release::find(running, group)) {
+        return match other.deployed.cmp(&running.deployed) {
+            _ if other.matches(&running) => Comparison::Same,
+            std::cmp::Ordering::Less => Comparison::Older,
+            std::cmp::Ordering::Equal => Comparison::Different,
+            std::cmp::Ordering::Greater => Comparison::Newer,
+        };
+    }
+
+    match [other, running].map(|versions| versions.iter().find(|(name, _)| **name == *group)) {
+        [Some(other), Some(running)] if other != running => Comparison::Different,
+        _ => Comparison::Same,
+    }
+}
+
+impl Register {
+    /// Compares the release of a group on `node` with the one on `owner`, which runs the group or ran it last.
+    pub fn compare_release(&self, group: &str, node: &Name, owner: &Name) -> Comparison {
+        match (self.member(node), self.member(owner)) {
+            (Some(other), Some(running)) => compare(group, &other.versions, &running.versions),
+            _ => Comparison::Same,
+        }
+    }
+
+    /// Returns whether `node` has neither the release of the group's last owner nor a newer one.
+    pub(super) fn is_outdated(&self, group: &Name, node: &Name) -> bool {
+        let last = self.owner(group).and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref()));
+        last.is_some_and(|last| {
+            matches!(self.compare_release(group, node, last), Comparison::Older | Comparison::Different)
+        })
+    }
+}
+
+impl Cluster {
+    /// Returns whether moving a local group to `node` would change its release.
+    pub(super) fn changes_release(&self, group: &str, node: &Name) -> bool {
+        self.register
+            .member(node)
+            .is_some_and(|other| compare(group, &other.versions, &self.config.versions) != Comparison::Same)
+    }
+
+    /// Replaces [`super::Config::versions`]. A deploy counts as a restart, so that no failback interrupts it.
+    pub fn set_versions(&mut self, versions: Vec<(Name, Name)>) {
+        if versions == self.config.versions {
+            return;
+        }
+
+        let groups = self.config.groups.iter().zip(&self.local_groups);
+        let deployed: Vec<Name> = groups
+            .filter(|(_, local)| matches!(local.here, GroupState::Active { .. }))
+            .map(|(group, _)| group.name.clone())
+            .filter(|group| compare(group, &self.config.versions, &versions) != Comparison::Same)
+            .collect();
+        deployed.iter().for_each(|group| self.handle_service_restart(group));
+
+        self.config.versions = versions;
+        self.dirty = true;
+    }
+}

@@ -1,0 +1,70 @@
+//! Describes the release of each failover group on this node, for the other nodes to compare.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Weak};
+
+use woodward_engine::cluster::release::Release;
+
+use super::machine::{Cause, Ledger, Revision};
+use crate::runtime::Handle;
+use crate::runtime::applied::Applied;
+use crate::util::values::fnv1a;
+
+/// The author of the revision that gives a starting group its saved variables.
+pub(in crate::runtime) const BY_THE_CLUSTER: &str = "the cluster";
+
+/// Computes releases, and keeps the digests of the files until the next change.
+#[derive(Default)]
+pub(crate) struct Releases {
+    applied: Weak<Applied>,
+    files: HashMap<String, u64>,
+}
+
+impl Releases {
+    /// Returns the release of `tree` on this node, whose name is `node`.
+    pub(crate) fn of(&mut self, handle: &Handle, tree: &str, node: &str) -> Option<Release> {
+        let applied = handle.applied.load_full();
+        if !self.applied.ptr_eq(&Arc::downgrade(&applied)) {
+            *self = Releases { applied: Arc::downgrade(&applied), files: HashMap::new() };
+        }
+        if !self.files.contains_key(tree) {
+            let digest = applied.snapshot(tree)?.shared_files_digest(&applied.options().host);
+            self.files.insert(tree.to_owned(), digest);
+        }
+
+        let mut release = Release::default();
+        release.files = *self.files.get(tree)?;
+        release.deployed = handle.changes.stored().ledgers.get(tree).and_then(deployed).unwrap_or(0);
+
+        let saved: BTreeMap<String, String> = handle.saved.with_variables(tree, &[]).into_iter().collect();
+        for (name, value) in &applied.sources().iter().find(|source| source.id == tree)?.vars {
+            let value = match saved.get(name) {
+                None => Some(fingerprint(value)),
+                Some(saved) if saved == value => None,
+                // Any other node would start with the saved value, whatever it has now.
+                Some(_) => Some(fingerprint(&format!("{value} on {node}"))),
+            };
+            release.variables.insert(fingerprint(name), value);
+        }
+
+        Some(release)
+    }
+}
+
+fn fingerprint(text: &str) -> u32 {
+    fnv1a(text.bytes()) as u32
+}
+
+/// Returns when an operator last asked for the configuration in effect. A boot or an automatic change does not
+/// make a release newer.
+fn deployed(ledger: &Ledger) -> Option<u64> {
+    let revisions = || ledger.before(u64::MAX).filter(|revision| revision.origin.by != BY_THE_CLUSTER);
+    let is_requested = |revision: &Revision| {
+        !matches!(revision.configuration.cause, Cause::Run | Cause::Found)
+            && ledger.revisions.iter().all(|failed| failed.rolled_back_by != Some(revision.number))
+    };
+
+    let current = revisions().next()?;
+    let request = revisions().find(|revision| revision.is_same(current) && is_requested(revision))?;
+    Some(request.origin.at)
+}
