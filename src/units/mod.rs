@@ -127,10 +127,18 @@ pub(crate) fn generate_keeping(
     supervised: BTreeMap<String, String>,
 ) -> Result<Rendering, Error> {
     let plan = &*with_program_path(plan, options);
-    let rendering = match options.mode {
-        Mode::Native => native::render(plan, options),
-        Mode::Supervised => supervised::render(plan, options),
-        Mode::Auto => auto::render_keeping(plan, options, supervised),
+    let impossible = |text| Err(Error::Impossible { path: plan.tree.id.to_string(), text });
+    if options.release < Release::OLDEST_SUPERVISED {
+        let oldest = Release::OLDEST_SUPERVISED;
+        return impossible(format!("systemd {} is too old; units need {oldest} or later", options.release));
+    }
+
+    let rendering = match (options.mode, options.release.too_old_for_native()) {
+        (Mode::Native, None) => native::render(plan, options),
+        (Mode::Native, Some(why)) => impossible(format!("{why}; use --mode auto or --mode supervised")),
+        (Mode::Supervised, _) => supervised::render(plan, options),
+        (Mode::Auto, None) => auto::render_keeping(plan, options, supervised),
+        (Mode::Auto, Some(why)) => Ok(supervised::render_whole_tree(plan, options, &why)),
     }?;
     refuse::refuse(&rendering)?;
     Ok(rendering)

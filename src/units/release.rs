@@ -8,24 +8,30 @@ use std::str::FromStr;
 pub struct Release(pub u32);
 
 impl Release {
-    /// The oldest supported release, that of Debian 12. Older ones may lack `Upholds=` (249), `ExitType=`
-    /// (250) and other keys.
+    /// The oldest release that can run a supervised unit, that of RHEL 8.
+    pub(crate) const OLDEST_SUPERVISED: Release = Release(239);
+
+    /// The oldest release that can run native units, that of Debian 12.
     pub const OLDEST: Release = Release(252);
 
-    /// Returns whether this release supports a key. Keys that are not in the table predate
-    /// [`Release::OLDEST`].
+    /// Returns whether this release supports a key in `[Service]`. Any other key counts as supported.
     pub fn knows(self, key: &str) -> bool {
-        SINCE.iter().find(|(known, _)| *known == key).is_none_or(|(_, since)| self.0 >= *since)
+        super::read::keys::since("Service", key).is_none_or(|since| since <= self)
+    }
+
+    /// Returns why this release cannot run native units, if it cannot.
+    pub(super) fn too_old_for_native(self) -> Option<String> {
+        let missing = match self.0 {
+            ..243 => "ExecCondition=",
+            243..249 => "OnSuccess= and StopPropagatedFrom=",
+            249 => "ExecSearchPath=",
+            250..252 => "systemctl --kill-whom",
+            252.. => return None,
+        };
+
+        Some(format!("native units need systemd {} or later, and {self} lacks {missing}", Release::OLDEST))
     }
 }
-
-/// The generated keys that are newer than [`Release::OLDEST`], each with the release that introduced it.
-const SINCE: &[(&str, u32)] = &[
-    ("RestartMode", 254),
-    ("RestartSteps", 254),
-    ("RestartMaxDelaySec", 254),
-    ("FileDescriptorStorePreserve", 254),
-];
 
 impl Default for Release {
     fn default() -> Self {
@@ -44,8 +50,8 @@ impl FromStr for Release {
 
     fn from_str(text: &str) -> Result<Release, String> {
         match text.parse() {
-            Ok(number) if number >= Release::OLDEST.0 => Ok(Release(number)),
-            _ => Err(format!("expected a systemd release, {} or later", Release::OLDEST)),
+            Ok(number) if number >= Release::OLDEST_SUPERVISED.0 => Ok(Release(number)),
+            _ => Err(format!("expected a systemd release, {} or later", Release::OLDEST_SUPERVISED)),
         }
     }
 }

@@ -84,8 +84,24 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
         "",
         "the reason why plain units are not used",
     );
+    adapt_to_release(&mut unit, options.release);
+
     let choices = vec![Choice { path, mode: Mode::Supervised, reason: reason.to_owned() }];
     Rendering { units: vec![unit], deviations, choices }
+}
+
+/// Leaves out the keys that an older release would warn about, and the command prefix that it would reject.
+fn adapt_to_release(unit: &mut Unit, release: Release) {
+    if release >= Release::OLDEST {
+        return;
+    }
+
+    unit.lines.retain(|line| line.section != Section::Service || release.knows(line.key));
+    for line in unit.lines.iter_mut().filter(|line| line.key.starts_with("Exec")) {
+        if let Some(literal) = line.value.strip_prefix(':') {
+            line.value = literal.replace('$', "$$");
+        }
+    }
 }
 
 /// Adds `Description=` and `SourcePath=`.
@@ -245,7 +261,8 @@ impl RunCommand {
     pub(crate) fn of(unit: &Loaded) -> Option<RunCommand> {
         unit.last("X-Woodward", "Mode").filter(|mode| mode.value == Mode::Supervised.name())?;
         let (_, command) = unit.commands("Service", "ExecStart").into_iter().next()?;
-        let mut words: Vec<String> = command.argv.into_iter().map(|word| word.text).collect();
+        let dollar = if command.expands() { "$$" } else { "$" };
+        let mut words: Vec<String> = command.argv.iter().map(|word| word.text.replace(dollar, "$")).collect();
         let variables = words.split_off(words.iter().position(|word| word == "--var").unwrap_or(words.len()));
         let pairs = variables.iter().filter_map(|word| word.split_once('='));
         Some(RunCommand {

@@ -255,5 +255,5 @@ fn a_broken_tree_writes_nothing_and_exits_78() {
     assert!(!fixture.units().exists());
     fixture.check("generate", &["--mode", "nativ"], 64, &["native, supervised, auto"]);
     fixture.check("generate", &["--accept", "x"], 64, &["one of "]);
-    fixture.check("generate", &["--systemd", "249"], 64, &["252 or later"]);
+    fixture.check("generate", &["--systemd", "238"], 64, &["239 or later"]);
 }

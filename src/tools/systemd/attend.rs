@@ -155,7 +155,7 @@ async fn kill_remaining(unit: &str) -> Result<(), Failure> {
         return Ok(());
     }
     // This can fail if the unit has exited in the meantime.
-    let _ = systemctl(["kill", "--kill-whom=all", "--signal=SIGKILL", unit]).await;
+    let _ = systemctl(["kill", "--signal=SIGKILL", unit]).await;
     // Wait until systemd has noticed the kill and no longer reports a main process. An earlier stop would run
     // the unit's `ExecStop=` for a dead process.
     let killed = Instant::now();

@@ -133,7 +133,7 @@ pub fn unit_patterns(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| name.replace("@.", "@*.")).collect()
 }
 
-/// Returns this host's systemd release, or the oldest supported release if there is none.
+/// Returns this host's systemd release, or [`Release::OLDEST`] if systemd is not installed.
 pub fn host_release() -> Release {
     let out = Command::new("systemctl").arg("--version").output();
     let text = out.map(|out| String::from_utf8_lossy(&out.stdout).into_owned()).unwrap_or_default();
@@ -143,7 +143,7 @@ pub fn host_release() -> Release {
 /// Parses a version line such as `systemd 252 (252.39-1~deb12u1)` or `systemd 257~rc1`.
 fn parse_release(version: &str) -> Option<Release> {
     let number = version.strip_prefix("systemd ")?;
-    number.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+    number.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok().map(Release)
 }
 
 /// Returns the slices of these units and their ancestors, deepest first. The slices have no files, and
@@ -173,7 +173,8 @@ mod tests {
         };
         check("systemd 252 (252.39-1~deb12u1)\n+PAM", Some(252));
         check("systemd 257~rc1 (257~rc1-4)", Some(257));
-        check("systemd 249 (249.11)", None);
+        check("systemd 249 (249.11)", Some(249));
+        check("systemd 219\n+PAM", Some(219));
         check("", None);
     }
 }

@@ -34,11 +34,20 @@ static GROUPS: LazyLock<HashMap<&'static str, HashMap<&'static str, KeyInfo>>> =
         let (word, kind) = word.split_once('=').unwrap_or((word, ""));
         let (key, release) = word.split_once(':').unwrap_or((word, "0"));
         let name = key.strip_suffix('+').unwrap_or(key);
-        let what = KeyInfo { since: release.parse().unwrap_or(0), cumulative: name != key, kind };
+        let since = if is_misdated(name, release) { 0 } else { release.parse().unwrap_or(0) };
+        let what = KeyInfo { since, cumulative: name != key, kind };
         groups.entry(group).or_default().insert(name, what);
     }
     groups
 });
+
+/// Returns whether the manual gives the release that reorganized a key's entry, although 239 has the key.
+fn is_misdated(key: &str, release: &str) -> bool {
+    match key.strip_prefix("Condition").or_else(|| key.strip_prefix("Assert")) {
+        Some(subject) => release == "244" && !["CPUs", "Memory"].contains(&subject),
+        None => ["JobTimeoutAction", "JobTimeoutRebootArgument", "MemoryLow"].contains(&key),
+    }
+}
 
 const TABLE: &str = include_str!("keys.txt");
 
