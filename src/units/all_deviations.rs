@@ -90,6 +90,23 @@ pub(crate) struct Occurrence<'a> {
 }
 
 impl Occurrence<'_> {
+    /// Returns whether most trees have this deviation, so that it says nothing about this one.
+    pub(crate) fn is_common(&self) -> bool {
+        match self.deviation {
+            // No crash restarts the root, so its parked children stay down.
+            Rendered(Deviation::ParkingDoesNotLast) => self.path.matches('/').count() == 1,
+            Rendered(deviation) => matches!(
+                deviation,
+                Deviation::StopDoesNotLast
+                    | Deviation::StartReachesBelow
+                    | Deviation::NoDevStdout
+                    | Deviation::FailedAfterStop
+                    | Deviation::WaitsForParked
+            ),
+            other => matches!(other, ManualStartCounts | LeftoversKilled),
+        }
+    }
+
     fn at(path: &str, deviation: AnyDeviation) -> Occurrence<'static> {
         Occurrence { deviation, path: path.to_owned(), text: deviation.means() }
     }

@@ -33,6 +33,7 @@ pub mod slices;
 pub mod sockets;
 pub mod supervised;
 pub mod template;
+pub(crate) mod wrapping;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -132,7 +132,7 @@ impl Display for Unit {
                 writeln!(text, "{gap}[{}]", line.section)?;
                 section = Some(line.section);
             }
-            writeln!(text, "{}={}", line.key, line.value)?;
+            writeln!(text, "{}", super::wrapping::wrap(line.key, &line.value))?;
         }
         f.write_str(&text)
     }

@@ -13,16 +13,19 @@
 //! remaining children. Its parent then restarts it and counts the restart, or it stays failed.
 
 use woodward_engine::account::Terms;
-use woodward_engine::spec::{Backoff, Exhausted, InitialStart, Limit, Restart, Status, Strategy, Supervisor};
+use woodward_engine::spec::{
+    Backoff, Exhausted, InitialStart, Limit, Restart, Status, Strategy, Supervisor, Worker,
+};
 
 use super::layout::{Layout, Node, NodeIndex, NodeKind};
+use super::restart_options;
 use super::waits::{self, Wait};
 use crate::units::{Options, Scope, Section, Unit, escape};
 
 /// The signal that kills an anchor when its supervisor gives up. No other exit uses it.
 pub const GAVE_UP: &str = "SIGUSR1";
 
-/// The exit status with which the admission command skips a start, unless `skip=` specifies another.
+/// The exit status with which the admission command skips a start, unless `--skip-status` gives another.
 const SKIP: u8 = 1;
 
 /// The arguments of the admission command that follow the unit's name.
@@ -40,13 +43,14 @@ impl Admission {
         let mut waits = Vec::new();
         let mut skip = SKIP;
         for word in words {
-            match (Wait::parse(word), word.strip_prefix("skip=").and_then(|status| status.parse().ok())) {
+            let status = word.strip_prefix("--skip-status=").or_else(|| word.strip_prefix("skip="));
+            match (Wait::parse(word), status.and_then(|status| status.parse().ok())) {
                 (Some(wait), _) => waits.push(wait),
                 (None, Some(status)) => skip = status,
                 (None, None) => terms.push(word),
             }
         }
-        Ok(Admission { terms: terms.join(" ").parse()?, waits, skip })
+        Ok(Admission { terms: restart_options::parse(&terms)?, waits, skip })
     }
 }
 
@@ -56,13 +60,13 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
     let above = &layout.nodes[parent];
     let rule = "the unit does not start while its supervisor is down, and logs the reason";
     unit.set(Section::Unit, "Requisite", above.unit.clone(), "", rule);
-    let mut words = vec!["%n".to_owned(), terms(layout, at, supervisor).to_string()];
+    let mut words = vec!["%n".to_owned()];
+    words.extend(restart_options::format(&terms(layout, at, supervisor)));
     words.extend(waits::of_child(layout, at).iter().map(|wait| escape::word(&wait.to_string())));
     if let NodeKind::Worker(worker) | NodeKind::Template(worker) = layout.nodes[at].kind {
-        let skip = (SKIP..u8::MAX).find(|code| !worker.ends.success.contains(&Status::Code((*code).into())));
-        words.extend(skip.filter(|skip| *skip != SKIP).map(|skip| format!("skip={skip}")));
+        words.extend(skip_option(worker));
     }
-    words.retain(|word| !word.is_empty());
+
     let command = verb("admit", above, &words.join(" "), options);
     let rule = "enforces the supervisor's restart limit (intensity within period), and waits for the backoff and for siblings that have failed to start";
     unit.set(Section::Service, "ExecCondition", command, "intensity", rule);
@@ -71,6 +75,13 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
         let rule = "lets the ExecCondition= command tell systemd how long the start is delayed";
         unit.set(Section::Service, "NotifyAccess", "exec", "", rule);
     }
+}
+
+/// Returns the option that selects another status for a skipped start, if the usual one counts as a success.
+pub(super) fn skip_option(worker: &Worker) -> Option<String> {
+    let skip = (SKIP..u8::MAX).find(|code| !worker.ends.success.contains(&Status::Code((*code).into())))?;
+
+    (skip != SKIP).then(|| format!("--skip-status={skip}"))
 }
 
 /// Adds the lines that an anchor needs when its supervisor gives up.

@@ -30,6 +30,7 @@ pub mod gate;
 mod layout;
 mod log_files;
 mod order;
+mod restart_options;
 pub mod spelled;
 mod strategy;
 mod supervisor;
@@ -70,6 +71,8 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     for at in 0..layout.nodes.len() {
         render_node(plan, options, &layout, at, &mut rendering);
     }
+    rendering.units.iter_mut().for_each(common::sort_lines);
+
     Ok(rendering)
 }
 

@@ -2,14 +2,13 @@
 //!
 //! A generated unit passes its restart settings as arguments to `woodward units admit` and similar commands.
 //! The importer expects them in helper units: a *meter* with the intensity and period, a *delay* with the
-//! backoff, and so on. This module replaces those calls with such helper units. All other lines keep their
-//! line numbers.
+//! backoff, and so on. This module replaces those calls with such helper units. Wrapped lines are joined.
 
 use woodward_engine::spec::Exhausted;
 
 use super::UP;
 use super::gate::Admission;
-use crate::units::{escape, manifest};
+use crate::units::{escape, manifest, wrapping};
 
 /// The key in `[X-Woodward]` that marks a file as edited since it was generated.
 pub(crate) const EDITED: &str = "Edited";
@@ -27,7 +26,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
         helpers.push((format!("{stem}-{what}.service"), text));
     };
     let mut lines = Vec::new();
-    for line in text.lines() {
+    for line in wrapping::join(text).lines() {
         let Some((verb, state, words)) = parse_units_call(line) else {
             // `PrivateMounts=yes` accompanies other sandbox settings and adds nothing to import.
             lines.push(if line == "PrivateMounts=yes" { String::new() } else { line.to_owned() });

@@ -104,9 +104,12 @@ fn the_admission_command_carries_the_restart_settings() {
         let asked = "+/usr/bin/woodward units admit %t/woodward-units/t %n";
         assert_eq!(found, [format!("{asked}{words}")], "{keys}");
     };
-    check("", " intensity=1/5s");
+    check("", " --intensity=1 --period=5s");
     check("restart = \"temporary\"", "");
-    check("limit = { intensity = 2, period = \"1m\", exhausted = \"park\" }", " limit=2/60s,park");
+    check(
+        "limit = { intensity = 2, period = \"1m\", exhausted = \"park\" }",
+        " --limit-intensity=2 --limit-period=1m --limit-exhausted=park",
+    );
 }
 
 #[test]

@@ -42,7 +42,7 @@ impl Rule {
 impl Wait {
     /// Parses an argument of the admission command. Returns `None` for any other kind of argument.
     pub fn parse(word: &str) -> Option<Wait> {
-        let (name, unit) = word.split_once('=')?;
+        let (name, unit) = word.trim_start_matches('-').split_once('=')?;
         let rule = [Rule::After, Rule::Behind, Rule::First].into_iter().find(|rule| rule.name() == name)?;
         Some(Wait { rule, unit: unit.to_owned() })
     }
@@ -50,7 +50,7 @@ impl Wait {
 
 impl Display for Wait {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.rule.name(), self.unit)
+        write!(f, "--{}={}", self.rule.name(), self.unit)
     }
 }
 

@@ -8,6 +8,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::units::wrapping::INDENT;
 use crate::util::diagnostic::{Diagnostic, Place, Severity};
 
 /// The characters that systemd treats as whitespace.
@@ -147,6 +148,7 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
     let lines: Vec<String> = raw.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect();
     let file = Arc::new(File { name: name.to_owned(), lines });
     let mut parser = Parser { file: file.clone(), section: None, ignored: false, out: Parsed::default() };
+    let is_generated = file.lines.iter().any(|line| line == "[X-Woodward]");
     let mut pending: Option<LogicalLine> = None;
     for (index, line) in file.lines.iter().enumerate() {
         let trimmed = line.trim_start_matches(BLANKS);
@@ -157,8 +159,12 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
             pending.take().unwrap_or_else(|| LogicalLine { is_utf8: true, ..LogicalLine::default() });
         logical.is_utf8 &= std::str::from_utf8(raw[index]).is_ok();
         let number = u32::try_from(index + 1).unwrap_or(u32::MAX);
-        if !logical.segments.is_empty() {
-            logical.text.push_str(&line[..line.len() - trimmed.len()]);
+        let indentation = &line[..line.len() - trimmed.len()];
+        if is_generated && indentation == INDENT && logical.text.ends_with("  ") {
+            // A generated value must compare equal wherever it was wrapped.
+            logical.text.pop();
+        } else if !logical.segments.is_empty() {
+            logical.text.push_str(indentation);
         }
         let column = line.chars().count() - trimmed.chars().count() + 1;
         logical.segments.push((logical.text.len(), number, u32::try_from(column).unwrap_or(u32::MAX)));

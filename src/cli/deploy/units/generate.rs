@@ -31,6 +31,9 @@ pub struct Args {
     /// Overwrite manually edited units
     #[arg(long)]
     force: bool,
+    /// Also list the deviations that most trees have
+    #[arg(long)]
+    all_deviations: bool,
     /// Print the report as a JSON object
     #[arg(long)]
     json: bool,
@@ -40,6 +43,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<Code, Failure> {
     let rendered = args.asked.render()?;
     let mut report = Report::new(&rendered);
+    report.lists_common = args.all_deviations || args.asked.strict;
     if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
         report.print(&rendered, args.json)?;
         return Err(refused);

@@ -33,6 +33,9 @@ pub struct Report {
     pub misfits: Vec<Misfit>,
     /// The changes to the output directory, or null if no files were written or compared.
     pub files: Option<Files>,
+    /// Whether the text form also lists the deviations that most trees have.
+    #[serde(skip)]
+    pub lists_common: bool,
 }
 
 /// The changes to a directory of units.
@@ -88,6 +91,8 @@ pub struct Deviation {
     pub text: String,
     /// Whether the deviation was allowed with `--accept`.
     pub accepted: bool,
+    /// Whether most trees have this deviation.
+    pub common: bool,
 }
 
 /// A unit that the template cannot express for one of its values.
@@ -130,6 +135,7 @@ impl Report {
             deviations: all_deviations::find(plan, rendering, is_native)
                 .into_iter()
                 .map(|found| Deviation {
+                    common: found.is_common(),
                     path: found.path,
                     name: found.deviation.name(),
                     text: found.text.to_owned(),
@@ -146,6 +152,7 @@ impl Report {
                 })
                 .collect(),
             files: None,
+            lists_common: false,
         }
     }
 
@@ -196,7 +203,7 @@ impl Report {
     /// Groups the deviations that have the same name and text, each group with its paths.
     fn grouped_deviations(&self) -> Vec<(&Deviation, Vec<&str>)> {
         let mut alike: Vec<(&Deviation, Vec<&str>)> = Vec::new();
-        for deviates in &self.deviations {
+        for deviates in self.deviations.iter().filter(|found| self.lists_common || !found.common) {
             let same = |(first, _): &&mut (&Deviation, _)| {
                 (first.name, &first.text) == (deviates.name, &deviates.text)
             };
@@ -218,18 +225,24 @@ impl Report {
             if n == 1 { "" } else { "s" },
             self.release
         );
-        for choice in &self.choices {
-            out += &wrap_indented(
-                &format!("{}: {} mode. Reason: {}", choice.path, choice.mode, choice.reason),
-                2,
-            );
+        for Choice { path, mode, reason } in &self.choices {
+            if self.lists_common || *mode != Mode::Native.name() {
+                out += &wrap_indented(&format!("{path}: {mode} mode. Reason: {reason}"), 2);
+            } else if *path == self.tree {
+                out += &wrap_indented(&format!("{path}: {mode} mode"), 2);
+            }
         }
+
         for (first, paths) in self.grouped_deviations() {
             let accepted = if first.accepted { ", accepted" } else { "" };
             let head = format!("{}{accepted}: {}", first.name, first.text);
             out += &wrap_indented(&head, 2);
             out += &wrap_indented(&format!("affects: {}", paths.join(", ")), 4);
         }
+        if !self.lists_common && self.deviations.iter().any(|found| found.common) {
+            out += "  For the deviations that most trees have, use units generate --all-deviations.\n";
+        }
+
         for Misfit { unit, key, value } in &self.misfits {
             let what = if key.is_empty() { value.clone() } else { format!("{key}={value}") };
             out += &wrap_indented(
