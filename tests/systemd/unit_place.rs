@@ -232,8 +232,8 @@ fn included_files_are_read_locally_but_named_by_their_target_path() {
 fn a_unit_that_contains_a_secret_is_readable_only_by_its_owner() {
     let tree = TREE.replace("\"2000\"]", "\"2000\"]\nenvironment_file = \"secrets\"");
     let fixture = Fixture::new(&tree);
-    // systemd would parse this file differently, so its values are copied into the unit.
-    fs::write(fixture.dir.path().join("secrets"), "PASSWORD=hunter2 # \\x\n").expect("written");
+    // systemd rejects this name, so the value is copied into the unit.
+    fs::write(fixture.dir.path().join("secrets"), "db.password=hunter2\n").expect("written");
     fixture.generate();
     let mode = |name: &str| fs::metadata(fixture.unit(name)).expect("it is there").mode() & 0o777;
     assert!(fixture.read("t-mail.service").contains("hunter2"));

@@ -6,6 +6,7 @@
 pub mod admission;
 pub mod attend;
 pub mod directories;
+pub(crate) mod environment;
 pub mod exec;
 pub mod generator;
 pub(crate) mod installed;

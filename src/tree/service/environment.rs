@@ -418,7 +418,7 @@ fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec
 }
 
 /// Parses the NUL-separated output of `env -0`.
-fn nul_separated(text: &str) -> Result<Vec<(String, String)>, String> {
+pub(super) fn nul_separated(text: &str) -> Result<Vec<(String, String)>, String> {
     let entries = text.split('\0').filter(|entry| !entry.is_empty());
     entries
         .map(|entry| {

@@ -56,9 +56,21 @@ pub(super) fn first_bare_return(text: &str) -> Option<usize> {
 
 /// Returns the values that the contents of an environment file assign, or `None` if they have errors.
 pub(crate) fn values_of(bytes: &[u8]) -> Option<BTreeMap<String, String>> {
-    let parsed = parse(&crate::util::values::encoding::decode(bytes).ok()?);
-    let pairs = parsed.pairs.into_iter().filter_map(|(name, value)| Some((name, value?)));
-    parsed.errors.is_empty().then(|| pairs.collect())
+    read_values(bytes).ok()
+}
+
+/// Like [`values_of`], but fails with the first error.
+pub(crate) fn read_values(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
+    let text = crate::util::values::encoding::decode(bytes)?;
+    if text.contains('\0') {
+        return super::environment::nul_separated(&text).map(BTreeMap::from_iter);
+    }
+
+    let parsed = parse(&text);
+    match parsed.errors.into_iter().next() {
+        Some(error) => Err(error),
+        None => Ok(parsed.pairs.into_iter().filter_map(|(name, value)| Some((name, value?))).collect()),
+    }
 }
 
 struct Parser<'t> {

@@ -28,8 +28,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     let mut lines = Vec::new();
     for line in wrapping::join(text).lines() {
         let Some((verb, state, words)) = parse_units_call(line) else {
-            // `PrivateMounts=yes` accompanies other sandbox settings and adds nothing to import.
-            lines.push(if line == "PrivateMounts=yes" { String::new() } else { line.to_owned() });
+            lines.push(rewrite_plain_line(line));
             continue;
         };
         let above = state.rsplit('/').next().unwrap_or_default().replace('+', "\\");
@@ -66,6 +65,10 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                 }
                 String::new()
             }
+            "if-exists" => {
+                let literal = if line.starts_with("ExecStopPost=-:") { ":" } else { "" };
+                format!("ExecStopPost=-{literal}{}", words.trim_start_matches("-- "))
+            }
             "up" => format!("ExecStartPost=/bin/true {UP}"),
             "ended" => {
                 helper(&above, "abort", above_path, helper_service(""));
@@ -85,11 +88,26 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
             _ => String::new(),
         });
     }
+
+    let markers = text.rsplit_once("\n[X-Woodward]\n").map_or("", |(_, markers)| markers);
+    let files = markers.lines().filter(|line| line.starts_with("EnvironmentFile="));
+    lines.extend(files.map(|line| format!("[Service]\n{line}")));
+
     if !manifest::is_whole(text) {
         lines.push(format!("[X-Woodward]\n{EDITED}=yes"));
     }
     helpers.insert(0, (name.to_owned(), lines.join("\n") + "\n"));
     helpers
+}
+
+/// Rewrites a line that does not call `woodward units`.
+fn rewrite_plain_line(line: &str) -> String {
+    match line.split_once('=') {
+        // These lines follow from other settings, and add nothing to import.
+        Some(("PrivateMounts", "yes")) => String::new(),
+        Some(("EnvironmentFile", file)) if file.starts_with("-%t/woodward-units/") => String::new(),
+        _ => line.to_owned(),
+    }
 }
 
 /// Splits a line that calls `woodward units` into the command, the state directory and the other arguments.

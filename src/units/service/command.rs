@@ -8,7 +8,7 @@
 //! | `stdin = "open"` | `exec <>PIPE`: opened read-write, so it never reaches EOF |
 //! | `command_on_restart` | `[ -e MARKER ] && exec RESTART_COMMAND` |
 //! | a log file in the service's `directories` | `exec >>FILE 2>&1`: systemd would open it before the directory exists |
-//! | a variable that `Environment=` rejects (`a.b=1`), or that a file may override | `exec env -- a.b=1 COMMAND` |
+//! | a variable that `Environment=` rejects (`a.b=1`) | `exec env -- a.b=1 COMMAND` |
 //! | a program that systemd rejects (`./run`, quotes in its name) | `exec COMMAND` |
 //!
 //! The marker file for `command_on_restart` is created when the process exits, in the root anchor's runtime
@@ -81,6 +81,7 @@ impl Writer<'_> {
         }
         for hook in &plan.after_stop {
             let line = self.hook_command_line("-", hook);
+            let line = self.only_with_environment(line);
             self.set(
                 "ExecStopPost",
                 line,
@@ -280,6 +281,9 @@ impl Writer<'_> {
                 exec_statement(self.plan, &self.with_stop_timeout(again))
             ));
             key = "command_on_restart";
+        }
+        if variables_needing_env(plan).iter().any(|(name, _)| plan.secret_names.iter().any(|it| it == name)) {
+            key = "environment_file";
         }
         if steps.is_empty()
             && variables_needing_env(self.plan).is_empty()

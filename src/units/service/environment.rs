@@ -1,24 +1,26 @@
 //! Writes a service's environment.
 //!
 //! Values from an `environment_file` are treated as secrets, and any user can read a unit, both on disk and
-//! over D-Bus. So the values stay in their file, which systemd reads at each start (`EnvironmentFile=`).
+//! over D-Bus. So the values stay in their file, which is read at each start.
 //!
-//! In systemd, files override `Environment=`, so variables that the tree overrides are set with `env` in
-//! front of the command. If a file does not exist yet, it may set any variable, so all of the tree's variables are set that way.
-//! If systemd would parse a file differently (escapes, `env -0`), its values are copied
-//! into the unit after all, which is a deviation.
+//! `EnvironmentFile=` does not name that file. systemd would parse it differently and let it override
+//! `Environment=`, and a missing file would fail the start before the restart is counted. Instead,
+//! `woodward units environment` writes a private copy in systemd's syntax, without the tree's own variables.
 
 use std::borrow::Cow;
 
 use super::Writer;
 use super::command::{SHELL, exec_statement};
-use crate::plan::{Check, EnvironmentFile, Passes, Probe, WorkerPlan};
-use crate::units::{Deviation, Unit, escape};
+use crate::plan::{Check, Passes, Probe, WorkerPlan};
+use crate::units::{Deviation, Scope, Section, Unit, escape, names};
+
+/// The directory of a tree's copies is named like the state directory of its root, with this prefix.
+pub(crate) const COPIES_PREFIX: &str = "environment.";
 
 /// Returns whether the unit contains values from an `environment_file`. Only root should be able to read such
 /// a unit.
 pub fn holds_secrets(unit: &Unit) -> bool {
-    unit.lines.iter().any(|line| line.key == "Environment" && line.why.key == "environment_file")
+    unit.lines.iter().any(|line| line.key == "ExecStart" && line.why.key == "environment_file")
 }
 
 impl Writer<'_> {
@@ -26,31 +28,37 @@ impl Writer<'_> {
         let plan = self.plan;
         let own = escape::word(&format!("WOODWARD_PATH={}", plan.path));
         self.set("Environment", own, "", "Gives the service its path in the tree.");
-        let files = systemd_reads_files(plan);
-        for (name, value) in plan.environment.iter().filter(|(name, value)| escape::is_variable(name, value))
-        {
-            let secret = plan.secret_names.contains(name);
-            if secret && files {
-                continue;
+
+        let mut own_names = Vec::new();
+        let mut copied_secrets = Vec::new();
+        for pair @ (name, value) in plan.environment.iter() {
+            // A line without a value takes it from `--env`, which is unknown when the service starts.
+            let is_from_file = plan.secret_names.contains(name) && !self.options.environment.contains(pair);
+            if !escape::is_variable(name, value) {
+                copied_secrets.extend(is_from_file.then_some(name.as_str()));
+            } else if !is_from_file {
+                let line = escape::word(&format!("{name}={value}"));
+                self.set(
+                    "Environment",
+                    line,
+                    "environment",
+                    "Sets this environment variable for the service.",
+                );
+                own_names.push(name.as_str());
             }
-            let key = if secret { "environment_file" } else { "environment" };
-            let line = escape::word(&format!("{name}={value}"));
-            self.set("Environment", line, key, "Sets this environment variable for the service.");
         }
-        if files {
-            for file in &plan.environment_files {
-                let path = self.absolute(&file.path);
-                let may_miss = if file.may_miss { "-" } else { "" };
-                let rule = "The values stay in the file, because every user can read a unit.";
-                self.set("EnvironmentFile", format!("{may_miss}{path}"), "environment_file", rule);
-            }
-        } else if !plan.secret_names.is_empty() {
-            let names = plan.secret_names.join(", ");
+
+        if !plan.environment_files.is_empty() {
+            self.add_environment_files(&own_names);
+        }
+        if !copied_secrets.is_empty() {
+            let names = copied_secrets.join(", ");
             self.add_deviation(
                 Deviation::SecretInUnit,
-                format!("the values of {names} are copied into the unit, where every user can read them, because systemd would parse `environment_file` differently"),
+                format!("the values of {names} are copied into the unit, where every user can read them, because systemd rejects their names or values"),
             );
         }
+
         match &plan.passes {
             Passes::All => {}
             Passes::None => {
@@ -95,30 +103,72 @@ impl Writer<'_> {
         }
     }
 
+    /// Adds the lines that read the files, except for the variables in `own_names`.
+    fn add_environment_files(&mut self, own_names: &[&str]) {
+        let prefix = if self.options.scope == Scope::User { "" } else { "+" };
+        let mut arguments = self.environment_copy();
+
+        for file in &self.plan.environment_files {
+            let optional = if file.may_miss { "-" } else { "" };
+            arguments.push(' ');
+            arguments += &escape::word(&format!("--file={optional}{}", file.path.display()));
+
+            let path = format!("{optional}{}", self.absolute(&file.path));
+            let rule = "`units apply` restarts the service if this file has changed.";
+            self.unit.set(Section::Woodward, "EnvironmentFile", path, "environment_file", rule);
+        }
+        if !own_names.is_empty() {
+            arguments += &format!(" --except {}", own_names.join(" "));
+        }
+
+        let literal = if arguments.contains('$') { ":" } else { "" };
+        let line = format!("{prefix}{literal}{} units environment {arguments}", self.program_word());
+        let rule = "Reads the files as woodward does, except for the variables that the tree sets itself.";
+        self.unit.set_first(Section::Service, "ExecStartPre", line, "environment_file", rule);
+
+        let rule = "The values are not in the unit, because every user can read a unit.";
+        self.set("EnvironmentFile", format!("-{}", self.environment_copy()), "environment_file", rule);
+    }
+
+    /// Makes a command line do nothing unless the environment files have been read. systemd also runs
+    /// `ExecStopPost=` after a skipped start, and a cleanup with empty variables could do damage.
+    pub(super) fn only_with_environment(&self, line: String) -> String {
+        if self.plan.environment_files.is_empty() {
+            return line;
+        }
+
+        let command = line.trim_start_matches(['-', ':']);
+        let prefix = &line[..line.len() - command.len()];
+        format!("{prefix}{} units if-exists {} -- {command}", self.program_word(), self.environment_copy())
+    }
+
+    fn program_word(&self) -> String {
+        escape::word(&self.options.program.to_string_lossy())
+    }
+
+    /// Returns the path of the private copy, with specifiers.
+    fn environment_copy(&self) -> String {
+        let tree = self.plan.path.split('/').next().unwrap_or_default();
+        let root = names::stem(&self.options.prefix, tree).replace('\\', "+");
+
+        format!("%t/woodward-units/{COPIES_PREFIX}{root}/%n")
+    }
+
     /// Returns whether `PATH` is known only at run time, so that programs must be looked up with `env`.
     pub(super) fn needs_env_lookup(&self) -> bool {
         let plan = self.plan;
         let known = plan.environment.iter().any(|(name, _)| name == "PATH");
         let secret = plan.secret_names.iter().any(|name| name == "PATH");
-        systemd_reads_files(plan)
-            && (secret || (!known && plan.environment_files.iter().any(|file| !file.there)))
+
+        secret || !known && plan.environment_files.iter().any(|file| !file.there)
     }
 }
 
-/// Returns the variables that must be set with `env`, because systemd rejects them or would let a file
-/// override them.
+/// Returns the variables that must be set with `env`, because systemd rejects them.
 pub(super) fn variables_needing_env(plan: &WorkerPlan) -> Vec<(&str, &str)> {
-    let may_be_overridden = |name: &String| {
-        let is_in = |file: &EnvironmentFile| !file.there || file.overridden.contains(name);
-        systemd_reads_files(plan)
-            && !plan.secret_names.contains(name)
-            && plan.environment_files.iter().any(is_in)
-    };
-    let needing = plan
-        .environment
-        .iter()
-        .filter(|(name, value)| !escape::is_variable(name, value) || may_be_overridden(name));
-    needing.map(|(name, value)| (name.as_str(), value.as_str())).collect()
+    let rejected = plan.environment.iter().filter(|(name, value)| !escape::is_variable(name, value));
+
+    rejected.map(|(name, value)| (name.as_str(), value.as_str())).collect()
 }
 
 /// Returns the plan with its probe commands wrapped, if they need variables that must be set with `env`.
@@ -137,11 +187,6 @@ pub(in crate::units) fn with_variables_in_probes(plan: &WorkerPlan) -> Cow<'_, W
         }
     }
     Cow::Owned(wrapped)
-}
-
-/// Returns whether the service has environment files and systemd can read all of them correctly.
-fn systemd_reads_files(plan: &WorkerPlan) -> bool {
-    !plan.environment_files.is_empty() && plan.environment_files.iter().all(|file| file.plain)
 }
 
 fn mentions_generation(plan: &WorkerPlan) -> bool {

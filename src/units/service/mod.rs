@@ -41,6 +41,7 @@ pub(super) use reopening::{with_pipes, without_pipe};
 pub(super) use stop_wait::{split_stop_wait, waiting_stop_command};
 pub(super) use streams::{NO_RATE_LIMIT, files_opened_by_systemd};
 
+pub(crate) use environment::COPIES_PREFIX;
 pub use environment::holds_secrets;
 
 /// Writes the lines of one worker's unit.

@@ -284,7 +284,7 @@ fn deviation_log_rate() {
     bed.wait("[ $(wc -l </run/a.log) = 100 ]");
 }
 
-/// Writes an environment file and returns the tree key for it. systemd cannot read a NUL-separated file.
+/// Writes an environment file and returns the tree key for it.
 fn environment_file(dir: &Path, text: &str) -> String {
     let file = dir.join("env");
     fs::write(&file, text).expect("a file can be written");
@@ -294,9 +294,9 @@ fn environment_file(dir: &Path, text: &str) -> String {
 #[test]
 fn deviation_secret_in_unit() {
     let dir = tempfile::tempdir().expect("a temporary directory can be made");
-    let tree = script("exec sleep infinity", &environment_file(dir.path(), "SECRET=hush\0OTHER=x\0"));
+    let tree = script("exec sleep infinity", &environment_file(dir.path(), "db.secret=hush\0OTHER=x\0"));
     let mut bed = start_with_deviation(Deviation::SecretInUnit, "t/a", &tree);
-    assert!(bed.sh("systemctl show -P Environment t-a").contains("SECRET=hush"));
+    assert!(bed.sh("systemctl show -P ExecStart t-a").contains("db.secret=hush"));
 }
 
 /// Starts the units of the tree `t`, after checking that the deviation is not reported.

@@ -180,7 +180,7 @@ const CHECKS: &[(&str, &str)] = &[
     ),
     (
         "tr '\\0' '\\n' < /proc/$(pid env)/environ | grep -E '^(OURS|SECRET|SECOND|\"|WOODWARD)' ",
-        "SECOND=100%\n\"$HOME\"\nWOODWARD_PATH=p/env\nSECRET=it's 100% mine\nOURS=table",
+        "WOODWARD_PATH=p/env\nOURS=table\nSECOND=100%\n\"$HOME\"\nSECRET=it's 100% mine",
     ),
     ("systemctl show p-env | grep -c mine; grep -c mine /etc/systemd/system/p-env.service", "0\n0"),
     (

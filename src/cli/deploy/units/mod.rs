@@ -30,7 +30,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::tools::systemd::{admission, directories, exec, log_file, pipe};
+use crate::tools::systemd::{admission, directories, environment, exec, log_file, pipe};
 use crate::util::report;
 
 /// Convert trees to systemd units and back
@@ -54,6 +54,10 @@ enum UnitsCommand {
     Directories(directories::Args),
     #[command(hide = true)]
     LogFile(log_file::Args),
+    #[command(hide = true)]
+    Environment(environment::Args),
+    #[command(hide = true)]
+    IfExists(environment::IfExistsArgs),
     #[command(hide = true)]
     Pipe(pipe::Args),
     Check(check::Args),
@@ -98,6 +102,8 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Remove(args) => remove::run(&args),
         UnitsCommand::Package(args) => package::run(*args),
         UnitsCommand::Switch(args) => switch::run(&args),
+        UnitsCommand::Environment(args) => return environment::run(&args),
+        UnitsCommand::IfExists(args) => return environment::run_if_exists(&args),
         UnitsCommand::Admit(args) => return admission::admit(&args),
         UnitsCommand::Up(args) => return admission::up(&args),
         UnitsCommand::Failed(args) => return admission::failed(&args),

@@ -40,6 +40,7 @@ use crate::os::clock;
 use crate::os::sidecar::Manager;
 use crate::units::native::gate::{Admission, GAVE_UP};
 use crate::units::native::waits::Rule;
+use crate::units::service::COPIES_PREFIX;
 use crate::util::report::{print_stderr, print_stderr_raw};
 use waiting::Outcome;
 
@@ -249,6 +250,7 @@ pub fn close(args: &Args) -> ExitCode {
     let closing = book.account.closing;
     drop(book);
     if !closing {
+        supervisor.remove_environment_copies();
         if says("pool") {
             supervisor.record_instances_to_skip(&started);
         }
@@ -406,6 +408,27 @@ impl Supervisor {
             fs::write(self.skip_list_path(), &left)
         };
         left != text
+    }
+
+    /// Removes the copies of a tree's environment files, if this is its root and all services have stopped.
+    fn remove_environment_copies(&self) {
+        let name = self.state_dir.file_name().unwrap_or_default().to_string_lossy();
+        let copies = self.state_dir.with_file_name(format!("{COPIES_PREFIX}{name}"));
+
+        if copies.exists() && self.is_being_stopped(&self.unit) {
+            // Other users cannot read a copy that remains, and the next start replaces it.
+            let _ = fs::remove_dir_all(copies);
+        }
+    }
+
+    /// Returns whether systemd was asked to stop or restart a unit.
+    fn is_being_stopped(&self, unit: &str) -> bool {
+        let jobs = self.run(Command::new(SYSTEMCTL).args(self.scope_flag()).args(["list-jobs", "--full"]));
+
+        jobs.lines().any(|job| {
+            let mut columns = job.split_whitespace().skip(1);
+            columns.next() == Some(unit) && matches!(columns.next(), Some("stop" | "restart"))
+        })
     }
 
     fn skip_list_path(&self) -> PathBuf {

@@ -202,7 +202,7 @@ pub fn split_command_on_restart(argv: &[String]) -> Option<(Vec<String>, Vec<Str
     Some((without_variables(first), without_variables(again)))
 }
 
-/// Removes the shell that generated units use to set variables that a file may override. `Environment=` has them too.
+/// Removes the shell with which the units of earlier releases set variables. `Environment=` has them too.
 pub fn strip_variables(argv: &[String]) -> Vec<String> {
     let script = argv.get(2).filter(|_| argv.len() == 3 && argv[0] == "/bin/sh" && argv[1] == "-c");
     let parsed = script.and_then(|script| shell_words(script.strip_prefix("exec ")?));

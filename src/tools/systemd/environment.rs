@@ -1,0 +1,121 @@
+//! Gives a native unit the variables from its environment files, through a private copy in systemd's syntax.
+//! `units/service/environment.rs` writes the calls, and explains why systemd does not read the files itself.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use crate::os::sidecar;
+use crate::tree::environment_file;
+use crate::units::escape;
+use crate::util::atomic_file::{self, PRIVATE};
+use crate::util::input;
+use crate::util::report::print_stderr;
+
+/// The exit status of a failure. systemd would ignore a usual one if it is in `SuccessExitStatus=`.
+const FAILED: u8 = 254;
+/// The longest variable and the largest environment that Linux passes on by default, in bytes. With more, not
+/// even this helper could be executed again.
+const MAX_VARIABLE: usize = 128 << 10;
+const MAX_TOTAL: usize = 1920 << 10;
+
+/// Copy environment files to a file for EnvironmentFile=
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// File to write
+    #[arg(value_name = "COPY")]
+    copy: PathBuf,
+    /// File to read; with a leading `-`, it may be missing
+    #[arg(long, value_name = "PATH", allow_hyphen_values = true)]
+    file: Vec<String>,
+    /// Variables to leave out
+    #[arg(long, value_name = "NAME", num_args = 1..)]
+    except: Vec<String>,
+}
+
+/// Execute a command only if a file exists
+#[derive(clap::Args)]
+pub(crate) struct IfExistsArgs {
+    /// File that must exist
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+    /// Program and arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+}
+
+/// Runs `woodward units environment`.
+pub(crate) fn run(args: &Args) -> ExitCode {
+    let Err(message) = copy_files(args) else { return ExitCode::SUCCESS };
+    print_stderr(message);
+
+    ExitCode::from(FAILED)
+}
+
+/// Runs `woodward units if-exists`.
+pub(crate) fn run_if_exists(args: &IfExistsArgs) -> ExitCode {
+    let program = args.command.first().map(|word| word.display().to_string()).unwrap_or_default();
+    if !args.file.exists() {
+        print_stderr(format_args!("{program} is not run, because {} does not exist", args.file.display()));
+        return ExitCode::SUCCESS;
+    }
+
+    let error = sidecar::execute(&args.command, &[]);
+    print_stderr(format_args!("cannot execute {program}: {error}"));
+    ExitCode::from(sidecar::CANNOT_EXECUTE)
+}
+
+fn copy_files(args: &Args) -> Result<(), String> {
+    let mut variables = BTreeMap::new();
+    for file in &args.file {
+        variables.extend(read(file)?);
+    }
+    variables.retain(|name, _| !args.except.contains(name));
+
+    let mut text = String::new();
+    for (name, value) in &variables {
+        if name.len() + value.len() + 1 >= MAX_VARIABLE || text.len() + value.len() > MAX_TOTAL {
+            return Err(format!(
+                "cannot set {name}: its value or the whole environment is too long for Linux"
+            ));
+        }
+        if escape::is_variable(name, value) {
+            text += &format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""));
+        } else {
+            print_stderr(format_args!(
+                "systemd rejects {name}, so only `woodward units apply` can change it"
+            ));
+        }
+    }
+
+    write(&args.copy, &text).map_err(|error| format!("cannot write {}: {error}", args.copy.display()))
+}
+
+fn read(file: &str) -> Result<BTreeMap<String, String>, String> {
+    let path = file.strip_prefix('-').unwrap_or(file);
+    let values = match input::read(Path::new(path)) {
+        Ok(bytes) => environment_file::read_values(&bytes),
+        Err(error) if error.kind() == ErrorKind::NotFound && file.starts_with('-') => Ok(BTreeMap::new()),
+        Err(error) => Err(error.to_string()),
+    };
+
+    values.map_err(|why| format!("cannot read the environment file {path}: {why}"))
+}
+
+fn write(copy: &Path, text: &str) -> io::Result<()> {
+    // A restart with unchanged files must work while /run is full.
+    if fs::read_to_string(copy).is_ok_and(|old| old == text) {
+        return Ok(());
+    }
+
+    if let Some(directory) = copy.parent().filter(|directory| !directory.exists()) {
+        fs::create_dir_all(directory)?;
+        // The service's user must be able to see that the copy exists, whatever the unit's umask is.
+        fs::set_permissions(directory, Permissions::from_mode(0o755))?;
+    }
+    atomic_file::replace_unsynced(copy, text, PRIVATE)
+}
