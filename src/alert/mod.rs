@@ -177,6 +177,11 @@ impl Settings {
 impl Alerter {
     /// Sets up the channels, or returns why a setting is invalid.
     pub fn start(settings: Settings, os: Os) -> Result<Alerter, String> {
+        Alerter::new(settings, Some(os))
+    }
+
+    /// Like [`Alerter::start`]. Without a keeper, this process runs sendmail and `alert_command` itself.
+    pub(crate) fn new(settings: Settings, os: Option<Os>) -> Result<Alerter, String> {
         if let Some(why) = settings.mail_error().or_else(|| settings.webhook_error()) {
             return Err(why);
         }

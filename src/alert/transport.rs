@@ -1,7 +1,10 @@
 //! The mechanisms that deliver an alert. Each makes one attempt and returns the receiver's answer.
 
 use std::fmt;
+use std::io::{self, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,14 +25,14 @@ pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The mechanism that delivers a notification.
 #[derive(Clone)]
 pub(super) enum Transport {
-    Sendmail(Os, Arc<Settings>),
+    Sendmail(Option<Os>, Arc<Settings>),
     #[cfg(feature = "smtp")]
     Smtp(smtp::Server, Arc<Settings>),
     Webhook(Arc<Webhook>),
     /// The URL of the dead man's switch, which is called without a message.
     DeadMan(Arc<Webhook>),
     /// The program and the arguments of `alert_command`.
-    Command(Os, Vec<String>),
+    Command(Option<Os>, Vec<String>),
 }
 
 /// The answer of a receiver after which no retry is needed.
@@ -108,7 +111,8 @@ impl Transport {
             Transport::Sendmail(os, me) => {
                 let mut command = me.sendmail.clone();
                 command.extend(["-t".to_owned(), "-i".to_owned()]);
-                run(os, &command, &notification.to_email(&me.to, me.from.as_deref()), Vec::new()).await
+                run(os.as_ref(), &command, &notification.to_email(&me.to, me.from.as_deref()), Vec::new())
+                    .await
             }
             #[cfg(feature = "smtp")]
             Transport::Smtp(server, me) => in_time(smtp::send(server, me, notification, reached))
@@ -117,7 +121,8 @@ impl Transport {
             Transport::Webhook(webhook) => in_time(webhook.post(notification)).await,
             Transport::DeadMan(webhook) => in_time(webhook.ping()).await,
             Transport::Command(os, command) => {
-                run(os, command, &format!("{}\n", notification.to_json()), variables(notification)).await
+                run(os.as_ref(), command, &format!("{}\n", notification.to_json()), variables(notification))
+                    .await
             }
         }
     }
@@ -132,7 +137,7 @@ async fn in_time(
 
 /// Runs a program that delivers the message on its standard input. It is killed if it takes too long.
 async fn run(
-    os: &Os,
+    os: Option<&Os>,
     arguments: &[String],
     input: &str,
     variables: Vec<(&'static str, String)>,
@@ -140,12 +145,42 @@ async fn run(
     // Several channels and test alerts can run programs at the same time, and each needs its own name.
     static RUNS: AtomicU64 = AtomicU64::new(0);
     let name = format!("+alert-{}", RUNS.fetch_add(1, Ordering::Relaxed));
-    let ended = command::run_with(os, &name, arguments, input.as_bytes(), variables, DELIVERY_TIMEOUT).await;
+    let ended = match os {
+        Some(os) => {
+            command::run_with(os, &name, arguments, input.as_bytes(), variables, DELIVERY_TIMEOUT).await
+        }
+        None => run_without_keeper(arguments, input.to_owned(), variables)
+            .await
+            .map_err(|error| error.to_string()),
+    };
+
     let ended = ended.map_err(DeliveryError::Unreachable)?;
     match ended.status {
         ExitStatus::Code(0) => Ok(Receipt::Accepted(ended.describe())),
         _ => Err(DeliveryError::Refused(ended.describe())),
     }
+}
+
+/// Runs a program as a child of this process, which also gets its output.
+#[allow(clippy::disallowed_methods, reason = "the helper of a systemd unit has no keeper")]
+async fn run_without_keeper(
+    arguments: &[String],
+    input: String,
+    variables: Vec<(&'static str, String)>,
+) -> io::Result<command::Completed> {
+    let mut program = Command::new("/usr/bin/timeout");
+    program.args(["--signal=KILL", &DELIVERY_TIMEOUT.as_secs().to_string()]).args(arguments);
+    let mut child = program.envs(variables).stdin(Stdio::piped()).spawn()?;
+
+    let exit = tokio::task::spawn_blocking(move || {
+        // The program need not read the message, and its exit status is the result.
+        let _ = child.stdin.take().map(|mut pipe| pipe.write_all(input.as_bytes()));
+        child.wait()
+    });
+    let exit = exit.await??;
+
+    let status = exit.code().map(ExitStatus::Code).or(exit.signal().map(ExitStatus::Signal));
+    Ok(command::Completed { status: status.unwrap_or(ExitStatus::Unknown), output: String::new() })
 }
 
 /// Returns the environment variables of `alert_command`. Their names do not start with `WOODWARD_`, because a script

@@ -13,7 +13,7 @@ use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
 use crate::settings::Settings;
-use crate::util::report::{Code, Failure};
+use crate::util::report::{Code, Failure, print_stderr};
 
 /// Turns off each alert channel whose settings are invalid, and returns the reasons. The other channels keep
 /// working.
@@ -37,6 +37,14 @@ pub(crate) fn disable_invalid(settings: &mut Settings) -> Vec<String> {
         reasons.push(format!("the dead man's switch is disabled: {why}"));
     }
     reasons
+}
+
+/// Sets up the valid channels for a process that is not a daemon, and reports the others on standard error.
+pub(crate) fn channels_without_daemon(settings: &mut Settings) -> Option<Alerter> {
+    disable_invalid(settings).iter().for_each(print_stderr);
+    let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+
+    Alerter::new(alert_settings(settings, settings.node(&host)), None).map_err(print_stderr).ok()
 }
 
 fn dead_man(settings: &Settings) -> Option<Result<DeadMan, String>> {

@@ -23,9 +23,11 @@ pub(crate) enum AnyDeviation {
     NoBusy,
     /// With `KillMode=mixed`, systemd sends the stop signal to no process but the main one.
     LeftoversKilled,
+    /// No daemon looks for problems.
+    FewerAlerts,
 }
 
-use AnyDeviation::{DependentsCount, LeftoversKilled, ManualStartCounts, NoBusy, Rendered};
+use AnyDeviation::{DependentsCount, FewerAlerts, LeftoversKilled, ManualStartCounts, NoBusy, Rendered};
 
 impl AnyDeviation {
     /// Returns all deviations.
@@ -35,6 +37,7 @@ impl AnyDeviation {
             ManualStartCounts,
             NoBusy,
             LeftoversKilled,
+            FewerAlerts,
         ])
     }
 
@@ -45,6 +48,7 @@ impl AnyDeviation {
             DependentsCount => "dependents-count",
             ManualStartCounts => "manual-start-counts",
             NoBusy => "no-busy",
+            FewerAlerts => "fewer-alerts",
             LeftoversKilled => "leftovers-killed",
         }
     }
@@ -57,6 +61,9 @@ impl AnyDeviation {
             }
             ManualStartCounts => {
                 "a service that fails after systemctl start or restart is not parked, and its restarts count toward the restart limit"
+            }
+            FewerAlerts => {
+                "alerts report only parked services and supervisors that stay down after giving up"
             }
             NoBusy => "systemd stops and restarts a service without waiting while it is busy",
             LeftoversKilled => {
@@ -75,7 +82,7 @@ impl AnyDeviation {
         match self {
             Rendered(deviation) => deviation.is_heavy(),
             NoBusy => true,
-            DependentsCount | ManualStartCounts | LeftoversKilled => false,
+            DependentsCount | ManualStartCounts | LeftoversKilled | FewerAlerts => false,
         }
     }
 }
@@ -103,7 +110,7 @@ impl Occurrence<'_> {
                     | Deviation::FailedAfterStop
                     | Deviation::WaitsForParked
             ),
-            other => matches!(other, ManualStartCounts | LeftoversKilled),
+            other => matches!(other, ManualStartCounts | LeftoversKilled | FewerAlerts),
         }
     }
 
@@ -126,6 +133,7 @@ pub(crate) fn find<'a>(
     planned.extend(
         supervisors_of(plan, WorkerPlan::signals_leftovers).map(|path| Occurrence::at(path, LeftoversKilled)),
     );
+    planned.push(Occurrence::at(&plan.tree.id, FewerAlerts));
     planned.retain(|found| is_native(&found.path));
 
     let rendered = rendering.deviations.iter().map(|found| Occurrence {

@@ -130,8 +130,8 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
         }
     }
     for (name, example) in names {
-        if name.ends_with(".slice") {
-            all.rendering.units.push(shared_slice(&name, example, renderings));
+        if name.ends_with(".slice") || name.ends_with(super::native::retry::SUFFIX) {
+            all.rendering.units.push(shared_unit(&name, example, renderings));
             continue;
         }
         let of_values: Vec<(&str, &Unit)> =
@@ -198,8 +198,8 @@ fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
     }
 }
 
-/// Returns a slice with only the lines that are the same for all values.
-fn shared_slice(name: &str, example: &Unit, renderings: &[(String, Rendering)]) -> Unit {
+/// Returns a unit that all instances share, with only the lines that are the same for all values.
+fn shared_unit(name: &str, example: &Unit, renderings: &[(String, Rendering)]) -> Unit {
     let mut unit = example.clone();
     unit.lines.retain(|line| {
         renderings.iter().all(|(_, rendering)| {

@@ -15,7 +15,7 @@ pub struct Manager {
 }
 
 /// The output of `systemctl show` for one unit.
-pub(crate) struct UnitProperties(String);
+pub(crate) struct UnitProperties(pub(super) String);
 
 impl UnitProperties {
     /// Returns the value of a property, or an empty string.

@@ -37,6 +37,27 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
     }
 }
 
+/// Adds the line that reports a failure after which systemd does not restart a worker, so that no admission
+/// would notice it.
+pub fn add_alert(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
+    let node = &layout.nodes[at];
+    let (NodeKind::Worker(worker) | NodeKind::Template(worker)) = node.kind else { return };
+    let Some(parent) = node.parent else { return };
+
+    let mut words = "%n".to_owned();
+    if !node.has_restart_type(Restart::Temporary) {
+        if worker.ends.prevent.is_empty() {
+            return;
+        }
+        let statuses: Vec<String> = worker.ends.prevent.iter().copied().map(format_status).collect();
+        words += &format!(" --after-status={}", statuses.join(","));
+    }
+
+    let command = gate::verb("parked", &layout.nodes[parent], &words, options);
+    let rule = "sends the configured alerts if the service has failed and is not restarted";
+    unit.set(Section::Service, "ExecStopPost", format!("-{command}"), "restart", rule);
+}
+
 /// Returns the patterns that classify a child's exits: `final=` for those without a restart, and `lives=` for
 /// the others. A pattern is `SERVICE_RESULT:EXIT_CODE:EXIT_STATUS`. An empty list means that every exit is
 /// final.

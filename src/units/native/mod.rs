@@ -13,6 +13,7 @@
 //! worker      Restart=           restart types and exit statuses
 //! external    ready --external   a child that runs elsewhere
 //! log_files   ….log.service      output.file
+//! retry       ….retry@.service   failures before any command is executed
 //! timer       ….timer            schedule
 //! ```
 //!
@@ -31,6 +32,7 @@ mod layout;
 mod log_files;
 mod order;
 mod restart_options;
+pub(crate) mod retry;
 pub mod spelled;
 mod strategy;
 mod supervisor;
@@ -71,6 +73,7 @@ pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     for at in 0..layout.nodes.len() {
         render_node(plan, options, &layout, at, &mut rendering);
     }
+    retry::add(&layout, options, &mut rendering.units);
     rendering.units.iter_mut().for_each(common::sort_lines);
 
     Ok(rendering)
@@ -129,6 +132,7 @@ fn render_node(
     strategy::add_lines(layout, at, &mut unit);
     exits::add_lines(layout, at, options, &mut unit);
     first_start::add_lines(layout, at, options, &mut unit);
+    exits::add_alert(layout, at, options, &mut unit);
     rendering.units.push(unit);
     rendering.units.extend(beside);
 }

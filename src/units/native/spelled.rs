@@ -69,6 +69,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                 let literal = if line.starts_with("ExecStopPost=-:") { ":" } else { "" };
                 format!("ExecStopPost=-{literal}{}", words.trim_start_matches("-- "))
             }
+            "needs" | "retry" => line.to_owned(),
             "up" => format!("ExecStartPost=/bin/true {UP}"),
             "ended" => {
                 helper(&above, "abort", above_path, helper_service(""));
@@ -105,6 +106,7 @@ fn rewrite_plain_line(line: &str) -> String {
     match line.split_once('=') {
         // These lines follow from other settings, and add nothing to import.
         Some(("PrivateMounts", "yes")) => String::new(),
+        Some(("OnSuccess" | "OnFailure", unit)) if unit.ends_with(".retry@%N.service") => String::new(),
         Some(("EnvironmentFile", file)) if file.starts_with("-%t/woodward-units/") => String::new(),
         _ => line.to_owned(),
     }

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use woodward_engine::spec::{Order, Worker};
 
-use super::layout::{Layout, NodeIndex};
-use super::{common, log_files, order, worker};
+use super::layout::{Layout, Node, NodeIndex};
+use super::{common, gate, log_files, order, worker};
 use crate::plan::WorkerPlan;
 use crate::plan::schedule::{DEFAULT_LATE, Overlap, Schedule, Times};
-use crate::units::{self, Deviates, Deviation, Options, Rendering, Scope, Section, Unit, escape};
+use crate::units::{self, Deviates, Deviation, Options, Rendering, Section, Unit, escape};
 
 /// The first release of systemd that can skip a due time while the service runs.
 const DEFERS_SINCE: u32 = 257;
@@ -45,14 +45,19 @@ pub fn render(
         "",
         "a run stops with every supervisor above it",
     );
-    require_active(&mut service, &layout.nodes[parent].unit, "", options);
+    let mut require_active = |other: NodeIndex, tree_key| {
+        let command = active_check(&layout.nodes[parent], spec, &layout.nodes[other].unit, options);
+        let rule = "the job does not run while this unit is down";
+        service.set(Section::Service, "ExecCondition", command, tree_key, rule);
+    };
+    require_active(parent, "");
     let is_needed = |other: &NodeIndex| {
         let other = &layout.nodes[*other];
         !other.lazy && other.child.is_some_and(|other| child.after.contains(&other.id))
     };
     if supervisor.order == Order::Dependencies {
         for needed in layout.predecessors(at).into_iter().filter(is_needed) {
-            require_active(&mut service, &layout.nodes[needed].unit, "after", options);
+            require_active(needed, "after");
         }
     }
     service.set(
@@ -80,18 +85,12 @@ pub fn render(
     rendering.units.extend([service, timer].into_iter().chain(log_files));
 }
 
-/// Makes systemd skip a run while `other` is down.
-fn require_active(service: &mut Unit, other: &str, tree_key: &'static str, options: &Options) {
-    let (prefix, scope) = if options.scope == Scope::User { ("", "--user") } else { ("+", "--system") };
-    let command =
-        escape::command(prefix, &["/usr/bin/systemctl", scope, "is-active", "--quiet", "--", other]);
-    service.set(
-        Section::Service,
-        "ExecCondition",
-        command,
-        tree_key,
-        "the job does not run while this unit is down",
-    );
+/// Returns the command that skips a run while `other` is down. The status of `systemctl is-active` could be in
+/// the job's `SuccessExitStatus=`, which would let it run.
+fn active_check(supervisor: &Node<'_>, job: &Worker, other: &str, options: &Options) -> String {
+    let words: Vec<String> = gate::skip_option(job).into_iter().chain([escape::word(other)]).collect();
+
+    gate::verb("needs", supervisor, &words.join(" "), options)
 }
 
 fn add_timer_lines(

@@ -82,6 +82,17 @@ enum UnitsCommand {
     /// Stop the units that are left below a stopped anchor
     #[command(hide = true)]
     Close(admission::Args),
+    /// Skip the run of a job while another unit is down
+    #[command(hide = true)]
+    Needs(admission::Args),
+    /// Retry a service whose process systemd cannot set up
+    #[command(hide = true)]
+    Retry(admission::Args),
+    /// Report a failed service that is not restarted
+    #[command(hide = true)]
+    Parked(admission::Args),
+    #[command(hide = true)]
+    Alert(admission::alerts::AlertArgs),
 }
 
 /// Runs the selected `units` subcommand.
@@ -109,5 +120,9 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Failed(args) => return admission::failed(&args),
         UnitsCommand::Ended(args) => return admission::ended(&args),
         UnitsCommand::Close(args) => return admission::close(&args),
+        UnitsCommand::Needs(args) => return admission::needs(&args),
+        UnitsCommand::Retry(args) => return admission::launch::retry(&args),
+        UnitsCommand::Parked(args) => return admission::alerts::parked(&args),
+        UnitsCommand::Alert(args) => admission::alerts::run(&args),
     })
 }

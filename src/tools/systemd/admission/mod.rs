@@ -3,6 +3,9 @@
 //! | unit line | command | effect |
 //! |---|---|---|
 //! | `ExecCondition=` of a child | `admit` | Exits 0 to start (after any backoff and [`waiting`]), 1 to skip, 255 to fail. |
+//! | `ExecCondition=` of a job | `needs` | Skips a run while another unit is down. |
+//! | `OnSuccess=` | `retry` | Takes the place of an `admit` that systemd could not execute ([`launch`]). |
+//! | `ExecStopPost=` | `parked` | Sends [`alerts`] after a failure that causes no restart. |
 //! | `ExecStartPost=` | `up` | Records that the unit became ready. |
 //! | `ExecStopPost=` | `failed` | Makes the supervisor give up if a first start failed. |
 //! | `ExecStopPost=` | `ended` | Stops the supervisor or the tree after a final exit. |
@@ -15,6 +18,8 @@
 //! only one way: the unit is stopped while it is starting, and then reports a failure.
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
+pub(crate) mod alerts;
+pub(crate) mod launch;
 pub(crate) mod trial;
 mod waiting;
 
@@ -33,7 +38,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use woodward_engine::Time;
-use woodward_engine::account::{Account, Answer, Look};
+use woodward_engine::account::{Account, Answer, Look, Terms};
 use woodward_engine::spec::Restart;
 
 use crate::os::clock;
@@ -82,6 +87,7 @@ pub fn admit(args: &Args) -> ExitCode {
     let supervisor = Supervisor::from_state_dir(&args.state);
     let skipped = ExitCode::from(skip);
     supervisor.forget_waiting(unit);
+    supervisor.forget_failed_launch(unit);
     supervisor.start_waiters(unit);
     let Some(mut book) = supervisor.lock_budget() else {
         print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
@@ -116,7 +122,7 @@ pub fn admit(args: &Args) -> ExitCode {
     }
     let now = clock::now();
     let retry = terms.limit.as_ref().and_then(|limit| limit.retry_after);
-    let most = terms.limit.as_ref().map(|l| (l.intensity, l.period)).or(terms.intensity).unwrap_or_default();
+    let many = describe_limit(&terms);
     book.account.agree(unit, terms);
     let looks = supervisor.query_states(book.account.names());
     supervisor.review_trials(&mut book.account, &looks, now);
@@ -136,8 +142,6 @@ pub fn admit(args: &Args) -> ExitCode {
     } else {
         supervisor.systemctl(&["start", "--no-block"], &before);
     }
-    let period = crate::util::values::durations::show(Duration::from_secs(most.1.into()));
-    let many = format!("more than {} restart{} within {period}", most.0, if most.0 == 1 { "" } else { "s" });
     match answer {
         Answer::Start(at) => {
             wait_for_backoff(at, tries, signals.as_ref());
@@ -156,8 +160,7 @@ pub fn admit(args: &Args) -> ExitCode {
         Answer::Skip => skipped,
         Answer::Park => {
             let why = if supervisor.is_on_trial(unit) { "it failed after an apply" } else { &many };
-            print_stderr(format_args!("{unit} stays down: {why}"));
-            supervisor.schedule_retry(unit, retry);
+            supervisor.park(unit, why, retry);
             supervisor.systemctl(&["stop", "--no-block", "--job-mode=ignore-dependencies"], &[unit]);
             fail_when_stopped(signals.as_ref())
         }
@@ -166,6 +169,28 @@ pub fn admit(args: &Args) -> ExitCode {
             fail_when_stopped(signals.as_ref())
         }
     }
+}
+
+/// Describes the restart limit of a child as exceeded.
+fn describe_limit(terms: &Terms) -> String {
+    let own = terms.limit.as_ref().map(|limit| (limit.intensity, limit.period));
+    let (intensity, period) = own.or(terms.intensity).unwrap_or_default();
+    let period = crate::util::values::durations::show(Duration::from_secs(period.into()));
+
+    format!("more than {intensity} restart{} within {period}", if intensity == 1 { "" } else { "s" })
+}
+
+/// Runs `units needs`: skips the run of a job unless the unit in the last argument is active.
+pub(crate) fn needs(args: &Args) -> ExitCode {
+    let Some((other, options)) = args.words.split_last() else { return ExitCode::from(FAILED) };
+    let state = Supervisor::from_state_dir(&args.state).property_of(other, "ActiveState");
+    if ["active", "reloading"].contains(&&*state) {
+        return ExitCode::SUCCESS;
+    }
+
+    print_stderr(format_args!("the run is skipped: {other} is down"));
+    let admission = Admission::parse(options.iter().map(String::as_str));
+    ExitCode::from(admission.map_or(FAILED, |admission| admission.skip))
 }
 
 /// Runs `units up`: records that a unit became ready. If that completes its supervisor's startup, records
@@ -178,7 +203,8 @@ pub fn up(args: &Args) -> ExitCode {
         book.save();
         let wanted = supervisor.property_of(&supervisor.unit, "Wants");
         let mut children = wanted.split_whitespace().filter(|name| name.ends_with(".service"));
-        if !book.account.were_all_up(&mut children) {
+        // The list is empty if systemd did not respond.
+        if wanted.is_empty() || !book.account.were_all_up(&mut children) {
             break;
         }
         drop(book);
@@ -191,17 +217,36 @@ pub fn up(args: &Args) -> ExitCode {
 /// Runs `units failed`: if a unit fails before it was ever ready, fails each supervisor above it that is
 /// still in its first start.
 pub fn failed(args: &Args) -> ExitCode {
-    let result = env_var("SERVICE_RESULT");
-    let Some((unit, above)) = args.words.split_first() else { return ExitCode::SUCCESS };
-    if ["", "success", "exec-condition"].contains(&&*result) {
-        return ExitCode::SUCCESS;
+    if has_run_failed() {
+        outlast_stop_timeout();
+        fail_first_start(args);
     }
+
+    ExitCode::SUCCESS
+}
+
+/// Returns whether the run has failed after which systemd calls this `ExecStopPost=` command.
+fn has_run_failed() -> bool {
+    !["", "success", "exec-condition"].contains(&&*env_var("SERVICE_RESULT"))
+}
+
+/// Keeps the service's `TimeoutStopSec=` from killing this command on a busy host. A supervisor that is marked
+/// as closing, but whose anchor was not killed, would leave its children running without restarts.
+fn outlast_stop_timeout() {
+    block_signals();
+    extend_start_timeout(STOP_WAIT_TIMEOUT, "");
+}
+
+/// Makes the supervisors give up if the unit has never been ready, and returns whether they did.
+fn fail_first_start(args: &Args) -> bool {
+    let Some((unit, above)) = args.words.split_first() else { return false };
     let mut top = Supervisor::from_state_dir(&args.state);
+
     // A unit missing from the budget was admitted while nothing could be saved, so it may have been ready.
     let first = |account: &Account| !account.was_up(unit) && account.names().any(|name| name == unit);
     match top.lock_budget() {
         Some(book) if first(&book.account) && !book.account.over && !top.is_on_trial(unit) => {}
-        _ => return ExitCode::SUCCESS,
+        _ => return false,
     }
     for next in above.iter().map(|state| Supervisor::from_state_dir(Path::new(state))) {
         if next.lock_budget().is_none_or(|book| book.account.was_up(&top.unit)) {
@@ -211,13 +256,16 @@ pub fn failed(args: &Args) -> ExitCode {
         top = next;
     }
     top.give_up(&format!("the first start of {unit} failed"));
-    ExitCode::SUCCESS
+
+    true
 }
 
 /// Runs `units ended`: stops the supervisor, or the whole tree, if the unit exited and will not be restarted.
 pub fn ended(args: &Args) -> ExitCode {
     let supervisor = Supervisor::from_state_dir(&args.state);
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::SUCCESS };
+    outlast_stop_timeout();
+
     // A unit that systemd is stopping or restarting has a job, so it did not exit on its own.
     if !["", "0"].contains(&&*supervisor.property_of(unit, "Job")) {
         return ExitCode::SUCCESS;
@@ -264,7 +312,8 @@ pub fn close(args: &Args) -> ExitCode {
     let below: BTreeSet<String> =
         started.into_iter().chain(wanted.split_whitespace().map(str::to_owned)).collect();
     supervisor.systemctl(&["stop"], &supervisor.in_stop_order(&below));
-    if why.is_some() {
+    if let Some(why) = &why {
+        supervisor.alert_if_left_down(why, says("reboot"));
         let retry = args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
         let retry = retry.and_then(|time| time.parse().ok()).map(Duration::from_millis);
         supervisor.schedule_retry(&supervisor.unit, retry);
@@ -364,6 +413,13 @@ impl Supervisor {
         let calm = self.property_of(&self.unit, "Restart") == "on-failure";
         let signal = format!("--signal={}", if calm { "SIGTERM" } else { GAVE_UP });
         self.systemctl(&["kill", "--kill-whom=main", &signal], &[&self.unit]);
+    }
+
+    /// Reports that a child stays down, and schedules its next start if it has one.
+    fn park(&self, unit: &str, why: &str, retry_after: Option<Duration>) {
+        print_stderr(format_args!("{unit} stays down: {why}"));
+        self.schedule_retry(unit, retry_after);
+        self.alert(unit, why);
     }
 
     /// Starts `unit` after the delay with a transient timer. Stopping the unit's supervisor cancels the

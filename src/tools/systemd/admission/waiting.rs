@@ -29,7 +29,7 @@ const LONGEST_INTERVAL: Duration = Duration::from_secs(1);
 const SKIP_TIMEOUT: Duration = Duration::from_secs(30);
 
 const PROPERTIES: &[&str] =
-    &["Id", "ActiveState", "Job", "Restart", "Wants", "ActiveEnterTimestampMonotonic"];
+    &["Id", "ActiveState", "Job", "Restart", "Wants", "ActiveEnterTimestampMonotonic", "ExecCondition"];
 
 /// The result of waiting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -188,6 +188,8 @@ impl Supervisor {
             }
             Rule::First => Sibling::Ready,
             _ if self.is_waiting(&wait.unit) || has_failed_to_start() => Sibling::Down,
+            _ if super::launch::setup_failure(state.get("ExecCondition")).is_some() => Sibling::Down,
+            _ if self.has_failed_launch(&wait.unit) => Sibling::Down,
             Rule::Behind => Sibling::Ready,
             // A temporary child leaves its supervisor when it exits, and no sibling waits for it any more.
             Rule::After if state.get("Restart") == "no" && last_start().is_some() => Sibling::Ready,

@@ -8,12 +8,14 @@ use super::{Installed, Node, Role, daemon_of, runtime_directory};
 use crate::record::format::{is_within, parent, rfc3339};
 use crate::record::state::{Cause, ChildState, JobState, LastRun, Moment, Wanted};
 use crate::record::view::{Kind, State, blank};
+use crate::tools::systemd::admission::launch;
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::util::report::{Code, Failure};
 
 const PROPERTIES: &str = "ActiveState,SubState,Job,Result,NRestarts,Restart,RemainAfterExit,MainPID,StatusText,\
     ExecMainCode,ExecMainStatus,ExecMainExitTimestampMonotonic,InactiveExitTimestampMonotonic,\
-    ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,InactiveEnterTimestampMonotonic";
+    ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic,InactiveEnterTimestampMonotonic,\
+    ExecCondition,OnSuccess";
 
 type States<'s> = HashMap<&'s str, &'s UnitProperties>;
 
@@ -43,6 +45,7 @@ impl Installed {
         for node in &self.nodes {
             let Some(unit) = states.get(node.unit.as_str()) else { continue };
             let mut child = record(node, unit, now);
+            self.add_failed_launch(node, unit, &mut child)?;
             self.add_auxiliaries(node, &states, &mut child);
 
             if let Some(path) = self.awaited_sibling(node, &states).and_then(|name| paths.get(&*name)) {
@@ -97,6 +100,42 @@ impl Installed {
             return Err(Failure::new(Code::TryAgain, error));
         }
         Ok(rows)
+    }
+
+    /// Corrects the record of a child whose process systemd could not set up. Its retry unit has its state.
+    fn add_failed_launch(
+        &self,
+        node: &Node,
+        unit: &UnitProperties,
+        child: &mut ChildState,
+    ) -> Result<(), Failure> {
+        if child.state != State::Stopped {
+            return Ok(());
+        }
+
+        let noted =
+            launch::noted_failure(&runtime_directory(self.scope).join(&node.state_directory), &node.unit);
+        let reason = unit.all("ExecCondition").find_map(launch::setup_failure).or_else(|| noted.clone());
+        let Some(detail) = reason else { return Ok(()) };
+
+        let name = unit.get("OnSuccess").split(' ').filter(|name| name.contains(".retry@"));
+        child.row.state = match self.manager().properties("ActiveState,Job", name)?.first() {
+            Some(retry) if retry.has_job() => State::Starting,
+            Some(retry) if retry.get("ActiveState") == "inactive" => return Ok(()),
+            Some(retry) if retry.get("ActiveState") == "active" => {
+                if noted.is_some() {
+                    State::Backoff
+                } else {
+                    State::Starting
+                }
+            }
+            _ => State::Parked,
+        };
+
+        child.row.manual = false;
+        child.wanted = Wanted::Running;
+        child.set_cause((child.state != State::Starting).then_some(Cause::StartFailed { detail }));
+        Ok(())
     }
 
     /// Corrects the record of a child whose state depends on its timer, its sockets or its log files.

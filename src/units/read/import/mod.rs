@@ -178,7 +178,8 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
     };
     while let Some(at) = left.pop() {
         let unit = &graph.units[at];
-        if !seen.insert(at) || unit.loaded.masked {
+        let is_auxiliary = unit.loaded.last("X-Woodward", "Role").is_some();
+        if !seen.insert(at) || unit.loaded.masked || is_auxiliary {
             continue;
         }
         left.extend(timer::started_by(graph, at));

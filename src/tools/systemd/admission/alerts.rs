@@ -1,0 +1,209 @@
+//! Sends the configured alerts when a native unit stays down.
+//!
+//! The helper that parks a service, or closes a supervisor that gave up, starts the transient unit
+//! `woodward-alert-UNIT`. It runs `woodward units alert` outside the service's cgroup and environment, feeds the
+//! daemon's [`Monitor`] with this one problem, and exits when the problem is over. Because the name is taken
+//! until then, a retry that fails again sends no second alert.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use super::{Args, SYSTEMD_RUN, Supervisor, env_var, has_run_failed, outlast_stop_timeout};
+use crate::alert::monitor::finding::{Advice, Finding, Survey};
+use crate::alert::monitor::{Monitor, Options};
+use crate::alert::{Alerter, ChannelStatus};
+use crate::daemon::alerts::channels_without_daemon;
+use crate::record::condition::{Condition, Fault};
+use crate::record::kinds::EventKind;
+use crate::settings::{self, Settings, Sources};
+use crate::tools::systemd::systemctl::UnitProperties;
+use crate::tools::systemd::this_program;
+use crate::util::report::{Code, Failure, print_stderr};
+use crate::util::values::fnv1a;
+
+/// The interval at which the unit's state is queried while its problem is open.
+const SURVEY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Send alerts about a failed unit until it is up again
+#[derive(clap::Args)]
+pub(crate) struct AlertArgs {
+    /// State directory of the unit's supervisor, or of the unit itself if it is a root
+    #[arg(value_name = "DIRECTORY")]
+    state: PathBuf,
+    /// Name of the unit
+    #[arg(value_name = "UNIT")]
+    unit: String,
+    /// Why the unit stays down
+    #[arg(long, value_name = "TEXT")]
+    reason: String,
+    /// Exit after the first alert
+    #[arg(long)]
+    once: bool,
+}
+
+/// Runs `units parked`: reports a failed run, or with `--after-status` only one with a listed status.
+pub(crate) fn parked(args: &Args) -> ExitCode {
+    let Some((unit, options)) = args.words.split_first() else { return ExitCode::SUCCESS };
+    let status = env_var("EXIT_STATUS");
+    let listed = options.iter().find_map(|option| option.strip_prefix("--after-status="));
+    let is_listed = |list: &str| list.split(',').any(|item| item.trim_start_matches("SIG") == status);
+    if !has_run_failed() || !listed.is_none_or(is_listed) || load_channels().is_none() {
+        return ExitCode::SUCCESS;
+    }
+
+    outlast_stop_timeout();
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    if !supervisor.is_being_stopped(unit) {
+        let result = format!("{} {status}", env_var("SERVICE_RESULT"));
+        supervisor.alert(unit, &format!("it is not restarted after this failure ({})", result.trim()));
+    }
+
+    ExitCode::SUCCESS
+}
+
+/// Runs `units alert`.
+pub(crate) fn run(args: &AlertArgs) -> Result<Code, Failure> {
+    let (settings, channels) = load_channels()
+        .ok_or_else(|| Failure::new(Code::Config, "cannot send an alert: no alert channel is configured"))?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime =
+        runtime.map_err(|error| Failure::new(Code::TryAgain, format!("cannot send an alert: {error}")))?;
+
+    Ok(runtime.block_on(follow(args, &settings, channels)))
+}
+
+/// Returns the settings and their channels, if there are any. The environment is the service's, so only the
+/// files count.
+fn load_channels() -> Option<(Settings, Alerter)> {
+    let sources = Sources { named: None, environment: BTreeMap::new(), ..Sources::here() };
+    let Ok(mut loaded) = settings::load_from(&sources, &[]) else {
+        print_stderr("cannot send an alert: the settings are invalid; run woodward settings for details");
+        return None;
+    };
+
+    let channels = channels_without_daemon(&mut loaded.settings).filter(Alerter::has_channels)?;
+    Some((loaded.settings, channels))
+}
+
+/// Announces the problem, and then its end.
+async fn follow(args: &AlertArgs, settings: &Settings, channels: Alerter) -> Code {
+    let supervisor = Supervisor::from_state_dir(&args.state);
+    let finding = describe(&supervisor, args);
+
+    let (monitor, task) = Monitor::prepare();
+    let tester = channels.tester(None, Vec::new(), monitor.clone());
+    let options = Options {
+        repeat_every: settings.alert_repeat_every.0,
+        flush_within: settings.alert_flush_within.0,
+        ..Options::default()
+    };
+    let task = task.start(channels, options);
+
+    let mut warnings: Vec<String> = Vec::new();
+    let mut report_channels = || {
+        let current: Vec<String> = tester.channels().iter().filter_map(ChannelStatus::warning).collect();
+        current.iter().filter(|warning| !warnings.contains(warning)).for_each(print_stderr);
+        warnings = current;
+    };
+
+    let mut condition = Condition::Failed;
+    loop {
+        monitor.report_cluster(Survey {
+            faults: (condition == Condition::Failed).then(|| finding.clone()).into_iter().collect(),
+            conditions: [(finding.path.clone(), condition)].into(),
+            ..Survey::default()
+        });
+        if monitor.list().await.is_none_or(|list| list.problems.is_empty()) || args.once {
+            break;
+        }
+
+        tokio::time::sleep(SURVEY_INTERVAL).await;
+        report_channels();
+        condition = supervisor.condition_of(&args.unit);
+    }
+
+    monitor.finish();
+    let has_finished = task.await.is_ok();
+    report_channels();
+
+    if has_finished && warnings.is_empty() { Code::Done } else { Code::Failed }
+}
+
+fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs) -> Finding {
+    let text = std::fs::read_to_string(supervisor.property_of(unit, "FragmentPath")).unwrap_or_default();
+    let mut path = text.lines().rev().find_map(|line| line.strip_prefix("Path=")).unwrap_or(unit).to_owned();
+    if let Some((_, instance)) = unit.trim_end_matches(".service").split_once('@') {
+        path += &format!("@{instance}");
+    }
+
+    let kind = if *unit == supervisor.unit { EventKind::TreeEnded } else { EventKind::Parked };
+    let fault = Fault::new(&path, kind.name(), true, format!("{unit} stays down: {reason}."));
+
+    let scope = if supervisor.user_scope { " --user" } else { "" };
+    let unit = crate::units::escape::shell(unit);
+    let command = format!("journalctl{scope} -e -u {unit}");
+    let text =
+        format!("To find the cause, run: {command}\nTo start it now, run: systemctl{scope} start {unit}");
+
+    Finding { advice: Some(Advice { command, text }), opens_after: Some(0), ..Finding::from(fault) }
+}
+
+impl Supervisor {
+    /// Starts the alerts about a child that stays down, or about this supervisor if it is the root.
+    pub(super) fn alert(&self, unit: &str, reason: &str) {
+        self.start_alerts(unit, reason, false);
+    }
+
+    /// Starts the alerts about this supervisor, which has given up, unless its parent restarts it.
+    pub(super) fn alert_if_left_down(&self, reason: &str, is_before_reboot: bool) {
+        if load_channels().is_none() {
+            return;
+        }
+
+        let state = UnitProperties(self.show(&[&self.unit], &["Restart", "RestartPreventExitStatus"]));
+        if state.get("Restart") == "no"
+            || !state.get("RestartPreventExitStatus").is_empty()
+            || is_before_reboot
+        {
+            self.parent().as_ref().unwrap_or(self).start_alerts(&self.unit, reason, is_before_reboot);
+        }
+    }
+
+    /// Starts the transient unit. With `once`, it sends one alert, and this call waits for that.
+    fn start_alerts(&self, unit: &str, reason: &str, once: bool) {
+        // A transient unit cannot be an instance, and its name must not be too long.
+        let name = if unit.contains('@') || unit.len() > 200 {
+            format!("woodward-alert-{:016x}.service", fnv1a(unit.bytes()))
+        } else {
+            format!("woodward-alert-{unit}")
+        };
+        if load_channels().is_none() || self.property_of(&name, "ActiveState") == "active" {
+            return;
+        }
+
+        let mut command = Command::new(SYSTEMD_RUN);
+        command.args(self.scope_flag()).args(["--quiet", "--collect"]);
+        command.args([format!("--unit={name}"), format!("--description=Alerts about {unit}")]);
+        command.arg(if once { "--service-type=oneshot" } else { "--no-block" });
+        command.arg(this_program()).args(["units", "alert"]).arg(&self.state_dir).arg(unit);
+        command.arg(format!("--reason={reason}")).args(once.then_some("--once"));
+        self.run(&mut command);
+    }
+
+    /// Returns the condition of a child, or of this supervisor if it is the root.
+    fn condition_of(&self, unit: &str) -> Condition {
+        let is_supervisor_down = unit != self.unit && !self.state_dir.exists();
+
+        match &*self.property_of(unit, "ActiveState") {
+            "" => Condition::Unknown,
+            _ if is_supervisor_down => Condition::Stopped,
+            "active" | "reloading" => Condition::Healthy,
+            "failed" => Condition::Failed,
+            "inactive" if self.has_failed_launch(unit) => Condition::Failed,
+            "inactive" => Condition::Stopped,
+            _ => Condition::Starting,
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Applies the restart rules to a service whose processes systemd cannot set up.
+//!
+//! If the user, the working directory or a credential is missing, systemd cannot execute even
+//! `woodward units admit`. It takes that for a skipped start, and leaves the unit inactive. The unit's
+//! `OnSuccess=` then starts an instance of the tree's retry unit, which has none of the service's settings.
+//! That instance counts the failure, waits for the backoff and starts the service again. It fails in the
+//! service's place, so that `systemctl --failed` lists it.
+//!
+//! Until the service is admitted again, the file `SUPERVISOR/UNIT.unlaunched` has the reason.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use woodward_engine::account::{Answer, Terms};
+
+use super::{Args, Supervisor, describe_limit, fail_first_start, sleep_until_signal};
+use crate::os::clock;
+use crate::tools::systemd::systemctl::UnitProperties;
+use crate::units::native::gate::Admission;
+use crate::util::report::print_stderr;
+
+/// The shortest time between two attempts, and between two queries of systemd.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(200);
+/// The longest time between two queries while a start is queued.
+const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+
+const PROPERTIES: &[&str] =
+    &["SubState", "StatusText", "Job", "Restart", "RequiredBy", "ExecCondition", "ExecStopPost"];
+
+/// Runs `units retry`. Its arguments are the state directory of the tree's root, and the unit that has become
+/// inactive or the unit that could not create its log files.
+pub(crate) fn retry(args: &Args) -> ExitCode {
+    let root = Supervisor::from_state_dir(&args.state);
+    let Some(trigger) = args.words.first() else { return ExitCode::FAILURE };
+
+    let mut unit = trigger.clone();
+    let mut state = wait_for_launch(&root, &unit);
+    if state.get("ExecCondition").is_empty() {
+        state.get("RequiredBy").clone_into(&mut unit);
+        state = wait_for_launch(&root, &unit);
+    }
+
+    while let Some(reason) = failure_of(&root, &state, (unit != *trigger).then_some(trigger.as_str())) {
+        print_stderr(format_args!("cannot start {unit}: {reason}"));
+        if !wait_for_next_attempt(&unit, &state, &reason) {
+            return ExitCode::FAILURE;
+        }
+
+        root.systemctl(&["start", "--no-block"], &[&unit]);
+        state = wait_for_launch(&root, &unit);
+    }
+
+    ExitCode::SUCCESS
+}
+
+/// Waits until a pending start has executed a process or has failed to. systemd does not trigger this unit
+/// again while it runs, so it must not exit earlier.
+fn wait_for_launch(root: &Supervisor, unit: &str) -> UnitProperties {
+    let mut pause = SHORTEST_PAUSE;
+
+    loop {
+        let state = UnitProperties(root.show(&[unit], PROPERTIES));
+        let is_pending = match state.get("SubState") {
+            "condition" => state.get("StatusText").is_empty(),
+            "dead" | "failed" => !["", "0"].contains(&state.get("Job")),
+            other => ["stop", "final", "auto-restart"].iter().any(|phase| other.starts_with(phase)),
+        };
+        if !is_pending {
+            return state;
+        }
+
+        sleep_until_signal(pause, None);
+        pause = (2 * pause).min(LONGEST_PAUSE);
+    }
+}
+
+/// Returns why the last start of a unit has not reached its admission, if it has not.
+fn failure_of(root: &Supervisor, state: &UnitProperties, log_unit: Option<&str>) -> Option<String> {
+    match log_unit {
+        _ if !["dead", "failed"].contains(&state.get("SubState")) => None,
+        Some(other) => (root.property_of(other, "ActiveState") == "failed")
+            .then(|| format!("{other} cannot create its log files")),
+        None => state.all("ExecCondition").find_map(setup_failure),
+    }
+}
+
+/// Explains the status of a command from `systemctl show`, if it is one that systemd.exec(5) gives to a
+/// failure before the program is executed.
+pub(crate) fn setup_failure(command: &str) -> Option<String> {
+    let (_, status) = command.rsplit_once("code=exited ; status=")?;
+    let status: u8 = status.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()?;
+
+    let what = match status {
+        200 => "enter its working directory",
+        203 => "execute woodward",
+        205 => "set its resource limits",
+        209 | 222 => "open its log file",
+        216 => "find its group",
+        217 => "find its user",
+        243 => "load its credentials",
+        _ if (200..=245).contains(&status) => "set up its process",
+        _ => return None,
+    };
+    Some(format!("systemd cannot {what} (status {status})"))
+}
+
+/// Returns the arguments with which the lines of `key` call `woodward units COMMAND`.
+fn arguments_of(state: &UnitProperties, key: &str, command: &str) -> Option<Args> {
+    let call = format!(" units {command} ");
+    let (_, rest) = state.all(key).find_map(|line| line.split_once(&call))?;
+    let mut words = rest.split(' ').take_while(|word| *word != ";").map(str::to_owned);
+
+    Some(Args { state: words.next()?.into(), words: words.collect() })
+}
+
+/// Handles one failure as the admission would, and returns whether the unit is to be started again.
+fn wait_for_next_attempt(unit: &str, state: &UnitProperties, reason: &str) -> bool {
+    // A job has no admission, and runs again at its next due time.
+    let Some(call) = arguments_of(state, "ExecCondition", "admit") else { return false };
+    let Ok(Admission { terms, .. }) = Admission::parse(call.words.iter().skip(1).map(String::as_str)) else {
+        return false;
+    };
+    let supervisor = Supervisor::from_state_dir(&call.state);
+
+    let is_new_release = supervisor.is_trial_due(unit);
+    supervisor.begin_trial(unit, &terms);
+    supervisor.note_failed_launch(unit, &terms, reason);
+    if arguments_of(state, "ExecStopPost", "failed").is_some_and(|call| fail_first_start(&call)) {
+        return false;
+    }
+
+    let retry_after = terms.limit.as_ref().and_then(|limit| limit.retry_after);
+    if is_new_release || state.get("Restart") == "no" {
+        supervisor.park(unit, reason, retry_after);
+        return false;
+    }
+
+    let limit = describe_limit(&terms);
+    match supervisor.count_failed_launch(unit) {
+        Answer::Start(at) => {
+            sleep_until_signal(at.since(clock::now()).max(SHORTEST_PAUSE), None);
+            return true;
+        }
+        Answer::Park => {
+            supervisor.park(unit, &format!("{limit}, because {reason}"), retry_after);
+        }
+        Answer::GiveUp => supervisor.give_up(&format!("{limit}, most recently of {unit}: {reason}")),
+        Answer::Skip => {}
+    }
+
+    false
+}
+
+/// Returns the recorded reason why the last start of a child has not reached its admission.
+pub(crate) fn noted_failure(state_dir: &Path, unit: &str) -> Option<String> {
+    fs::read_to_string(launch_file(state_dir, unit)).ok()
+}
+
+fn launch_file(state_dir: &Path, unit: &str) -> PathBuf {
+    state_dir.join(format!("{unit}.unlaunched"))
+}
+
+impl Supervisor {
+    /// Returns whether the last start of a child has not reached its admission.
+    pub(super) fn has_failed_launch(&self, unit: &str) -> bool {
+        launch_file(&self.state_dir, unit).exists()
+    }
+
+    /// Clears the failure of a child that has reached its admission, and that of its retry unit.
+    pub(super) fn forget_failed_launch(&self, unit: &str) {
+        if fs::remove_file(launch_file(&self.state_dir, unit)).is_ok() {
+            let stem = unit.trim_end_matches(".service");
+            let patterns = [format!("*.retry@{unit}"), format!("*.retry@{stem}.log.service")];
+            self.systemctl(&["reset-failed"], &patterns);
+        }
+    }
+
+    fn note_failed_launch(&self, unit: &str, terms: &Terms, reason: &str) {
+        let Some(mut book) = self.lock_budget() else { return };
+        if book.account.started_at(unit).is_some() {
+            book.account.agree(unit, terms.clone());
+        } else {
+            book.account.admit(unit, terms.clone(), clock::now());
+        }
+        book.save();
+
+        if let Err(error) = fs::write(launch_file(&self.state_dir, unit), reason) {
+            print_stderr(format_args!("cannot record the reason: {error}"));
+        }
+    }
+
+    fn count_failed_launch(&self, unit: &str) -> Answer {
+        let Some(mut book) = self.lock_budget() else { return Answer::Skip };
+        let now = clock::now();
+
+        // The budget takes a start without a restart count for an operator's, which it would not count.
+        let mut states = self.query_states([unit].into_iter());
+        states.values_mut().for_each(|state| state.restarts = state.restarts.max(1));
+
+        book.account.notice(unit, &states, now);
+        let (answer, _) = book.account.answer(unit, &states, now);
+        book.save();
+
+        answer
+    }
+}

@@ -1,0 +1,90 @@
+//! Renders the template that retries a service whose processes systemd cannot set up, for example because its
+//! user or working directory is missing. `tools/systemd/admission/launch.rs` explains how it works.
+
+use super::layout::Layout;
+use super::{common, gate};
+use crate::units::{Options, Scope, Section, Unit};
+
+/// The end of the template's name.
+pub(crate) const SUFFIX: &str = ".retry@.service";
+
+/// The beginnings of the keys that can fail before any command is executed.
+const FALLIBLE_KEYS: &[&str] = &[
+    "CPUAffinity",
+    "CPUScheduling",
+    "Group",
+    "IOScheduling",
+    "Limit",
+    "LoadCredential",
+    "Nice",
+    "PrivateTmp",
+    "ProtectSystem",
+    "ReadOnlyPaths",
+    "SupplementaryGroups",
+    "User",
+    "WorkingDirectory",
+];
+
+/// Makes the units that need it trigger the template, and adds the template if any does.
+pub(super) fn add(layout: &Layout<'_>, options: &Options, units: &mut Vec<Unit>) {
+    let root = &layout.nodes[0];
+    let name = format!("{}{SUFFIX}", root.stem);
+    let rule = "systemd would not retry a start that fails before any command of the service is executed";
+
+    let mut is_needed = false;
+    for unit in units.iter_mut() {
+        if let Some(key) = trigger_key(unit) {
+            unit.set(Section::Unit, key, name.replace("@.", "@%N."), "", rule);
+            is_needed = true;
+        }
+    }
+    if !is_needed {
+        return;
+    }
+
+    let mut unit = Unit::new(name, root.path.clone());
+    common::add_description(&mut unit, "Retries a service whose process cannot be set up", options);
+    let command = gate::verb("retry", root, "%i.service", options);
+    let lines = [
+        (Section::Unit, "PartOf", "%i.service", "stopping the service cancels the retries"),
+        (Section::Unit, "DefaultDependencies", "no", "the unit is also triggered during a shutdown"),
+        (Section::Unit, "StartLimitIntervalSec", "0", "the unit runs whenever its service becomes inactive"),
+        (
+            Section::Service,
+            "ExecStart",
+            &*command,
+            "counts the failure, waits for the backoff and starts the service",
+        ),
+        (
+            Section::Service,
+            "Slice",
+            manager_slice(options),
+            "a slice of its own could not start during a shutdown",
+        ),
+        (Section::Service, "LogLevelMax", "notice", "a run that finds nothing to do is not logged"),
+        (Section::Service, "SyslogLevel", "err", "the command reports only failures"),
+        (Section::Woodward, "Role", "retry", "the unit represents no child of the tree"),
+    ];
+    for (section, key, value, rule) in lines {
+        unit.set(section, key, value, "", rule);
+    }
+    units.push(unit);
+}
+
+/// Returns a slice that is always active.
+fn manager_slice(options: &Options) -> &'static str {
+    if options.scope == Scope::User { "-.slice" } else { "system.slice" }
+}
+
+/// Returns the dependency that notices such a failure of a unit, if it can have one.
+fn trigger_key(unit: &Unit) -> Option<&'static str> {
+    let mut lines = unit.lines.iter().filter(|line| line.section == Section::Service);
+    if unit.values(Section::Service, "ExecCondition").next().is_none() {
+        return lines.any(|line| line.why.key == "output.file").then_some("OnFailure");
+    }
+
+    let can_fail = lines.any(|line| {
+        line.value.starts_with("append:") || FALLIBLE_KEYS.iter().any(|key| line.key.starts_with(key))
+    });
+    can_fail.then_some("OnSuccess")
+}
