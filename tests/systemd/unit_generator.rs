@@ -31,6 +31,12 @@ fn daemon_reload_picks_up_added_changed_and_removed_trees() {
     bed.sh("echo 'id = \"b\" nonsense' > /etc/woodward/trees/b.toml");
     bed.sh("systemctl daemon-reload && systemctl restart t.service");
     bed.wait("pgrep -fx '/bin/sleep 1002'");
+
+    // A typo leaves the previous units in place, however often systemd reloads, so a crash is still restarted.
+    bed.sh("echo nonsense >>/etc/woodward/trees/t.toml; systemctl daemon-reload; systemctl daemon-reload");
+    bed.sh("systemctl kill -s KILL t-x");
+    bed.wait("[ $(systemctl show -P NRestarts t-x) = 1 ] && pgrep -fx '/bin/sleep 1002'");
+
     // A removed tree loses its units. Stopping it first is up to the operator.
     bed.sh("systemctl stop t.service; rm /etc/woodward/trees/*.toml; systemctl daemon-reload");
     assert!(!bed.succeeds("systemctl cat t.service") && !bed.succeeds("pgrep -x sleep"));

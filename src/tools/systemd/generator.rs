@@ -5,10 +5,11 @@
 //!   starts at boot.
 //! * Units of the same name in /etc take precedence.
 //! * The generator contacts no service, because systemd is waiting for it.
-//! * A tree that cannot be read is reported, and the others are still generated.
+//! * A tree that cannot be read is reported, and the others are still generated. It keeps the units of its
+//!   last valid version since the boot, because systemd does not restart a service whose unit is gone.
 //! * A tree that already runs under `woodward.service` is skipped.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{OpenOptionsExt, symlink};
@@ -16,19 +17,25 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use serde::{Deserialize, Serialize};
+
 use super::search_path::shadowed_units;
 use super::systemctl;
 use super::this_program;
 use crate::daemon::trees::installed_tree_files;
 use crate::settings;
 use crate::tree::{self};
-use crate::units::manifest::{self, File};
-use crate::units::{self, Mode, Options, Rendering, Scope, Section};
+use crate::units::manifest;
+use crate::units::{self, Mode, Options, Scope, Section};
+use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::diagnostic::Severity;
 use crate::util::report::{Code, print_stderr};
 
 /// The program name under which woodward acts as a generator.
 pub const NAME: &str = "woodward-generator";
+
+/// The file with the last units of each tree. It is beside the output directory, which systemd empties.
+const SAVED_FILE: &str = "woodward-generator.json";
 
 /// Generate units for all installed trees (run by systemd)
 #[derive(clap::Args)]
@@ -47,18 +54,30 @@ pub struct Args {
 /// Runs the generator. Exits 1 if the units of some tree could not be generated; systemd logs that and
 /// continues.
 pub fn run(args: &Args) -> ExitCode {
-    let settings = settings::load(&[]).map(|loaded| loaded.settings).unwrap_or_else(|_| {
+    let settings = settings::load(&[]).map(|loaded| loaded.settings).ok();
+    if settings.is_none() {
         log_message("cannot read the settings; run woodward settings for details");
-        settings::Settings::default()
-    });
+    }
     if is_enabled("woodward.service") {
         log_message("woodward.service runs the trees, so no units are generated for them");
         return Code::Done.into();
     }
+
+    let saved_file = args.normal.with_file_name(SAVED_FILE);
+    let saved = fs::read(&saved_file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let mut saved: BTreeMap<PathBuf, Vec<GeneratedUnit>> = saved.unwrap_or_default();
+    let mut trees = match settings {
+        None if !saved.is_empty() => saved.keys().cloned().collect(),
+        settings => installed_tree_files(&settings.unwrap_or_default().trees).unwrap_or_default(),
+    };
+    // A new file, such as a copy, must not take the unit names of a tree that may be running.
+    trees.sort_by_key(|file| !saved.contains_key(file));
+
     let release = systemctl::host_release();
     let mut code = Code::Done;
     let mut taken = BTreeSet::new();
-    for file in installed_tree_files(&settings.trees).unwrap_or_default() {
+    let mut generated = BTreeMap::new();
+    for file in trees {
         let of_its_own =
             format!("woodward@{}.service", file.file_stem().unwrap_or_default().to_string_lossy());
         if is_enabled(&of_its_own) {
@@ -76,24 +95,42 @@ pub fn run(args: &Args) -> ExitCode {
             vars: Vec::new(),
         };
         let made = catch_unwind(AssertUnwindSafe(|| generate_tree(&file, &options, &args.normal, &taken)));
-        match made.unwrap_or_else(|_| Err("internal error in woodward".to_owned())) {
-            Ok(names) => taken.extend(names),
-            Err(why) => {
-                log_message(&format!("cannot generate units for {}: {why}", file.display()));
+        let units =
+            made.unwrap_or_else(|_| Err("internal error in woodward".to_owned())).unwrap_or_else(|why| {
+                let last =
+                    saved.remove(&file).filter(|units| units.iter().all(|unit| !taken.contains(&unit.name)));
+                let outcome = if last.is_some() { "; its previous units stay in effect" } else { "" };
+                log_message(&format!("cannot generate units for {}: {why}{outcome}", file.display()));
                 code = Code::Failed;
-            }
+                last.unwrap_or_default()
+            });
+
+        if let Err(error) = units.iter().try_for_each(|unit| unit.write(&args.normal)) {
+            units.iter().for_each(|unit| drop(fs::remove_file(args.normal.join(&unit.name))));
+            log_message(&format!("cannot write the units of {}: {error}", file.display()));
+            code = Code::Failed;
+        }
+        if !units.is_empty() {
+            taken.extend(units.iter().map(|unit| unit.name.clone()));
+            generated.insert(file, units);
         }
     }
+
+    let bytes = serde_json::to_vec(&generated).map_err(io::Error::from);
+    if let Err(error) = bytes.and_then(|bytes| atomic_file::replace_unsynced(&saved_file, bytes, PRIVATE)) {
+        log_message(&format!("cannot write {}: {error}", saved_file.display()));
+    }
+
     code.into()
 }
 
-/// Writes either all units of one tree or none, and returns their names.
+/// Renders the units of one tree, unless one of their names is in use.
 fn generate_tree(
     tree: &Path,
     options: &Options,
     dir: &Path,
     taken: &BTreeSet<String>,
-) -> Result<Vec<String>, String> {
+) -> Result<Vec<GeneratedUnit>, String> {
     let here = tree::Options::of_this_process();
     let reading = tree::Options { host: here.host, ..tree::Options::default() };
     let (plan, _) = tree::load(tree, &reading).map_err(|wrong| {
@@ -116,35 +153,43 @@ fn generate_tree(
     if let Some(twice) = files.iter().find(|file| taken.contains(&file.name)) {
         return Err(format!("another tree already has the unit {}", twice.name));
     }
-    files.iter().try_for_each(|file| write(dir, file)).and_then(|()| enable_units(dir, &rendering)).map_err(
-        |error| {
-            files.iter().for_each(|file| drop(fs::remove_file(dir.join(&file.name))));
-            error.to_string()
-        },
-    )?;
-    Ok(files.into_iter().map(|file| file.name).collect())
+
+    let units = files.into_iter().zip(&rendering.units).map(|(file, unit)| GeneratedUnit {
+        name: file.name,
+        text: file.text,
+        mode: file.mode,
+        wanted_by: unit.values(Section::Install, "WantedBy").map(str::to_owned).collect(),
+    });
+    Ok(units.collect())
 }
 
-fn write(dir: &Path, file: &File) -> io::Result<()> {
-    let mut options = fs::OpenOptions::new();
-    let mut out =
-        options.write(true).create(true).truncate(true).mode(file.mode).open(dir.join(&file.name))?;
-    out.write_all(file.text.as_bytes())
+/// A unit file, with the targets that start it.
+#[derive(Serialize, Deserialize)]
+struct GeneratedUnit {
+    name: String,
+    text: String,
+    mode: u32,
+    wanted_by: Vec<String>,
 }
 
-/// Creates the `.wants` links that `systemctl enable` would create.
-fn enable_units(dir: &Path, rendering: &Rendering) -> io::Result<()> {
-    for unit in &rendering.units {
-        for target in unit.values(Section::Install, "WantedBy") {
+impl GeneratedUnit {
+    /// Writes the file, and the `.wants` links that `systemctl enable` would create.
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        let mut options = fs::OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(self.mode);
+        options.open(dir.join(&self.name))?.write_all(self.text.as_bytes())?;
+
+        for target in &self.wanted_by {
             let wants = dir.join(format!("{target}.wants"));
             fs::create_dir_all(&wants)?;
-            match symlink(Path::new("..").join(&unit.name), wants.join(&unit.name)) {
+            match symlink(Path::new("..").join(&self.name), wants.join(&self.name)) {
                 Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
                 _ => {}
             }
         }
+
+        Ok(())
     }
-    Ok(())
 }
 
 fn is_enabled(unit: &str) -> bool {
