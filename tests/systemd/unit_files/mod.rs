@@ -109,7 +109,7 @@ fn a_deployment_becomes_a_tree_that_can_be_run() {
     let mut left: Vec<&str> = imported.left.iter().map(|left| &*left.key).collect();
     left.sort_unstable();
     left.dedup();
-    assert_eq!(left, ["OOMPolicy", "OnFailure", "Slice", "SyslogIdentifier"]);
+    assert_eq!(left, ["OOMPolicy", "OnFailure", "Slice"]);
     let plan = back::plan_of(&imported.text);
     assert_eq!(plan.workers.len(), 8);
 }

@@ -63,7 +63,7 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
             "Upholds" => "set `restart = \"permanent\"` on the other service",
             _ if edge.to.is_some_and(|to| is_inside(graph, to, members)) => continue,
             "Before" if TRIGGER_TARGETS.contains(&&*edge.name) => continue,
-            "After" | "Before" | "Wants" if BOOT_TARGETS.contains(&&*edge.name) => {
+            "After" | "Before" | "Wants" | "Requires" if BOOT_TARGETS.contains(&&*edge.name) => {
                 let text = "this applies to the whole tree; add the line to the unit that runs woodward";
                 ledger.remarks.push(format!("{}={}: {text}", edge.key, edge.name));
                 continue;

@@ -83,6 +83,7 @@ impl<'s> ServiceImporter<'s> {
         if generated {
             reader.import_generated_lines();
         }
+        reader.note_disabled_features();
         relations::account(graph, at, members, &mut reader.ledger);
         reader.ledger.close(no_equivalent);
         let mut timers = super::timer::Timers::of(graph, at, members);
@@ -301,18 +302,9 @@ impl<'s> ServiceImporter<'s> {
         }
         let backoff = self.backoff(service);
         self.set("backoff", backoff);
-        let limit = match service.limit {
-            Some((starts, interval)) => {
-                let seconds = if interval == INFINITY { 31_536_000 } else { interval.as_secs().max(1) };
-                table([
-                    // systemd counts starts, whereas a tree counts restarts.
-                    ("intensity", starts.saturating_sub(1).to_string()),
-                    ("period", string(&show(Duration::from_secs(seconds)))),
-                ])
-            }
-            None => table([("intensity", "1000000".to_owned()), ("period", "\"1s\"".to_owned())]),
-        };
-        self.set("limit", limit);
+        let (intensity, period) = restart_limit(service);
+        let period = string(&show(Duration::from_secs(period)));
+        self.set("limit", table([("intensity", intensity.to_string()), ("period", period)]));
     }
 
     fn backoff(&mut self, service: &Service) -> String {
@@ -488,6 +480,16 @@ impl<'s> ServiceImporter<'s> {
         }
     }
 
+    /// Consumes the lines that turn off something that a tree does not do either.
+    fn note_disabled_features(&mut self) {
+        for key in OFF_BY_DEFAULT {
+            let line = self.unit().loaded.last("Service", key);
+            if line.is_some_and(|line| values::boolean(&line.value) == Some(false)) {
+                self.note(key, "this is off in a tree too");
+            }
+        }
+    }
+
     /// Handles the extra lines that woodward writes into generated units.
     fn import_generated_lines(&mut self) {
         let loaded = &self.unit().loaded;
@@ -516,6 +518,28 @@ impl<'s> ServiceImporter<'s> {
     }
 }
 
+/// Converts a start limit to an intensity and a period in seconds.
+///
+/// systemd refuses a start if `starts` whole cycles of run and delay fit into the interval. A tree decides at
+/// the crash before that start, one cycle earlier, so its period is shorter by that share. It compares whole
+/// seconds, and the period is rounded so that a service that systemd keeps retrying is not parked.
+fn restart_limit(service: &Service) -> (u32, u64) {
+    const UNLIMITED: (u32, u64) = (1_000_000, 1);
+    const YEAR: u64 = 31_536_000;
+
+    match service.limit {
+        None => UNLIMITED,
+        Some((starts, interval)) if interval == INFINITY => (starts.saturating_sub(1), YEAR),
+        Some((starts, interval)) if service.delay.saturating_mul(starts) >= interval => UNLIMITED,
+        Some((starts, interval)) => {
+            // An intensity of 0 would also park a service that has run for longer than the interval.
+            let restarts = starts.saturating_sub(1).max(1);
+            let period = interval / starts.max(1) * restarts;
+            (restarts, period.as_secs().saturating_sub(1).max(1))
+        }
+    }
+}
+
 /// Formats a delay as a TOML string of at least one millisecond.
 fn format_delay(time: Duration) -> String {
     string(&show(time.max(Duration::from_millis(1))))
@@ -536,6 +560,35 @@ const DERIVED_KEYS: &[&str] = &[
     "TimeoutStartFailureMode",
     "TimeoutStopFailureMode",
     "UnsetEnvironment",
+];
+
+/// The boolean keys without a tree key whose value `no` describes every service of a tree.
+const OFF_BY_DEFAULT: &[&str] = &[
+    "Delegate",
+    "IPAccounting",
+    "LockPersonality",
+    "MemoryDenyWriteExecute",
+    "MountAPIVFS",
+    "NonBlocking",
+    "PermissionsStartOnly",
+    "PrivateDevices",
+    "PrivateIPC",
+    "PrivateMounts",
+    "PrivateNetwork",
+    "PrivateUsers",
+    "ProtectClock",
+    "ProtectHostname",
+    "ProtectKernelLogs",
+    "ProtectKernelModules",
+    "RemoveIPC",
+    "RestrictNamespaces",
+    "RestrictRealtime",
+    "RestrictSUIDSGID",
+    "RootDirectoryStartOnly",
+    "SendSIGHUP",
+    "TTYReset",
+    "TTYVHangup",
+    "TTYVTDisallocate",
 ];
 
 /// The keys of the start limit, in the sections where systemd reads them.

@@ -59,10 +59,6 @@ impl ServiceImporter<'_> {
         if !limits.is_empty() {
             self.set("limits", table(limits));
         }
-        if self.unit().loaded.last("Service", "RuntimeDirectoryMode").is_some_and(|line| line.value == "0755")
-        {
-            self.note("RuntimeDirectoryMode", "this is the default");
-        }
         let hooks = ["ExecStartPre", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"];
         if hooks.iter().all(|key| self.unit().loaded.many("Service", key).is_empty()) {
             self.note("PermissionsStartOnly", "the service has no other command that this would apply to");
@@ -149,6 +145,8 @@ impl ServiceImporter<'_> {
     }
 
     pub(super) fn import_streams(&mut self) {
+        self.note("SyslogIdentifier", "the identifier in the journal is the service's path in the tree");
+
         let output = self.take("StandardOutput");
         if let Some(line) = output.filter(|a| a.value == "inherit") {
             self.ledger.remark(line, "the tree keeps the output in its log");

@@ -220,6 +220,7 @@ impl<'s> ServiceImporter<'s> {
             None => self.set("command", list(["/bin/true"])),
         }
         let mut before = self.take_path_conditions(service);
+        before.extend(self.take_directory_modes());
         before.extend(self.take_commands("ExecStartPre"));
         if self.generated {
             let made: Vec<String> =
@@ -279,6 +280,33 @@ impl<'s> ServiceImporter<'s> {
             }
         }
         self.import_reload(service);
+    }
+
+    /// Converts the `*DirectoryMode=` keys to commands. The directories belong to the service's user, so a hook
+    /// can change their mode.
+    fn take_directory_modes(&mut self) -> Vec<ImportedCommand> {
+        let variables = self.directory_variables();
+        let mut commands = Vec::new();
+
+        for (key, _, variable) in DIRECTORIES {
+            let key = format!("{key}Mode");
+            let parse = |text: &str| u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777);
+            let Some(mode) = self.take_parsed(&key, parse) else { continue };
+
+            match variables.iter().find(|(name, _)| name == variable) {
+                None => self.note(&key, "the unit has no such directory"),
+                Some(_) if mode == 0o755 => self.note(&key, "this is the default"),
+                Some((_, paths)) => {
+                    let mut argv = vec!["/bin/chmod".to_owned(), format!("{mode:04o}")];
+                    argv.extend(paths.split(':').map(str::to_owned));
+                    // An existing directory in /etc belongs to root, and systemd leaves its mode alone too.
+                    let may_fail = key == "ConfigurationDirectoryMode";
+                    commands.push(ImportedCommand { argv, may_fail, ..ImportedCommand::default() });
+                }
+            }
+        }
+
+        commands
     }
 
     /// Converts `ConditionPathExists=` to commands that fail the start. systemd skips the start without a
