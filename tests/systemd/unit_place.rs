@@ -244,6 +244,15 @@ fn a_unit_that_contains_a_secret_is_readable_only_by_its_owner() {
 }
 
 #[test]
+fn the_deviations_of_most_trees_are_listed_only_on_request() {
+    let fixture = Fixture::new("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"true\"\nstdin = \"inherit\"");
+
+    let output = fixture.check("generate", &[], 0, &["inherit:", "--all-deviations"]);
+    assert_eq!(output.matches("affects:").count(), 1, "{output}");
+    fixture.check("generate", &["--all-deviations"], 0, &["inherit:", "no-dev-stdout:", "fewer-alerts:"]);
+}
+
+#[test]
 fn a_broken_tree_writes_nothing_and_exits_78() {
     let fixture = Fixture::new("id = \"t\"\n[[child]]\nid = \"web\"\ncomand = \"x\"\n");
     fixture.check(

@@ -78,6 +78,17 @@ impl Bed {
         self.dir.path().to_owned()
     }
 
+    /// Boots, runs `preparation`, and installs the tree `t` with these keys, without starting it.
+    pub fn with_tree(preparation: &str, keys: &str, flags: &str) -> Bed {
+        let mut bed = Bed::up();
+        fs::write(bed.path().join("t.toml"), format!("id = \"t\"\n{keys}")).expect("a tree can be written");
+
+        let output =
+            bed.sh(&format!("{preparation}\nwoodward units install /proof/t.toml {flags} && echo done"));
+        assert!(output.ends_with("done"), "{output}");
+        bed
+    }
+
     /// Installs units, given as name and text, and reloads systemd.
     pub fn load(&mut self, units: &[(String, String)]) {
         self.write(units, "/etc/systemd/system");

@@ -243,3 +243,28 @@ fn runtime_and_state_directories_are_created_and_exported() {
         ],
     );
 }
+
+#[test]
+fn a_start_limit_parks_only_what_systemd_stops_retrying() {
+    // With the default of 5 starts in 10 s, the sixth start is refused only if a cycle is shorter than 2 s.
+    for (lines, limit) in [
+        ("", "intensity = 4, period = \"7s\""),
+        ("RestartSec=2", "intensity = 1000000, period = \"1s\""),
+        ("RestartSec=10\nStartLimitBurst=3\nStartLimitInterval=60", "intensity = 2, period = \"39s\""),
+        ("RestartSec=20\nStartLimitBurst=3\nStartLimitInterval=60", "intensity = 1000000, period = \"1s\""),
+        ("StartLimitBurst=1", "intensity = 1, period = \"9s\""),
+    ] {
+        check_service(&format!("Restart=always\n{lines}"), &[&format!("limit = {{ {limit} }}")]);
+    }
+}
+
+#[test]
+fn common_lines_of_upstream_units_are_not_left() {
+    let lines = "SyslogIdentifier=a\nPrivateDevices=false\nRuntimeDirectory=a b\nRuntimeDirectoryMode=2750\n\
+                 [Unit]\nRequires=network-online.target";
+    let unit = format!("# a.service\n[Service]\nExecStart=/bin/a\n{lines}");
+
+    assert_eq!(import_units(&unit).left, []);
+    check(&unit, &[r#"before_start = ["/bin/chmod", "2750", "/run/a", "/run/b"]"#]);
+    assert_eq!(import_units(&unit.replace("=false", "=true")).left.len(), 1);
+}

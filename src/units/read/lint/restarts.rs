@@ -137,8 +137,12 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
             findings.report(&ON_FAILURE_NEVER, at, graph.at(edge, message));
         }
     }
-    if let Some(edge) =
-        graph.edges_from(at, &["OnSuccess"]).next().filter(|_| service.restarts() && graph.release.0 < 254)
+
+    // The retry unit of generated services expects to be started at each crash.
+    let mut on_success = graph.edges_from(at, &["OnSuccess"]);
+    if let Some(edge) = on_success
+        .find(|edge| !edge.name.contains(".retry@"))
+        .filter(|_| service.restarts() && graph.release.0 < 254)
     {
         let message = format!("{} is also started at each crash of {own}", edge.name);
         findings.report(&ON_SUCCESS_OFTEN, at, graph.at(edge, message));

@@ -1,0 +1,49 @@
+//! Tests of the environment files of native units.
+
+use super::bed::Bed;
+
+const TREE: &str = r#"
+[[child]]
+id = "a"
+command = "/bin/sleep infinity"
+user = "games"
+umask = "0077"
+environment_file = ["/run/a.env", "-/run/late.env"]
+environment = { COLOUR = "red", SHAPE = "round" }
+after_stop = ["/bin/sh", "-c", "echo \"$WORDS\" >>/tmp/stopped"]
+limit = { intensity = 2, period = "1h" }
+backoff = false
+shutdown = "5m"
+"#;
+
+const WRITE_FILE: &str =
+    r#"printf '%s\n' 'export WORDS="two words"' 'ODD=a\b"c$d`e' >/run/a.env; chmod 600 /run/a.env"#;
+
+#[test]
+fn files_are_read_as_by_woodward_and_lose_to_the_tree_and_to_drop_ins() {
+    let mut bed = Bed::with_tree(WRITE_FILE, TREE, "");
+    assert_eq!(bed.sh("systemctl cat t-a | grep -e ^ExecStart= -e words"), "ExecStart=/bin/sleep infinity");
+
+    let drop_in = ("local.conf".to_owned(), "[Service]\nEnvironment=SHAPE=square\n".to_owned());
+    bed.write(&[drop_in], "/etc/systemd/system/t-a.service.d");
+    bed.sh("printf 'COLOUR=blue\\nSHAPE=flat\\nLATE=1\\n' >/run/late.env");
+    bed.sh("systemctl daemon-reload; systemctl start t.target");
+
+    let variables = "tr '\\0' '\\n' </proc/$(systemctl show -P MainPID t-a)/environ";
+    assert_eq!(
+        bed.sh(&format!("{variables} | grep -E '^(WORDS|ODD|COLOUR|SHAPE|LATE)=' | sort")),
+        "COLOUR=red\nLATE=1\nODD=a\\b\"c$d`e\nSHAPE=square\nWORDS=two words"
+    );
+    assert_eq!(bed.sh("stat -c '%U %a' /run/woodward-units/environment.t/*"), "root 600");
+    assert_eq!(bed.sh("systemctl stop t; cat /tmp/stopped; ls /run/woodward-units"), "two words");
+}
+
+#[test]
+fn a_missing_file_counts_toward_the_restart_limit_and_runs_no_hook() {
+    let mut bed = Bed::with_tree(WRITE_FILE, TREE, "");
+    bed.sh("rm /run/a.env; systemctl start t");
+
+    bed.wait("journalctl -o cat | grep -q 't-a.service stays down' && systemctl -q is-failed t-a");
+    assert_eq!(bed.sh("journalctl -o cat | grep -c 'cannot read the environment file /run/a.env'"), "3");
+    assert_eq!(bed.sh("test -e /tmp/stopped || echo none"), "none");
+}

@@ -1,0 +1,122 @@
+//! Tests that native units retry, count and announce the failures that systemd alone would pass over.
+
+use super::bed::Bed;
+
+/// Configures an alert channel that appends a line for each alert to /run/alerts.
+const CHANNEL: &str = r#"mkdir -p /etc/woodward
+echo 'echo "$ALERT_KIND $ALERT_PATH" >>/run/alerts' >/run/alert
+echo 'alert_command = "/bin/sh /run/alert"' >/etc/woodward/woodward.toml"#;
+
+fn service(id: &str, keys: &str) -> String {
+    format!("[[child]]\nid = {id:?}\ncommand = \"sleep infinity\"\n{keys}\n")
+}
+
+#[test]
+fn a_service_comes_back_when_its_directory_or_user_does() {
+    let tree = [
+        "order = \"dependencies\"\nintensity = 10000\ndefaults.backoff = { first = \"1s\", max = \"1s\" }\n",
+        &service("dir", "working_directory = \"/run/release\""),
+        &service("user", "user = \"late\""),
+        &service("log", "user = \"late\"\noutput = { file = \"/run/logs/a\", user = \"late\" }"),
+        &service("next", "after = [\"user\"]"),
+    ];
+    let mut bed = Bed::with_tree("mkdir /run/release", &tree.concat(), "--mode native");
+
+    bed.sh("systemctl start t.target; rmdir /run/release; systemctl kill -s KILL t-dir");
+    for unit in ["dir", "user", "log"] {
+        bed.wait(&format!("[ $(journalctl -o cat | grep -c '^cannot start t-{unit}.service') -ge 2 ]"));
+    }
+    assert_eq!(bed.sh("systemctl show -P MainPID t-next"), "0");
+
+    bed.sh("mkdir /run/release; echo late:x:4321:1::/:/bin/sh >>/etc/passwd");
+    bed.wait("[ \"$(systemctl is-active t-dir t-user t-log t-next | sort -u)\" = active ]");
+    bed.wait("[ -z \"$(systemctl list-units --no-legend 't.retry@*')\" ]");
+}
+
+#[test]
+fn a_missing_directory_parks_its_service_or_makes_the_tree_give_up() {
+    let keys = "working_directory = \"/run/release\"\nbackoff = false";
+    let parked = service("a", &format!("{keys}\nlimit = {{ intensity = 2, period = \"1h\" }}"));
+    let tree = format!(
+        "intensity = 1\nperiod = \"1h\"\n{parked}{}",
+        service("b", &format!("{keys}\nautostart = false"))
+    );
+    let mut bed = Bed::with_tree(CHANNEL, &tree, "");
+
+    bed.sh("systemctl start t");
+    bed.wait("systemctl -q is-failed t.retry@t-a && grep -qx 'parked t/a' /run/alerts");
+    assert_eq!(bed.sh("journalctl --sync; journalctl -o cat | grep -c '^cannot start t-a.service'"), "3");
+
+    bed.sh("mkdir /run/release; systemctl start t-a");
+    assert_eq!(bed.sh("systemctl is-active t-a t.retry@t-a"), "active\ninactive");
+
+    bed.sh("rmdir /run/release; systemctl start t-b");
+    bed.wait("systemctl -q is-failed t && grep -qx 'tree_ended t' /run/alerts");
+}
+
+#[test]
+fn a_parked_service_sends_one_alert_and_another_when_it_recovers() {
+    let tree = r#"
+        [[child]]
+        id = "loop"
+        kind = "oneshot"
+        command = "test -e /run/fixed"
+        limit = { intensity = 0, period = "1h", retry_after = "1s" }
+        [[child]]
+        id = "config"
+        command = ["sh", "-c", "exit 78"]
+        restart_prevent_exit_status = [78]
+        shutdown = "5m"
+    "#;
+    let mut bed = Bed::with_tree(CHANNEL, tree, "");
+
+    bed.sh("systemctl start t");
+    bed.wait("[ $(journalctl -o cat | grep -c '^t-loop.service stays down') -ge 2 ]");
+    bed.wait("[ $(grep -c parked /run/alerts) -ge 2 ]");
+
+    bed.sh("touch /run/fixed; while systemctl -q is-active woodward-alert-t-loop; do sleep 1; done");
+    assert_eq!(bed.sh("sort /run/alerts"), "parked t/config\nparked t/loop\nready t/loop");
+}
+
+#[test]
+fn a_job_does_not_run_while_its_dependency_is_down_whatever_its_success_statuses() {
+    let job = "[[child]]\nid = \"job\"\nkind = \"oneshot\"\ncommand = \"touch /run/ran\"\nafter = [\"db\"]\n\
+               schedule = \"2099-01-01 00:00\"\nsuccess_exit_status = [1, 3]";
+    let mut bed = Bed::with_tree("", &format!("order = \"dependencies\"\n{}{job}", service("db", "")), "");
+    let run_job = "systemctl start t-job; test -e /run/ran && echo ran";
+
+    assert_eq!(bed.sh(&format!("systemctl start t.target; systemctl stop t-db; {run_job}")), "");
+    assert_eq!(bed.sh(&format!("systemctl start t-db; {run_job}")), "ran");
+}
+
+#[test]
+fn a_failed_first_start_stops_the_tree_even_if_that_takes_longer_than_a_stop_timeout() {
+    let nested =
+        "[[child]]\nid = \"s\"\n[[child.child]]\nid = \"f\"\nkind = \"oneshot\"\ncommand = \"false\"";
+    let tree = format!("semantics = \"otp\"\n{}{nested}", service("w", ""));
+    let mut bed = Bed::with_tree("", &tree, "--mode native");
+
+    // This stands for a busy host. The one-shot's stop timeout is 5 s.
+    bed.sh(r#"mkdir /usr/real; mv /usr/bin/systemctl /usr/real
+        printf '#!/bin/sh\n[ "$1" != kill ] || sleep 7\nexec /usr/real/systemctl "$@"\n' >/usr/bin/systemctl
+        chmod +x /usr/bin/systemctl; systemctl start t; sleep 7"#);
+
+    bed.wait("systemctl -q is-failed t");
+    assert_eq!(bed.sh("systemctl is-active t-w"), "inactive");
+}
+
+/// From systemd 254 on, `OnFailure=` of a service also fires at a crash that is restarted.
+#[test]
+fn on_failure_of_the_tree_fires_only_when_it_gives_up() {
+    let alarm = r"cd /etc/systemd/system; mkdir t.service.d
+        printf '[Unit]\nOnFailure=alarm.service\n' >t.service.d/alarm.conf
+        printf '[Service]\nExecStart=touch /run/alarm\n' >alarm.service";
+    let mut bed = Bed::with_tree(alarm, &format!("intensity = 1\nperiod = \"1h\"\n{}", service("a", "")), "");
+
+    bed.sh("systemctl start t.target; systemctl kill -s KILL t-a");
+    bed.wait("[ $(systemctl show -P NRestarts t-a) = 1 ] && systemctl -q is-active t-a");
+    assert_eq!(bed.sh("test -e /run/alarm || echo quiet"), "quiet");
+
+    bed.sh("systemctl kill -s KILL t-a");
+    bed.wait("test -e /run/alarm");
+}
