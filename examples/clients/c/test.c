@@ -50,6 +50,37 @@ static woodward_row *row_of(const char *path) {
   return row;
 }
 
+/* The service `other` is always busy. */
+static void flags_and_timeouts(void) {
+  woodward_row *before = row_of("other");
+  CHECK(woodward_restart_with(NULL, "other", NULL, 0, 0.3, &error) == 75 && strstr(error.message, "timeout"));
+  CHECK(woodward_stop_with(NULL, "other", NULL, WOODWARD_NOW, 0, &error) == 75);
+  CHECK(woodward_stop_with(NULL, "other", NULL, 64, -1, &error) == 64);
+  woodward_row *after = row_of("other");
+  CHECK(after->pid == before->pid);
+  free(before);
+  free(after);
+
+  CHECK(woodward_stop_with(NULL, "other", NULL, WOODWARD_NOW, 120, &error) == 0);
+  after = row_of("other");
+  CHECK(after->pid == 0);
+  free(after);
+  CHECK(woodward_start_with(NULL, "other", NULL, WOODWARD_NOW | WOODWARD_NO_WAIT, -1, &error) == 0);
+}
+
+static void busy_messages(const char *directory) {
+  struct sockaddr_un address = {.sun_family = AF_UNIX};
+  snprintf(address.sun_path, sizeof address.sun_path, "%.100s/notify", directory);
+  int manager = socket(AF_UNIX, SOCK_DGRAM, 0);
+  CHECK(bind(manager, (struct sockaddr *)&address, sizeof address) == 0);
+  setenv("NOTIFY_SOCKET", address.sun_path, 1);
+
+  char message[32] = "";
+  CHECK(woodward_service_busy(1) && recv(manager, message, 31, 0) > 0 && !strcmp(message, "X_WOODWARD_BUSY=1"));
+  CHECK(woodward_service_busy(0) && recv(manager, message, 31, 0) > 0 && !strcmp(message, "X_WOODWARD_BUSY=0"));
+  close(manager);
+}
+
 int main(void) {
   reader();
 
@@ -86,6 +117,7 @@ int main(void) {
   CHECK(strcmp(web->state, "stopped") == 0 && web->pid == 0);
   free(web);
   CHECK(woodward_start(NULL, "web", NULL, 0, &error) == 0);
+  flags_and_timeouts();
 
   CHECK(woodward_restart(NULL, "wep", NULL, 1, &error) == 64 &&
         strcmp(error.hint, "did you mean site/web?") == 0);
@@ -114,6 +146,7 @@ int main(void) {
   CHECK(woodward_service_ready() == 0);
   setenv("NOTIFY_SOCKET", "/nobody", 1);
   CHECK(woodward_service_status("x") == 0);
+  busy_messages(directory);
   puts("the client for C does what its header says");
   return 0;
 }

@@ -4,6 +4,8 @@
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <math.h>
+#include <poll.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -12,6 +14,7 @@
 #include <sys/stat.h>
 #include <sys/time.h>
 #include <sys/un.h>
+#include <time.h>
 #include <unistd.h>
 
 enum { FAILED = 1, WRONG_USE = 64, NO_DAEMON = 69, TRY_AGAIN = 75, NOT_PERMITTED = 77 };
@@ -247,8 +250,43 @@ static int problem(woodward_error *error, char *object) {
 
 /* ---- requests and responses */
 
+/* A deadline is a time in seconds on the monotonic clock. */
+#define NO_DEADLINE HUGE_VAL
+
+static double monotonic(void) {
+  struct timespec now;
+  clock_gettime(CLOCK_MONOTONIC, &now);
+  return (double)now.tv_sec + (double)now.tv_nsec / 1e9;
+}
+
+/* Returns the milliseconds for which one step may wait, or 0 if the deadline has passed. */
+static int step_timeout(double deadline) {
+  double left = deadline - monotonic();
+  if (left <= 0) return 0;
+  return left < RESPONSE_TIMEOUT ? (int)(left * 1000) + 1 : RESPONSE_TIMEOUT * 1000;
+}
+
+/* Returns 1 when there is input, or 0 with errno set. Signals do not extend the wait. */
+static int await_input(int fd, double deadline) {
+  for (int timeout; (timeout = step_timeout(deadline)) > 0;) {
+    struct pollfd input = {fd, POLLIN, 0};
+    int ready = poll(&input, 1, timeout);
+    if (ready > 0) return 1;
+    if (ready < 0 && errno != EINTR) return 0;
+  }
+  errno = ETIMEDOUT;
+  return 0;
+}
+
+static int timed_out(woodward_error *error) {
+  return fail(error, TRY_AGAIN,
+              "the operation continues unless it was waiting for a busy service; check with woodward status",
+              "cannot wait any longer: the timeout has expired");
+}
+
 struct answer {
   int fd;
+  double deadline;
   int is_head;      /* the head is read byte by byte, so that poll() still sees the body */
   struct text text; /* the received bytes */
   size_t taken;     /* how many of them have been consumed */
@@ -273,6 +311,7 @@ static int more(struct answer *answer) {
     errno = ENOMEM;
     return -1;
   }
+  if (answer->deadline < NO_DEADLINE && !await_input(answer->fd, answer->deadline)) return -1;
   size_t room = answer->is_head ? 1 : text->size - text->length - 1;
   ssize_t got;
   do got = recv(answer->fd, text->data + text->length, room, 0);
@@ -305,13 +344,19 @@ static int take_until(struct answer *answer, const char *mark, char **found) {
 }
 
 static int unheard(woodward_error *error, const char *path, int got) {
+  if (got < 0 && errno == ETIMEDOUT) return timed_out(error);
   if (got < 0 && (errno == EAGAIN || errno == EWOULDBLOCK))
     return fail(error, TRY_AGAIN, "", "no response from the daemon at %s: silent for %ds", path, RESPONSE_TIMEOUT);
   return fail(error, TRY_AGAIN, "", "cannot read the response of the daemon at %s: %s", path,
               got < 0 ? strerror(errno) : "the connection closed too early");
 }
 
-static int reach(const char *path) {
+static int reach(const char *path, double deadline) {
+  int timeout = step_timeout(deadline);
+  if (timeout == 0) {
+    errno = ETIMEDOUT;
+    return -1;
+  }
   struct sockaddr_un address = {.sun_family = AF_UNIX};
   if (strlen(path) >= sizeof address.sun_path) {
     errno = ENAMETOOLONG;
@@ -320,7 +365,7 @@ static int reach(const char *path) {
   strcpy(address.sun_path, path);
   int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
   if (fd < 0) return -1;
-  struct timeval patience = {.tv_sec = RESPONSE_TIMEOUT};
+  struct timeval patience = {.tv_sec = timeout / 1000, .tv_usec = timeout % 1000 * 1000};
   setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
   setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
   if (connect(fd, (struct sockaddr *)&address, sizeof address) == 0) return fd;
@@ -331,10 +376,11 @@ static int reach(const char *path) {
 }
 
 /* Sends a request and reads the response head. An unsuccessful response fills in `error`. */
-static int ask(struct answer *answer, const char *path, const char *method, const char *target,
+static int ask(struct answer *answer, const char *path, const char *method, const char *target, double deadline,
                woodward_error *error) {
-  *answer = (struct answer){.fd = reach(path), .is_head = 1};
+  *answer = (struct answer){.fd = reach(path, deadline), .deadline = deadline, .is_head = 1};
   if (answer->fd < 0) {
+    if (step_timeout(deadline) == 0) return timed_out(error);
     if (errno == EACCES)
       return fail(error, NOT_PERMITTED, "connect as that user or as root",
                   "cannot connect to the daemon at %s: it belongs to another user", path);
@@ -388,12 +434,12 @@ static int is_of_another(int fd) {
 }
 
 /* Returns whether the daemon at this socket has the path. */
-static int has(const char *socket, const char *path) {
+static int has(const char *socket, const char *path, double deadline) {
   struct text target = {NULL, 0, 0};
   struct answer answer;
   value paths = {'\0', NULL};
   if (append(&target, "/v1/find?path=") && append_encoded(&target, path) &&
-      ask(&answer, socket, "GET", target.data, NULL) == 0) {
+      ask(&answer, socket, "GET", target.data, deadline, NULL) == 0) {
     while (more(&answer) > 0) {
     }
     const wish wishes[] = {{"paths", NULL, NULL, &paths}};
@@ -408,6 +454,7 @@ static int has(const char *socket, const char *path) {
 
 struct search {
   const char *path; /* NULL: any daemon will do */
+  double deadline;
   int daemons, found, others;
   char sockets[2][SOCKET_SIZE]; /* the daemon that has the path, and the last one that responded */
 };
@@ -420,7 +467,7 @@ static void look(struct search *search, const char *directory, int shared) {
     char socket[SOCKET_SIZE];
     if (length < 5 || strcmp(entry->d_name + length - 5, ".sock") != 0) continue;
     if ((size_t)snprintf(socket, sizeof socket, "%s/%s", directory, entry->d_name) >= sizeof socket) continue;
-    int fd = reach(socket);
+    int fd = reach(socket, search->deadline);
     if (fd < 0) {
       search->others += errno == EACCES;
       continue;
@@ -430,7 +477,7 @@ static void look(struct search *search, const char *directory, int shared) {
     if (skip) continue;
     search->daemons++;
     strcpy(search->sockets[1], socket);
-    if (search->path != NULL && has(socket, search->path)) {
+    if (search->path != NULL && has(socket, search->path, search->deadline)) {
       search->found++;
       strcpy(search->sockets[0], socket);
     }
@@ -448,7 +495,7 @@ static const char *variable(const char *name) {
 
 /* Finds the socket to use: the specified one, or else the only daemon, or else the daemon that has the
  * path. */
-static int locate(char *found, const char *socket, const char *path, woodward_error *error) {
+static int locate(char *found, const char *socket, const char *path, double deadline, woodward_error *error) {
   if (socket == NULL) socket = variable("WOODWARD_SOCKET");
   if (socket != NULL) {
     if (strlen(socket) >= SOCKET_SIZE)
@@ -456,7 +503,7 @@ static int locate(char *found, const char *socket, const char *path, woodward_er
     strcpy(found, socket);
     return 0;
   }
-  struct search search = {.path = path};
+  struct search search = {.path = path, .deadline = deadline};
   char directory[SOCKET_SIZE];
   const char *runtime = variable("WOODWARD_RUNTIME_DIRECTORY"), *own = variable("XDG_RUNTIME_DIR");
   if (runtime != NULL) {
@@ -477,6 +524,7 @@ static int locate(char *found, const char *socket, const char *path, woodward_er
     }
   }
   if (runtime == NULL || strcmp(runtime, roots) != 0) look(&search, roots, 0);
+  if (step_timeout(deadline) == 0) return timed_out(error);
   if (search.daemons == 0)
     return fail(
         error, NO_DAEMON,
@@ -512,13 +560,13 @@ woodward_row *woodward_status(const char *socket, const char *path, size_t *coun
   clear(error);
   *count = 0;
   char where[SOCKET_SIZE];
-  if (locate(where, socket, path, error) != 0) return NULL;
+  if (locate(where, socket, path, NO_DEADLINE, error) != 0) return NULL;
   struct text target = {NULL, 0, 0};
   struct answer answer;
   int whole = append(&target, "/v1/status") &&
               (path == NULL || (append(&target, "/") && append_encoded(&target, path)));
-  int refused =
-      whole ? ask(&answer, where, "GET", target.data, error) : fail(error, FAILED, "", "out of memory");
+  int refused = whole ? ask(&answer, where, "GET", target.data, NO_DEADLINE, error)
+                      : fail(error, FAILED, "", "out of memory");
   free(target.data);
   if (refused != 0) return NULL;
   int got;
@@ -576,19 +624,25 @@ static int last_step(char *line, woodward_error *error) {
   return code;
 }
 
-static int change(const char *verb, const char *socket, const char *path, const char *reason, int wait,
-                  woodward_error *error) {
+static int change(const char *verb, const char *socket, const char *path, const char *reason, int flags,
+                  double seconds, woodward_error *error) {
   clear(error);
+  if ((flags & ~(WOODWARD_NO_WAIT | WOODWARD_NOW)) != 0)
+    return fail(error, WRONG_USE, "", "cannot %s %s: unknown flags %#x", verb, path, (unsigned)flags);
+  double deadline = seconds >= 0 ? monotonic() + seconds : NO_DEADLINE;
+
   char where[SOCKET_SIZE];
-  int code = locate(where, socket, path, error);
+  int code = locate(where, socket, path, deadline, error);
   if (code != 0) return code;
   struct text target = {NULL, 0, 0};
   struct answer answer;
   int whole = append(&target, "/v1/") && append(&target, verb) && append(&target, "?path=") &&
               append_encoded(&target, path) &&
               (reason == NULL || (append(&target, "&text=") && append_encoded(&target, reason))) &&
-              (wait || append(&target, "&no_wait=true"));
-  code = whole ? ask(&answer, where, "POST", target.data, error) : fail(error, FAILED, "", "out of memory");
+              (!(flags & WOODWARD_NO_WAIT) || append(&target, "&no_wait=true")) &&
+              (!(flags & WOODWARD_NOW) || append(&target, "&now=true"));
+  code = whole ? ask(&answer, where, "POST", target.data, deadline, error)
+               : fail(error, FAILED, "", "out of memory");
   free(target.data);
   if (code != 0) return code;
   /* The rest of the response takes as long as the services do. */
@@ -604,16 +658,32 @@ static int change(const char *verb, const char *socket, const char *path, const 
 }
 
 int woodward_start(const char *socket, const char *path, const char *reason, int wait, woodward_error *error) {
-  return change("start", socket, path, reason, wait, error);
+  return change("start", socket, path, reason, wait ? 0 : WOODWARD_NO_WAIT, -1, error);
 }
 
 int woodward_stop(const char *socket, const char *path, const char *reason, int wait, woodward_error *error) {
-  return change("stop", socket, path, reason, wait, error);
+  return change("stop", socket, path, reason, wait ? 0 : WOODWARD_NO_WAIT, -1, error);
 }
 
 int woodward_restart(const char *socket, const char *path, const char *reason, int wait,
                      woodward_error *error) {
-  return change("restart", socket, path, reason, wait, error);
+  return change("restart", socket, path, reason, wait ? 0 : WOODWARD_NO_WAIT, -1, error);
+}
+
+int woodward_start_with(const char *socket, const char *path, const char *reason, int flags, double seconds,
+                        woodward_error *error) {
+  /* A start never waits for a busy service. */
+  return change("start", socket, path, reason, flags & ~WOODWARD_NOW, seconds, error);
+}
+
+int woodward_stop_with(const char *socket, const char *path, const char *reason, int flags, double seconds,
+                       woodward_error *error) {
+  return change("stop", socket, path, reason, flags, seconds, error);
+}
+
+int woodward_restart_with(const char *socket, const char *path, const char *reason, int flags, double seconds,
+                          woodward_error *error) {
+  return change("restart", socket, path, reason, flags, seconds, error);
 }
 
 /* ---- events */
@@ -625,13 +695,13 @@ struct woodward_facts {
 woodward_facts *woodward_follow(const char *socket, const char *path, woodward_error *error) {
   clear(error);
   char where[SOCKET_SIZE];
-  if (locate(where, socket, path, error) != 0) return NULL;
+  if (locate(where, socket, path, NO_DEADLINE, error) != 0) return NULL;
   struct text target = {NULL, 0, 0};
   woodward_facts *facts = malloc(sizeof *facts);
   int whole = facts != NULL && append(&target, "/v1/events?follow=true&n=0") &&
               (path == NULL || (append(&target, "&path=") && append_encoded(&target, path)));
-  int refused =
-      whole ? ask(&facts->answer, where, "GET", target.data, error) : fail(error, FAILED, "", "out of memory");
+  int refused = whole ? ask(&facts->answer, where, "GET", target.data, NO_DEADLINE, error)
+                      : fail(error, FAILED, "", "out of memory");
   free(target.data);
   if (refused != 0) {
     free(facts);
@@ -695,6 +765,8 @@ int woodward_service_ready(void) { return say("READY=1", 0); }
 int woodward_service_alive(void) { return say("WATCHDOG=1", 1); }
 
 int woodward_service_stopping(void) { return say("STOPPING=1", 0); }
+
+int woodward_service_busy(int is_busy) { return say(is_busy ? "X_WOODWARD_BUSY=1" : "X_WOODWARD_BUSY=0", 0); }
 
 int woodward_service_status(const char *words) {
   char message[1024] = "STATUS=";

@@ -61,6 +61,22 @@ int woodward_start(const char *socket, const char *path, const char *reason, int
 int woodward_stop(const char *socket, const char *path, const char *reason, int wait, woodward_error *error);
 int woodward_restart(const char *socket, const char *path, const char *reason, int wait, woodward_error *error);
 
+/* The flags of the three functions below. */
+enum {
+  WOODWARD_NO_WAIT = 1, /* return once the operation has begun */
+  WOODWARD_NOW = 2      /* do not wait for busy services */
+};
+
+/* Like the three functions above, with flags and a timeout for the whole call. If `seconds` is negative,
+ * there is no timeout. When it expires, the result is 75, and the daemon cancels the operation only if it is
+ * still waiting for a busy service. */
+int woodward_start_with(const char *socket, const char *path, const char *reason, int flags, double seconds,
+                        woodward_error *error);
+int woodward_stop_with(const char *socket, const char *path, const char *reason, int flags, double seconds,
+                       woodward_error *error);
+int woodward_restart_with(const char *socket, const char *path, const char *reason, int flags, double seconds,
+                          woodward_error *error);
+
 /* Follows new events about `path`, or about everything if it is NULL. In your event loop, poll the
  * descriptor for input, then take events until none is left. If you also need the current state, call
  * woodward_status() after woodward_follow(). */
@@ -79,6 +95,10 @@ int woodward_service_ready(void);              /* ready = { notify = true } */
 int woodward_service_alive(void);              /* health = { watchdog = "10s" } */
 int woodward_service_status(const char *text); /* shown by `woodward status` */
 int woodward_service_stopping(void);
+
+/* Declares a service with `busy = { notify = true }` busy (1) or idle (0). Planned stops and restarts wait
+ * while it is busy. The last call counts, so calls do not nest. The result is as above. */
+int woodward_service_busy(int is_busy);
 
 #ifdef __cplusplus
 }

@@ -11,7 +11,7 @@ with `woodward.testing` or the pytest fixture `woodward_tree`.
 """
 
 from .client import AsyncClient, AsyncStream, Client, Stream
-from .errors import Error, NoDaemon
+from .errors import Error, NoDaemon, Timeout
 from .model import (
     Changed,
     Daemon,
@@ -24,9 +24,12 @@ from .model import (
     Line,
     Outcome,
     PathForecast,
+    Problem,
+    Revision,
     RootCause,
     Row,
     Services,
+    Silence,
     State,
     Step,
     Why,
@@ -49,11 +52,15 @@ __all__ = [
     "NoDaemon",
     "Outcome",
     "PathForecast",
+    "Problem",
+    "Revision",
     "RootCause",
     "Row",
     "Services",
+    "Silence",
     "State",
     "Step",
     "Stream",
+    "Timeout",
     "Why",
 ]

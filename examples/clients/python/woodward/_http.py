@@ -137,6 +137,13 @@ class Answer:
             if not await self._more():
                 return None
 
+    async def accepted(self) -> bool:
+        """Reads the head of the response. Returns `False` if there is none, and raises an error for a refusal."""
+        head = await self.until(b"\r\n\r\n")
+        if head is not None and head.split(b" ", 2)[1] != b"200":
+            raise of_problem(await self.whole())
+        return head is not None
+
     async def line(self) -> Any | None:
         """Returns the next JSON line."""
         line = await self.until(b"\n")
@@ -178,6 +185,26 @@ async def ask(
     timeout: float | None,
 ) -> Answer:
     """Sends a request. Raises an error if the response is not a success."""
+    answer = await send(connect, socket_path, method, address, query, timeout)
+    try:
+        if not await answer.accepted():
+            raise answer.broken()
+    except BaseException:
+        # This includes the cancellation of the calling task.
+        answer.close()
+        raise
+    return answer
+
+
+async def send(
+    connect: Connect,
+    socket_path: str,
+    method: str,
+    address: str,
+    query: Mapping[str, Value],
+    timeout: float | None,
+) -> Answer:
+    """Sends a request without reading the response."""
     given = {
         name: str(value).lower() if isinstance(value, bool) else value
         for name, value in query.items()
@@ -198,16 +225,4 @@ async def ask(
         text = why.get(type(missing), str(missing))
         hint = "start one with woodward run FILE, or choose another socket"
         raise NoDaemon(f"cannot reach a daemon at {socket_path}: {text}", hint, 69) from None
-    answer = Answer(socket_path, connection, timeout)
-    try:
-        head = await answer.until(b"\r\n\r\n")
-    except BaseException:
-        # The calling task was cancelled.
-        answer.close()
-        raise
-    if head is None:
-        answer.close()
-        raise answer.broken()
-    if head.split(b" ", 2)[1] != b"200":
-        raise of_problem(await answer.whole())
-    return answer
+    return Answer(socket_path, connection, timeout)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime, timedelta
@@ -10,15 +11,18 @@ from types import TracebackType
 from typing import Any, Generic, TypeVar, Union
 
 from . import _http, _places
+from ._deadline import Deadline
 from ._http import Answer, Connect, Value, run
 from ._shutdown import ShutdownWatch
-from .errors import NOT_PERMITTED, TRY_AGAIN, WRONG_USE, Error, NoDaemon, of_problem
-from .model import Daemon, Fact, Forecast, Line, Outcome, Row, Why, read
+from .errors import NOT_PERMITTED, TRY_AGAIN, WRONG_USE, Error, NoDaemon, Timeout, of_problem
+from .model import Daemon, Fact, Forecast, Line, Outcome, Problem, Revision, Row, Silence, Why, read
 
 T = TypeVar("T")
 
 # A daemon that does not respond within this time is considered hung.
 _RESPONSE_TIMEOUT = 10.0
+
+_UNITS = {"ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 
 Time = Union[str, float, timedelta]
 """A duration, as text such as `"2h"` or as a number of seconds."""
@@ -32,6 +36,9 @@ class Client:
     The default for `socket` is `WOODWARD_SOCKET`. If neither is set, the client uses every daemon that this user may
     access, and the path selects one of them. A path is either complete (`site/mount`) or a suffix that matches only
     one child (`mount`). Failures raise `woodward.Error`.
+
+    A `timeout` limits the whole call, and raises `woodward.Timeout`. The daemon then cancels the operation only if it
+    is still waiting for a busy service.
     """
 
     def __init__(self, socket: FilePath | None = None) -> None:
@@ -54,37 +61,56 @@ class Client:
         return run(self._core.why(path))
 
     def start(
-        self, path: str, reason: str | None = None, *, wait: bool = True, args: Mapping[str, str] | None = None
+        self,
+        path: str,
+        reason: str | None = None,
+        *,
+        wait: bool = True,
+        args: Mapping[str, str] | None = None,
+        timeout: Time | None = None,
     ) -> Outcome:
         """Starts a child without counting toward the restart limit. For a template, `args` create an instance."""
-        return run(self._core.change("start", path, reason, wait, _below("arg", args)))
+        return run(self._core.within(timeout).change("start", path, reason, wait, _below("arg", args)))
 
-    def stop(self, path: str, reason: str | None = None, *, wait: bool = True) -> Outcome:
-        """Stops a child. It stays down until `start` is called."""
-        return run(self._core.change("stop", path, reason, wait))
+    def stop(
+        self, path: str, reason: str | None = None, *, wait: bool = True, now: bool = False, timeout: Time | None = None
+    ) -> Outcome:
+        """Stops a child. It stays down until `start` is called. With `now`, it does not wait for busy services."""
+        return run(self._core.within(timeout).change("stop", path, reason, wait, now=now))
 
-    def restart(self, path: str, reason: str | None = None, *, wait: bool = True, only: bool = False) -> Outcome:
+    def restart(
+        self,
+        path: str,
+        reason: str | None = None,
+        *,
+        wait: bool = True,
+        only: bool = False,
+        now: bool = False,
+        timeout: Time | None = None,
+    ) -> Outcome:
         """Restarts a child and its restart group in order, without counting toward the restart limit.
 
-        With `only`, the siblings keep running.
+        With `only`, the siblings keep running. With `now`, it does not wait for busy services.
         """
-        return run(self._core.change("restart", path, reason, wait, {"only": only}))
+        return run(self._core.within(timeout).change("restart", path, reason, wait, {"only": only}, now=now))
 
-    def hold(self, path: str, reason: str | None = None, *, lasts: Time | None = None) -> Outcome:
+    def hold(
+        self, path: str, reason: str | None = None, *, lasts: Time | None = None, timeout: Time | None = None
+    ) -> Outcome:
         """Suspends restarts until `release` is called, or for a limited time."""
-        return run(self._core.change("hold", path, reason, True, {"for": _time(lasts)}))
+        return run(self._core.within(timeout).change("hold", path, reason, True, {"for": _time(lasts)}))
 
-    def release(self, path: str, reason: str | None = None) -> Outcome:
+    def release(self, path: str, reason: str | None = None, *, timeout: Time | None = None) -> Outcome:
         """Resumes restarts, and starts the children that exited during the hold."""
-        return run(self._core.change("release", path, reason, True))
+        return run(self._core.within(timeout).change("release", path, reason, True))
 
-    def reload(self, path: str, reason: str | None = None) -> Outcome:
+    def reload(self, path: str, reason: str | None = None, *, timeout: Time | None = None) -> Outcome:
         """Makes a service reload its configuration, as specified by its `reload` key."""
-        return run(self._core.change("reload", path, reason, True))
+        return run(self._core.within(timeout).change("reload", path, reason, True))
 
-    def signal(self, path: str, signal: str, reason: str | None = None) -> Outcome:
+    def signal(self, path: str, signal: str, reason: str | None = None, *, timeout: Time | None = None) -> Outcome:
         """Sends a signal such as `SIGUSR1` to the main process of a service."""
-        return run(self._core.change("signal", path, reason, True, {"signal": signal}))
+        return run(self._core.within(timeout).change("signal", path, reason, True, {"signal": signal}))
 
     def apply(
         self,
@@ -94,12 +120,56 @@ class Client:
         dry_run: bool = False,
         wait: bool = True,
         variables: Mapping[str, str] | None = None,
+        rollback: bool = False,
+        now: bool = False,
+        timeout: Time | None = None,
     ) -> list[Forecast]:
         """Applies an edited tree file, restarting only what changed. Without a file, it applies every tree.
 
-        With `dry_run`, it only reports what would change.
+        With `dry_run`, it only reports what would change. With `now`, it does not wait for busy services. With
+        `rollback`, a change that fails or times out is undone before the error is raised.
         """
-        return run(self._core.apply(file, reason, dry_run, wait, variables))
+        return run(self._core.apply(file, variables, rollback, timeout, _terms(reason, dry_run, wait, now)))
+
+    def revisions(self, tree: str | None = None, number: int | None = None) -> list[Revision]:
+        """Returns the revisions of one tree or of all trees. With `number`, it returns that one with its `difference`."""
+        return run(self._core.revisions(tree, number))
+
+    def rollback(
+        self,
+        tree: str | None = None,
+        reason: str | None = None,
+        *,
+        to: int | None = None,
+        dry_run: bool = False,
+        wait: bool = True,
+        now: bool = False,
+        timeout: Time | None = None,
+    ) -> list[Forecast]:
+        """Goes back to the last good revision of a tree, or to revision `to`. The other options are those of `apply`."""
+        return run(self._core.within(timeout).rollback(tree, to, _terms(reason, dry_run, wait, now)))
+
+    def problems(self) -> list[Problem]:
+        """Returns the open problems, worst first."""
+        return run(self._core.problems())
+
+    def silences(self) -> list[Silence]:
+        """Returns the silences that are in effect."""
+        return run(self._core.silences())
+
+    def silence(self, path: str | None, reason: str | None = None, *, lasts: Time) -> list[Silence]:
+        """Suppresses the alerts at and below a path, or all alerts if it is `None`. Returns a silence per daemon."""
+        return run(self._core.silence(path, reason, lasts))
+
+    def unsilence(self, path: str | None, reason: str | None = None) -> list[Silence]:
+        """Ends the silences at and below a path, or all silences if it is `None`, and returns them."""
+        return run(self._core.unsilence(path, reason))
+
+    def shutdown(
+        self, tree: str | None = None, reason: str | None = None, *, wait: bool = True, timeout: Time | None = None
+    ) -> None:
+        """Stops all trees of a daemon in order, and waits until woodward has exited. `tree` selects the daemon."""
+        run(self._core.within(timeout).shutdown(tree, reason, wait))
 
     def events(
         self,
@@ -140,37 +210,58 @@ class AsyncClient:
         return await self._core.why(path)
 
     async def start(
-        self, path: str, reason: str | None = None, *, wait: bool = True, args: Mapping[str, str] | None = None
+        self,
+        path: str,
+        reason: str | None = None,
+        *,
+        wait: bool = True,
+        args: Mapping[str, str] | None = None,
+        timeout: Time | None = None,
     ) -> Outcome:
         """Starts a child without counting toward the restart limit. For a template, `args` create an instance."""
-        return await self._core.change("start", path, reason, wait, _below("arg", args))
+        return await self._core.within(timeout).change("start", path, reason, wait, _below("arg", args))
 
-    async def stop(self, path: str, reason: str | None = None, *, wait: bool = True) -> Outcome:
-        """Stops a child. It stays down until `start` is called."""
-        return await self._core.change("stop", path, reason, wait)
+    async def stop(
+        self, path: str, reason: str | None = None, *, wait: bool = True, now: bool = False, timeout: Time | None = None
+    ) -> Outcome:
+        """Stops a child. It stays down until `start` is called. With `now`, it does not wait for busy services."""
+        return await self._core.within(timeout).change("stop", path, reason, wait, now=now)
 
-    async def restart(self, path: str, reason: str | None = None, *, wait: bool = True, only: bool = False) -> Outcome:
+    async def restart(
+        self,
+        path: str,
+        reason: str | None = None,
+        *,
+        wait: bool = True,
+        only: bool = False,
+        now: bool = False,
+        timeout: Time | None = None,
+    ) -> Outcome:
         """Restarts a child and its restart group in order, without counting toward the restart limit.
 
-        With `only`, the siblings keep running.
+        With `only`, the siblings keep running. With `now`, it does not wait for busy services.
         """
-        return await self._core.change("restart", path, reason, wait, {"only": only})
+        return await self._core.within(timeout).change("restart", path, reason, wait, {"only": only}, now=now)
 
-    async def hold(self, path: str, reason: str | None = None, *, lasts: Time | None = None) -> Outcome:
+    async def hold(
+        self, path: str, reason: str | None = None, *, lasts: Time | None = None, timeout: Time | None = None
+    ) -> Outcome:
         """Suspends restarts until `release` is called, or for a limited time."""
-        return await self._core.change("hold", path, reason, True, {"for": _time(lasts)})
+        return await self._core.within(timeout).change("hold", path, reason, True, {"for": _time(lasts)})
 
-    async def release(self, path: str, reason: str | None = None) -> Outcome:
+    async def release(self, path: str, reason: str | None = None, *, timeout: Time | None = None) -> Outcome:
         """Resumes restarts, and starts the children that exited during the hold."""
-        return await self._core.change("release", path, reason, True)
+        return await self._core.within(timeout).change("release", path, reason, True)
 
-    async def reload(self, path: str, reason: str | None = None) -> Outcome:
+    async def reload(self, path: str, reason: str | None = None, *, timeout: Time | None = None) -> Outcome:
         """Makes a service reload its configuration, as specified by its `reload` key."""
-        return await self._core.change("reload", path, reason, True)
+        return await self._core.within(timeout).change("reload", path, reason, True)
 
-    async def signal(self, path: str, signal: str, reason: str | None = None) -> Outcome:
+    async def signal(
+        self, path: str, signal: str, reason: str | None = None, *, timeout: Time | None = None
+    ) -> Outcome:
         """Sends a signal such as `SIGUSR1` to the main process of a service."""
-        return await self._core.change("signal", path, reason, True, {"signal": signal})
+        return await self._core.within(timeout).change("signal", path, reason, True, {"signal": signal})
 
     async def apply(
         self,
@@ -180,12 +271,56 @@ class AsyncClient:
         dry_run: bool = False,
         wait: bool = True,
         variables: Mapping[str, str] | None = None,
+        rollback: bool = False,
+        now: bool = False,
+        timeout: Time | None = None,
     ) -> list[Forecast]:
         """Applies an edited tree file, restarting only what changed. Without a file, it applies every tree.
 
-        With `dry_run`, it only reports what would change.
+        With `dry_run`, it only reports what would change. With `now`, it does not wait for busy services. With
+        `rollback`, a change that fails or times out is undone before the error is raised.
         """
-        return await self._core.apply(file, reason, dry_run, wait, variables)
+        return await self._core.apply(file, variables, rollback, timeout, _terms(reason, dry_run, wait, now))
+
+    async def revisions(self, tree: str | None = None, number: int | None = None) -> list[Revision]:
+        """Returns the revisions of one tree or of all trees. With `number`, it returns that one with its `difference`."""
+        return await self._core.revisions(tree, number)
+
+    async def rollback(
+        self,
+        tree: str | None = None,
+        reason: str | None = None,
+        *,
+        to: int | None = None,
+        dry_run: bool = False,
+        wait: bool = True,
+        now: bool = False,
+        timeout: Time | None = None,
+    ) -> list[Forecast]:
+        """Goes back to the last good revision of a tree, or to revision `to`. The other options are those of `apply`."""
+        return await self._core.within(timeout).rollback(tree, to, _terms(reason, dry_run, wait, now))
+
+    async def problems(self) -> list[Problem]:
+        """Returns the open problems, worst first."""
+        return await self._core.problems()
+
+    async def silences(self) -> list[Silence]:
+        """Returns the silences that are in effect."""
+        return await self._core.silences()
+
+    async def silence(self, path: str | None, reason: str | None = None, *, lasts: Time) -> list[Silence]:
+        """Suppresses the alerts at and below a path, or all alerts if it is `None`. Returns a silence per daemon."""
+        return await self._core.silence(path, reason, lasts)
+
+    async def unsilence(self, path: str | None, reason: str | None = None) -> list[Silence]:
+        """Ends the silences at and below a path, or all silences if it is `None`, and returns them."""
+        return await self._core.unsilence(path, reason)
+
+    async def shutdown(
+        self, tree: str | None = None, reason: str | None = None, *, wait: bool = True, timeout: Time | None = None
+    ) -> None:
+        """Stops all trees of a daemon in order, and waits until woodward has exited. `tree` selects the daemon."""
+        await self._core.within(timeout).shutdown(tree, reason, wait)
 
     async def events(
         self,
@@ -323,6 +458,16 @@ class _Core:
         self._connect = connect
         self._socket = None if socket is None else os.fspath(socket)
 
+    def within(self, timeout: Time | None) -> _Core:
+        """Returns a copy whose requests must all be over within `timeout`."""
+        if timeout is None:
+            return self
+        return _Core(Deadline(_seconds(timeout)).limit(self._connect), self._socket)
+
+    async def _post(self, socket: str, address: str, query: Mapping[str, Value]) -> Any:
+        answer = await _http.ask(self._connect, socket, "POST", address, query, _RESPONSE_TIMEOUT)
+        return await answer.whole()
+
     async def _get(self, socket: str, address: str, **query: Value) -> Any:
         answer = await _http.ask(self._connect, socket, "GET", address, query, _RESPONSE_TIMEOUT)
         return await answer.whole()
@@ -339,6 +484,8 @@ class _Core:
                 living.append((socket, read(Daemon, await self._get(socket, "/v1"))))
             except NoDaemon:
                 continue
+            except Timeout:
+                raise
             except Error as error:
                 # A hung daemon must not prevent queries to the others.
                 if error.code == NOT_PERMITTED:
@@ -379,6 +526,21 @@ class _Core:
             f"{path} is ambiguous; it matches {', '.join(paths)}", "use a longer path", WRONG_USE, paths
         )
 
+    async def _daemon_of(self, tree: str | None) -> tuple[str, Daemon]:
+        """Returns the daemon that runs this tree, or the only daemon."""
+        living = await self._living()
+        found = [(socket, daemon) for socket, daemon in living if tree is None or tree in daemon.trees]
+        if len(found) == 1:
+            return found[0]
+
+        names = ", ".join(name for _, daemon in living for name in daemon.trees)
+        error = f"cannot choose among {len(found)} daemons" if found else f"cannot find the tree {tree}"
+        raise Error(error, f"pass a socket, or name one of these trees: {names}", WRONG_USE)
+
+    async def _socket_of(self, tree: str | None) -> str:
+        sockets = await self._sockets()
+        return sockets[0] if len(sockets) == 1 else (await self._daemon_of(tree))[0]
+
     async def _all(self, path: str | None) -> list[tuple[str, str | None]]:
         """Returns the daemons to query about a path, or about everything."""
         if path is not None:
@@ -410,9 +572,11 @@ class _Core:
         reason: str | None,
         wait: bool,
         more: Mapping[str, Value] | None = None,
+        now: bool = False,
     ) -> Outcome:
         socket, full = await self._where(path)
-        query: dict[str, Value] = {"path": full, "text": reason, "no_wait": not wait, **(more or {})}
+        # An older daemon refuses a parameter that it does not know, even if it is false.
+        query: dict[str, Value] = {"path": full, "text": reason, "no_wait": not wait, "now": now or None, **(more or {})}
         answer = await _http.ask(self._connect, socket, "POST", f"/v1/{verb}", query, _RESPONSE_TIMEOUT)
         # The rest of the response takes as long as the services do.
         answer.timeout = None
@@ -436,39 +600,95 @@ class _Core:
     async def apply(
         self,
         file: FilePath | None,
-        reason: str | None,
-        dry_run: bool,
-        wait: bool,
         variables: Mapping[str, str] | None,
+        rollback: bool,
+        timeout: Time | None,
+        terms: Mapping[str, Value],
     ) -> list[Forecast]:
-        query: dict[str, Value] = {"text": reason, "dry_run": dry_run, "no_wait": not wait, **_below("var", variables)}
-        sockets = await self._sockets()
+        query: dict[str, Value] = {**terms, "rollback": rollback or None, **_below("var", variables)}
+        if rollback and timeout is not None:
+            # The daemon enforces this timeout, once for the change and once more for its rollback.
+            query["timeout"] = _time(timeout)
+            timeout = 2 * _seconds(timeout) + _RESPONSE_TIMEOUT
+        core = self.within(timeout)
+
+        sockets = await core._sockets()
         if file is not None:
             query["file"] = os.path.abspath(file)
             if len(sockets) > 1:
                 # Only the daemons know which of them runs the tree in this file.
-                sockets = [await self._holder(sockets, query)]
+                sockets = [await core._holder(sockets, query)]
+
+        return [forecast for socket in sockets for forecast in await core._reconfigure(socket, "/v1/apply", query)]
+
+    async def rollback(self, tree: str | None, to: int | None, terms: Mapping[str, Value]) -> list[Forecast]:
+        return await self._reconfigure(await self._socket_of(tree), "/v1/rollback", {**terms, "tree": tree, "to": to})
+
+    async def _reconfigure(self, socket: str, address: str, query: Mapping[str, Value]) -> list[Forecast]:
+        answer = await _http.ask(self._connect, socket, "POST", address, query, None)
         forecasts: list[Forecast] = []
-        for socket in sockets:
-            answer = await _http.ask(self._connect, socket, "POST", "/v1/apply", query, None)
-            # Each tree has an outcome, unless the daemon died before reporting it.
-            awaited = 0
-            try:
-                while True:
-                    step = await answer.line()
-                    if step is None:
-                        if awaited > 0:
-                            raise answer.broken()
-                        break
-                    if step["what"] == "forecast":
-                        forecasts.append(read(Forecast, step))
-                        awaited += 0 if dry_run else 1
-                    elif step["what"] == "outcome":
-                        awaited -= 1
-                        _raise(step)
-            finally:
-                answer.close()
+        outcomes = 0
+        try:
+            while (step := await answer.line()) is not None:
+                if step["what"] == "forecast":
+                    forecasts.append(read(Forecast, step))
+                elif step["what"] == "outcome":
+                    outcomes += 1
+                    _raise(step)
+        finally:
+            answer.close()
+
+        # Each tree has an outcome, unless the daemon has died. That can also happen before the first forecast.
+        if not query["dry_run"] and outcomes < max(len(forecasts), 1):
+            raise answer.broken()
         return forecasts
+
+    async def revisions(self, tree: str | None, number: int | None) -> list[Revision]:
+        sockets = await self._sockets() if tree is None and number is None else [await self._socket_of(tree)]
+        lists = [await self._get(socket, "/v1/revisions", tree=tree, number=number) for socket in sockets]
+        return [read(Revision, revision) for revisions in lists for revision in revisions]
+
+    async def problems(self) -> list[Problem]:
+        problems = [read(Problem, problem) for problem in await self._listed("problems")]
+        return sorted(problems, key=lambda problem: problem.severity != "critical")
+
+    async def silences(self) -> list[Silence]:
+        return [read(Silence, silence) for silence in await self._listed("silences")]
+
+    async def _listed(self, part: str) -> list[Any]:
+        return [item for socket in await self._sockets() for item in (await self._get(socket, "/v1/problems"))[part]]
+
+    async def silence(self, path: str | None, reason: str | None, lasts: Time) -> list[Silence]:
+        responses = await self._change_silences("/v1/silence", path, {"text": reason, "for": _time(lasts)})
+        return [read(Silence, silence) for silence in responses]
+
+    async def unsilence(self, path: str | None, reason: str | None) -> list[Silence]:
+        responses = await self._change_silences("/v1/unsilence", path, {"text": reason})
+        return [read(Silence, silence) for ended in responses for silence in ended]
+
+    async def _change_silences(self, address: str, path: str | None, query: Mapping[str, Value]) -> list[Any]:
+        targets = await self._all(path)
+        return [await self._post(socket, address, {**query, "path": full, "all": path is None}) for socket, full in targets]
+
+    async def shutdown(self, tree: str | None, reason: str | None, wait: bool) -> None:
+        socket, daemon = await self._daemon_of(tree)
+        watch = ShutdownWatch(socket, daemon.pid)
+        answer = await _http.send(self._connect, socket, "POST", "/v1/shutdown", {"text": reason}, _RESPONSE_TIMEOUT)
+        try:
+            # A daemon with nothing to stop may exit before it responds.
+            if await answer.accepted() and not wait:
+                return
+            answer.timeout = None
+            while await answer.line() is not None:
+                pass
+        finally:
+            answer.close()
+
+        while (was_shut_down := watch.was_shut_down()) is None:
+            await answer.sleep(0.02)
+        if not was_shut_down:
+            error = "cannot confirm the shutdown: the daemon closed the connection, and services may still be running"
+            raise Error(error, "check with woodward status", TRY_AGAIN)
 
     async def _holder(self, sockets: list[str], query: Mapping[str, Value]) -> str:
         refused: Error | None = None
@@ -513,6 +733,10 @@ def _raise(outcome: Mapping[str, Any]) -> None:
         raise of_problem(outcome["problem"], [line["text"] for line in outcome["lines"]])
 
 
+def _terms(reason: str | None, dry_run: bool, wait: bool, now: bool) -> dict[str, Value]:
+    return {"text": reason, "dry_run": dry_run, "no_wait": not wait, "now": now or None}
+
+
 def _below(prefix: str, values: Mapping[str, str] | None) -> dict[str, Value]:
     return {f"{prefix}.{name}": value for name, value in (values or {}).items()}
 
@@ -520,5 +744,16 @@ def _below(prefix: str, values: Mapping[str, str] | None) -> dict[str, Value]:
 def _time(time: Time | None) -> str | None:
     if time is None or isinstance(time, str):
         return time
-    seconds = time.total_seconds() if isinstance(time, timedelta) else time
-    return f"{round(seconds * 1000)}ms"
+    return f"{round(_seconds(time) * 1000)}ms"
+
+
+def _seconds(time: Time) -> float:
+    if isinstance(time, timedelta):
+        return time.total_seconds()
+    if not isinstance(time, str):
+        return time
+
+    part = r"(\d+(?:\.\d+)?) *(ms|s|min|m|h|d) *"
+    if not re.fullmatch(f"(?:{part})+", time):
+        raise Error(f"cannot read the duration {time!r}", 'pass a number of seconds, or text such as "1m30s"', WRONG_USE)
+    return sum(float(number) * _UNITS[unit] for number, unit in re.findall(part, time))

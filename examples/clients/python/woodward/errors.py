@@ -44,6 +44,10 @@ class NoDaemon(Error):
     """No daemon responds."""
 
 
+class Timeout(Error):
+    """The `timeout` of a call has expired. The code is 75."""
+
+
 def of_problem(said: Mapping[str, Any], lines: Sequence[str] = ()) -> Error:
     """Returns the error that a response describes."""
     return Error(str(said["error"]), said.get("hint"), int(said.get("code", 1)), said.get("paths") or (), lines)

@@ -240,6 +240,77 @@ class Outcome:
     """The events that the command caused."""
 
 
+@dataclass(frozen=True)
+class Revision:
+    """One configuration that a tree was given, and its outcome."""
+
+    tree: str
+    number: int
+    state: str
+    """The outcome so far, such as `live` or `failed`."""
+    cause: str
+    """The kind of command that made the revision."""
+    at: datetime
+    by: str
+    change: str
+    """How it differs from the configuration before it, in a few words."""
+    in_effect: bool
+    pending: bool = False
+    """Whether the revision or its automatic rollback is under way."""
+    digest: str = ""
+    message: Optional[str] = None
+    error: Optional[str] = None
+    rollback_to: Optional[int] = None
+    """For a rollback, the revision that it has restored."""
+    rolled_back_by: Optional[int] = None
+    rollback_target: bool = False
+    """Whether a plain rollback would go to this revision."""
+    notices: list[str] = field(default_factory=list)
+    """What would be lost or different after a reboot."""
+    difference: list[dict[str, Optional[str]]] = field(default_factory=list)
+    """The `path`, `key`, `from` and `to` of each change, if this revision was requested by its number."""
+
+
+@dataclass(frozen=True)
+class Silence:
+    """A time in which the problems at and below a path are not announced."""
+
+    path: str
+    """The silenced path, or an empty string for everything."""
+    by: str
+    since: datetime
+    until: datetime
+    text: Optional[str] = None
+
+
+@dataclass(frozen=True)
+class Problem:
+    """An open problem."""
+
+    path: str
+    """The service, supervisor or failover group, or an empty string for the host."""
+    kind: str
+    severity: str
+    """`warning` or `critical`."""
+    summary: str
+    root: str
+    """The path of the root cause."""
+    cause: str
+    """The root cause, as a sentence."""
+    since: datetime
+    next_step: str
+    """The command that an operator should run next."""
+    root_cause: Optional[dict[str, Any]] = None
+    """The root cause, in the form of `Row.cause`."""
+    affected: list[str] = field(default_factory=list)
+    """The other paths that are down because of this problem."""
+    failures: int = 0
+    runbook: Optional[str] = None
+    recovering: bool = False
+    """Whether the fault is gone, but has not yet stayed away for long enough."""
+    silence: Optional[Silence] = None
+
+
 def read(kind: type[T], said: Mapping[str, Any]) -> T:
     """Builds an object of `kind` from JSON. Unknown fields are ignored, because newer daemons add fields."""
     hints = _hints(kind)
