@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 # Each successful start appends "PID RELEASE" to NAME.runs, and each failure appends a line to `failures`.
 PROGRAM = """name=$1 release=$2 kind=$3
-fail() { echo "$name" >>failures; exit 1; }
+fail() { echo "$name" >>failures; echo "$name fails"; exit 1; }
 [ ! -e "$name.broken" ] || fail
 case $kind:$release in
   service:dies) echo ready; fail ;;
