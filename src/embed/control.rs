@@ -189,9 +189,14 @@ impl Control {
         let path = self.resolve("stop", path)?;
         self.command_with("stop", &path, Verb::Stop { with_dependents: false }, now).await?;
 
+        self.require_returned("stop", path)
+    }
+
+    /// Fails if a task at or below `path` was abandoned, and its thread still runs.
+    fn require_returned(&self, verb: &'static str, path: String) -> Result<(), Refused> {
         let lingering = self.stops.tasks.lingering();
         let Some(task) = lingering.iter().find(|task| is_within(task, &path)) else { return Ok(()) };
-        Err(Refused { verb: "stop", why: format!("the thread of {task} has not returned"), path })
+        Err(Refused { verb, why: format!("the thread of {task} has not returned"), path })
     }
 
     /// Suspends automatic restarts at and below `path`, for example during maintenance. Running children are
@@ -243,7 +248,8 @@ impl Control {
     /// Stops a child and removes it from its supervisor.
     ///
     /// # Errors
-    /// Fails if there is no such child, or if `path` is the root of the tree.
+    /// Fails if there is no such child, or if `path` is the root of the tree. It also fails if the thread of a
+    /// task does not return, but the child is removed in that case.
     ///
     /// # Examples
     /// ```
@@ -263,7 +269,8 @@ impl Control {
             return Err(Refused { verb: "remove", path: path.clone(), why });
         };
         self.wait_until_idle("remove", path, Operation::Remove, false).await?;
-        self.terminate_and_delete(above, id).await
+        self.terminate_and_delete(above, id).await?;
+        self.require_returned("remove", path.clone())
     }
 
     pub(super) async fn terminate_and_delete(&self, supervisor: &str, id: &str) -> Result<(), Refused> {
