@@ -190,7 +190,7 @@ struct Inner {
 /// A batch of events, together with their encoding as history lines.
 #[derive(Debug, Default)]
 struct PendingEvents {
-    facts: Vec<FactLine>,
+    facts: Vec<Arc<FactLine>>,
     lines: Vec<u8>,
     /// The event count and encoded size of the previous batch. They are used to preallocate, because batches
     /// are similar during a burst of restarts.
@@ -198,7 +198,7 @@ struct PendingEvents {
 }
 
 impl PendingEvents {
-    fn take(&mut self) -> (Vec<FactLine>, Vec<u8>) {
+    fn take(&mut self) -> (Vec<Arc<FactLine>>, Vec<u8>) {
         if !self.facts.is_empty() {
             self.previous_size =
                 (self.facts.len().min(MAX_PREALLOCATION.0), self.lines.len().min(MAX_PREALLOCATION.1));
@@ -647,13 +647,14 @@ impl Inner {
         self.tally.locked().count(&line, clock::now());
         let mut ledger = self.store.locked();
         line.seq = ledger.next_seq();
+        let line = Arc::new(line);
         if let Some(observer) = self.observer.get() {
             observer.observe(&line);
         }
         // Send under the lock, so that followers and sinks see events in order. A send error only means that
         // there are no followers.
         if self.facts.receiver_count() > 0 {
-            let _ = self.facts.send(Arc::new(line.clone()));
+            let _ = self.facts.send(line.clone());
         }
         let mut fresh = self.pending.locked();
         if fresh.facts.is_empty() {

@@ -25,6 +25,8 @@ pub(crate) const HIDDEN: &str = "(not shown)";
 /// contain it.
 const ARGUMENT_QUOTE: char = '\0';
 const QUOTES: [char; 3] = ['"', '\'', ARGUMENT_QUOTE];
+/// The characters that may be between a name and its `=` or `:`.
+const AFTER_NAME: [char; 5] = [' ', '"', '\'', '\\', ARGUMENT_QUOTE];
 
 /// Returns `text` with the `known` secrets and all secrets of a recognised form masked.
 pub(crate) fn hide(known: &[String], text: &str) -> String {
@@ -220,9 +222,9 @@ fn find(text: &str) -> Vec<Range<usize>> {
     if text.contains('@') {
         found = logins_in_addresses(text);
     }
-    let is_in_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+
     let mut at = 0;
-    while let Some(start) = text[at..].find(is_in_name).map(|offset| at + offset) {
+    while let Some(start) = next_name(text, at) {
         at = until(text, start, |c| !is_in_name(c));
         if let Some(value) = named_value(text, start..at).or_else(|| login_password(text, start..at)) {
             at = value.end;
@@ -234,6 +236,18 @@ fn find(text: &str) -> Vec<Range<usize>> {
         !range.is_empty() && !rest.starts_with(HIDDEN) && !is_reference(&text[range.clone()])
     });
     found
+}
+
+fn is_in_name(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.')
+}
+
+/// Returns the start of the next word from `at` on. It skips words that are neither options nor have a value.
+fn next_name(text: &str, at: usize) -> Option<usize> {
+    let marker = at + memchr::memchr3(b':', b'=', b'-', &text.as_bytes()[at..])?;
+    let from = at + text[at..marker].trim_end_matches(AFTER_NAME).trim_end_matches(is_in_name).len();
+
+    Some(from + text[from..].find(is_in_name)?)
 }
 
 /// Returns where the URLs and DSNs in `text` have passwords or tokens. Each of these is followed by an `@`.
@@ -333,8 +347,7 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     let (before, word, after) = (&text[..name.start], &text[name.clone()], &text[name.end..]);
     let is_option = word.starts_with('-');
     // Most words of a text have no value, and that is cheaper to see than whether they name a secret.
-    if !is_option && !after.trim_start_matches([' ', '"', '\'', '\\', ARGUMENT_QUOTE]).starts_with(['=', ':'])
-    {
+    if !is_option && !after.trim_start_matches(AFTER_NAME).starts_with(['=', ':']) {
         return None;
     }
     let is_authorization = ends_with(word, "authorization");

@@ -29,7 +29,7 @@ pub(in crate::record) enum Job {
     /// Writes text that is already formatted.
     Text(StdStream, Entry),
     /// Writes events.
-    Facts(Arc<Vec<FactLine>>),
+    Facts(Arc<Vec<Arc<FactLine>>>),
     /// Writes one of woodward's own diagnostics, which includes its newline.
     Diagnostic(String),
 }

@@ -48,7 +48,7 @@ pub(in crate::record) enum Job {
     /// Sends output lines of a child.
     Lines(Arc<Batch>),
     /// Sends events.
-    Facts(Arc<Vec<FactLine>>),
+    Facts(Arc<Vec<Arc<FactLine>>>),
     /// Sends a record that is already encoded.
     Diagnostic(Vec<u8>),
     /// Waits until journald has processed all earlier records.

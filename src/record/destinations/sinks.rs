@@ -284,7 +284,7 @@ impl Sinks {
 
     /// Queues events for the history, the journal and the console. `lines` is their encoding for the history.
     /// Events that a queue refuses are still in memory. Losses on the console are not counted.
-    pub(in crate::record) fn send_events(&self, facts: Vec<FactLine>, lines: Vec<u8>) {
+    pub(in crate::record) fn send_events(&self, facts: Vec<Arc<FactLine>>, lines: Vec<u8>) {
         let count = facts.len() as u64;
         let bytes = lines.len();
         if let Some(history) = &self.history {

@@ -121,12 +121,12 @@ impl Destinations {
     }
 
     /// Returns the events that the console shows.
-    pub(super) fn shown(&self, facts: Arc<Vec<FactLine>>) -> Arc<Vec<FactLine>> {
+    pub(super) fn shown(&self, facts: Arc<Vec<Arc<FactLine>>>) -> Arc<Vec<Arc<FactLine>>> {
         if self.drop_in.is_none() {
             return facts;
         }
 
-        let is_shown = |fact: &&FactLine| !REPLACED_KINDS.split(' ').any(|kind| kind == fact.kind);
+        let is_shown = |fact: &&Arc<FactLine>| !REPLACED_KINDS.split(' ').any(|kind| kind == fact.kind);
         Arc::new(facts.iter().filter(is_shown).cloned().collect())
     }
 

@@ -1,11 +1,14 @@
 //! Formats and parses RFC 3339 timestamps in UTC, as they appear in JSON and in stored files.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use jiff::civil::DateTime;
 
 /// The Unix epoch. It is not a `jiff::Timestamp`, because that type cannot hold the last day of the year 9999.
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+/// The last instant of the year 9999.
+const LATEST: Duration = Duration::new(253_402_300_799, 999_999_999);
 
 /// Returns the date and time in UTC. A time after the year 9999 becomes the last instant of that year, because
 /// RFC 3339 cannot express it.
@@ -15,9 +18,31 @@ pub(crate) fn utc(since_epoch: Duration) -> DateTime {
 
 /// Formats a time with this many decimals, such as `2026-11-21T03:12:40.118Z`.
 pub(crate) fn format(since_epoch: Duration, decimals: usize) -> String {
-    // A status has a timestamp in each of thousands of rows, and jiff's general formatter is several times slower.
-    let time = utc(since_epoch);
+    thread_local! {
+        /// The last whole second that was formatted. The rows of a status mostly share it.
+        static LAST: RefCell<Option<(u64, String)>> = const { RefCell::new(None) };
+    }
+
+    let since_epoch = since_epoch.min(LATEST);
+    let seconds = since_epoch.as_secs();
     let mut text = String::with_capacity(21 + decimals);
+    LAST.with_borrow_mut(|last| {
+        last.take_if(|(formatted, _)| *formatted != seconds);
+        text.push_str(&last.get_or_insert_with(|| (seconds, format_seconds(utc(since_epoch)))).1);
+    });
+
+    if decimals > 0 {
+        text.push('.');
+        let decimals = decimals.min(9) as u32;
+        push_digits(&mut text, since_epoch.subsec_nanos().cast_signed() / 10i32.pow(9 - decimals), decimals);
+    }
+    text.push('Z');
+    text
+}
+
+/// Formats a time without decimals and zone. jiff's general formatter is several times slower.
+fn format_seconds(time: DateTime) -> String {
+    let mut text = String::with_capacity(19);
     push_digits(&mut text, time.year().into(), 4);
     let fields = [
         ('-', time.month()),
@@ -30,12 +55,6 @@ pub(crate) fn format(since_epoch: Duration, decimals: usize) -> String {
         text.push(separator);
         push_digits(&mut text, value.into(), 2);
     }
-    if decimals > 0 {
-        text.push('.');
-        let decimals = decimals.min(9) as u32;
-        push_digits(&mut text, time.subsec_nanosecond() / 10i32.pow(9 - decimals), decimals);
-    }
-    text.push('Z');
     text
 }
 
