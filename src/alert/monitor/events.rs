@@ -10,6 +10,7 @@ use crate::record::condition::{CRASH_LOOP, Condition, Fault, tree_failure_cause}
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent, range_within};
 use crate::record::kinds::EventKind;
+use crate::record::meaning::{Failure, Meaning};
 
 /// A service that exits sooner than this after it was ready, in milliseconds, has not been of use.
 const USEFUL_RUN: u64 = 10_000;
@@ -314,15 +315,15 @@ fn lost_run(path: &str, cause: &str) -> Finding {
 
 /// Returns whether a process has exited successfully, or because it was stopped on request.
 fn is_orderly(end: &FactLine) -> bool {
-    let reason = end.word("reason");
-    !matches!(reason, Some("sick" | "not_ready"))
-        && (end.flag("asked") || reason == Some("normal") || end.number("exit_code") == Some(0))
+    match end.meaning() {
+        Meaning::Stopped => true,
+        Meaning::Failure(Failure::Unhealthy | Failure::TimedOut) => false,
+        _ => end.has_exited_successfully(),
+    }
 }
 
-/// Returns whether a restart was not requested. It is uncounted after a run of `min_uptime`, which has the
-/// period 0, and for an external child, which has `own_limit`.
 fn is_unplanned(restart: &FactLine) -> bool {
-    restart.number("count") != Some(0) || restart.number("period") == Some(0) || restart.flag("own_limit")
+    restart.meaning() == Meaning::Restart
 }
 
 #[cfg(test)]

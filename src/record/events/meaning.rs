@@ -303,6 +303,11 @@ impl FactLine {
         self.has_kind(EventKind::Ended) && self.flag("planned")
     }
 
+    /// Returns whether an `ended` event has a status that counts as a success.
+    pub(crate) fn has_exited_successfully(&self) -> bool {
+        self.word("reason") == Some("normal") || self.number("exit_code") == Some(0)
+    }
+
     /// Returns whether the event shows that its child is a scheduled job.
     pub(crate) fn is_of_job(&self) -> bool {
         use EventKind::{JobDue, JobFailed, JobMissed, JobReplaced, JobSkipped};
