@@ -314,9 +314,11 @@ impl UpCheck {
         let above: HashSet<&str> = self.up.missing.iter().filter_map(|path| parent(path)).collect();
         let mut missing: Vec<&String> =
             self.up.missing.iter().filter(|path| !above.contains(path.as_str())).collect();
-        // The hint names the first path, so causes go before the services that wait for them.
-        missing.sort_by_cached_key(|path| {
-            rows.get(path.as_str()).is_some_and(|status| status.row.state == State::Waiting)
+        // The hint names the first path, so causes go before the services that are on their way up.
+        missing.sort_by_cached_key(|path| match rows.get(path.as_str()).map(|status| status.row.state) {
+            Some(State::Waiting) => 2,
+            Some(State::Starting | State::Stopping) => 1,
+            _ => 0,
         });
         let first = missing.first()?;
         let lines: Vec<String> = missing.iter().map(|path| describe(path)).collect();
