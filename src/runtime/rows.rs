@@ -186,6 +186,10 @@ impl Annotations {
             cause: cause.map(Box::new),
             entered: Some(row.since),
             is_temporary: worker.is_some_and(|worker| worker.restart == spec::Restart::Temporary),
+            is_parked_without_trial: state == State::Parked
+                && worker.is_some()
+                && external.is_none()
+                && !engine.has_failed_trial(row.path),
             failing_since: annotation.and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
             ..ChildState::new(whole)
         }))

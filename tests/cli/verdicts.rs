@@ -303,12 +303,11 @@ async fn the_library_does_not_wait_for_a_stopped_child() {
 /// The workers of the old release keep crashing while the apply waits for `app` to stop.
 #[test]
 fn crashes_of_the_old_release_do_not_fail_a_good_apply() {
-    let bed = Bed::up(
-        r#"
+    let tree = r#"
 id = "t"
 order = "dependencies"
 vars.release = "1"
-defaults.limit = { intensity = 1000 }
+defaults.limit = { intensity = LIMIT, exhausted = "park" }
 defaults.ready.log = "ready"
 [[child]]
 id = "app"
@@ -317,8 +316,11 @@ command = ["sh", "-c", "trap 'touch bad${release}; sleep 2; exit' TERM; echo rea
 id = "worker${n}"
 each.n = 2
 command = ["sh", "-c", "echo ready; sleep 0.2; until test -e bad${release}; do sleep 0.1; done; exit 1"]
-"#,
-    );
+"#;
 
-    check(&bed, &["apply", "--var", "release=2"], 0, &["t is up"]);
+    // With the lower limit, they are parked before their turn.
+    for limit in ["1000", "1"] {
+        let bed = Bed::up(&tree.replace("LIMIT", limit));
+        check(&bed, &["apply", "--var", "release=2"], 0, &["t is up"]);
+    }
 }

@@ -47,6 +47,8 @@ pub(crate) struct ChildState {
     pub is_temporary: bool,
     /// Whether the running process belongs to an earlier revision, so that a restart is pending.
     pub is_outdated: bool,
+    /// Whether the service was parked while no apply had it on trial. Only its own daemon knows this.
+    pub is_parked_without_trial: bool,
 }
 
 /// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its [`RootCause`].
@@ -147,6 +149,7 @@ impl ChildState {
             is_busy: false,
             is_temporary: false,
             is_outdated: false,
+            is_parked_without_trial: false,
         }
     }
 

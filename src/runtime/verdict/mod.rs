@@ -299,9 +299,9 @@ impl Judge {
     fn is_certain_early(&self, child: &ChildState, shortfall: Shortfall) -> bool {
         match (&self.phase, shortfall) {
             (Phase::Requested, _) => child.state == State::Waiting && child.waits_for.is_some(),
-            // A new process that fails its trial is parked. One that is retried may still have the old release.
+            // A new process that fails its trial is parked. Any other may still have the old release.
             (Phase::Switching, _) if self.goal.retries == Retries::None => {
-                child.state == State::Parked && self.is_new(child)
+                child.state == State::Parked && self.is_new(child) && !child.is_parked_without_trial
             }
             (_, Shortfall::Down) => {
                 matches!(child.state, State::Parked | State::Backoff) && self.is_new(child)
