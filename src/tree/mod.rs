@@ -20,6 +20,7 @@ pub mod failover;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub(crate) mod keys;
+pub(crate) mod packaged;
 mod released;
 pub mod schema;
 mod service;
@@ -216,6 +217,9 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     let failed = reader.report().errors() > 0;
     let Reader { mut vars, mut workers, supervisors, left_out, written, child_keys, environments, .. } =
         reader;
+    if let Some(packaged) = packaged::Packaged::read(path, &options.files) {
+        packaged.mark(&mut workers);
+    }
     // A plan stays in memory as long as its tree runs.
     workers.shrink_to_fit();
     let version = vars.report.sources.version();

@@ -16,6 +16,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use woodward_engine::spec::{Kind, Strategy, Tree};
+
 use super::read::{Entry, Loaded, SearchPath};
 use super::readiness::RELIES_ON;
 use super::supervised::RunCommand;
@@ -252,6 +254,26 @@ impl Model {
     fn is_service(name: &str) -> bool {
         name.ends_with(".service") || name.ends_with(".socket")
     }
+}
+
+/// Returns the children that an apply restarts one at a time, by path, each with a name for its pool.
+pub(crate) fn pools(tree: &Tree) -> BTreeMap<String, String> {
+    let mut pools = BTreeMap::new();
+    let mut open = vec![(tree.id.to_string(), &tree.root)];
+
+    while let Some((above, supervisor)) = open.pop() {
+        for child in supervisor.list() {
+            let path = format!("{above}/{}", child.id);
+            match &child.kind {
+                Kind::Supervisor(below) => open.push((path, below)),
+                Kind::Worker(worker) if worker.pool != 0 && supervisor.strategy == Strategy::OneForOne => {
+                    pools.insert(path, format!("{above}#{}", worker.pool));
+                }
+                Kind::Worker(_) => {}
+            }
+        }
+    }
+    pools
 }
 
 /// Returns whether a unit runs to completion and does not remain active, as a scheduled job does.

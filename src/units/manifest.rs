@@ -39,6 +39,40 @@ pub struct Owned {
     pub unset: Vec<String>,
 }
 
+/// The contents of the manifest's file. [`Manifest`] is released and cannot gain fields.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    #[serde(flatten)]
+    pub manifest: Manifest,
+    /// The options that each tree was installed with.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub options: BTreeMap<String, KeptOptions>,
+}
+
+/// The command-line options of an installation.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct KeptOptions {
+    pub vars: Vec<(String, String)>,
+    pub env: BTreeMap<String, String>,
+    pub accept: Vec<String>,
+    pub strict: bool,
+    pub systemd: Option<u32>,
+    pub prefix: Option<String>,
+    pub host: Option<String>,
+    pub dir: Option<String>,
+    pub template: Option<(String, Vec<String>)>,
+    pub program: Option<String>,
+}
+
+impl KeptOptions {
+    /// Returns whether a variable looks like a secret.
+    pub(crate) fn is_secret(&self) -> bool {
+        let mut variables = self.vars.iter().cloned().chain(self.env.clone());
+        variables.any(|(name, value)| crate::util::secrets::hide_value(&name, &value) != value)
+    }
+}
+
 /// The manifest's record of one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {

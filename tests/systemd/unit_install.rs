@@ -131,8 +131,8 @@ fn changing_the_prefix_leaves_no_links_to_the_old_units() {
     let links = "ls /etc/systemd/system/multi-user.target.wants";
     bed.sh(&format!("{INSTALL} --prefix x-"));
     assert_eq!(bed.sh(links), "x-t.service");
-    bed.sh("woodward units apply /etc/woodward/trees/t.toml --mode native");
-    assert_eq!(bed.sh(&format!("{links} || true")), "");
+    bed.sh("woodward units apply /etc/woodward/trees/t.toml --prefix ''");
+    assert_eq!(bed.sh(links), "t.service");
 }
 
 #[test]

@@ -4,13 +4,15 @@
 //! update the manifest lists both the old and the new files, so that all of them can be found after a power
 //! failure.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::installed::UnitTexts;
 use crate::tree;
-use crate::units::manifest::{self, File, Found, HandsOff, Manifest, Step, What};
+use crate::units::manifest::{self, File, Found, HandsOff, KeptOptions, Manifest, Step, Stored, What};
 use crate::util::atomic_file::{Access, Staged, hidden_temporary};
 use crate::util::report::{Code, Failure, print_stderr};
 
@@ -23,6 +25,9 @@ pub const LOST_MANIFEST_HINT: &str =
 pub struct UnitDir {
     dir: PathBuf,
     manifest: Manifest,
+    options: BTreeMap<String, KeptOptions>,
+    /// The options to record once the files have been replaced.
+    next_options: Option<KeptOptions>,
     /// The lock on the directory, or `None` if it was opened read-only.
     lock: Option<fs::File>,
 }
@@ -30,8 +35,8 @@ pub struct UnitDir {
 impl UnitDir {
     /// Opens the directory for reading only. It need not exist.
     pub fn open_read_only(dir: &Path) -> Result<UnitDir, Failure> {
-        let manifest = read_manifest(dir)?;
-        Ok(UnitDir { dir: dir.to_path_buf(), manifest, lock: None })
+        let Stored { manifest, options } = read_manifest(dir)?;
+        Ok(UnitDir { dir: dir.to_path_buf(), manifest, options, next_options: None, lock: None })
     }
 
     /// Creates the directory if necessary and locks it for changes.
@@ -51,6 +56,22 @@ impl UnitDir {
     /// Returns the manifest, which lists the generated files of each tree.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
+    }
+
+    /// Returns the options that a tree was installed with, if they were recorded.
+    pub(crate) fn options(&self, tree: &str) -> Option<&KeptOptions> {
+        self.options.get(tree)
+    }
+
+    /// Sets the options that [`UnitDir::apply_steps`] records for its tree.
+    pub(crate) fn keep_options(&mut self, options: KeptOptions) {
+        self.next_options = Some(options);
+    }
+
+    /// Returns the files that the manifest lists for a tree, as far as they exist.
+    pub(crate) fn texts(&self, tree: &str) -> UnitTexts {
+        let names = self.manifest.trees.get(tree).into_iter().flat_map(|owned| owned.files.keys());
+        names.map(|name| (name.clone(), self.read_text(name))).filter(|(_, text)| !text.is_empty()).collect()
     }
 
     /// Returns the steps needed to replace the tree's current files with `files`.
@@ -109,7 +130,12 @@ impl UnitDir {
         stop: impl FnOnce() -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         if steps.iter().any(|step| step.what == What::New) {
-            self.save_manifest(after.clone().and(tree, &self.manifest))?;
+            // The mode stays as it is until the files are replaced, because `stop` may still refuse the change.
+            let mut both = after.clone().and(tree, &self.manifest);
+            if let Some((owned, before)) = both.trees.get_mut(tree).zip(self.manifest.trees.get(tree)) {
+                owned.mode.clone_from(&before.mode);
+            }
+            self.save_manifest(both)?;
         }
         let writes = |step: &&Step| matches!(step.what, What::New | What::Changed);
         let mut staged = Vec::new();
@@ -140,14 +166,22 @@ impl UnitDir {
             }
             ignore_not_found(fs::remove_file(&path)).map_err(|error| file_error("remove", &path, &error))?;
         }
+
+        self.options.extend(self.next_options.take().map(|options| (tree.to_owned(), options)));
         self.save_manifest(after)
     }
 
     /// Writes the manifest if it has changed, or removes it if it lists no trees.
     pub fn save_manifest(&mut self, manifest: Manifest) -> Result<(), Failure> {
         let path = self.dir.join(manifest::FILE);
-        let text = manifest.text();
-        let mode = if manifest.is_secret() { 0o600 } else { 0o644 };
+        self.options.retain(|tree, _| manifest.trees.contains_key(tree));
+        let stored = Stored { manifest: manifest.clone(), options: self.options.clone() };
+        let text = serde_json::to_string_pretty(&stored)
+            .map_err(|error| file_error("write", &path, &error.into()))?
+            + "\n";
+
+        let is_secret = manifest.is_secret() || self.options.values().any(KeptOptions::is_secret);
+        let mode = if is_secret { 0o600 } else { 0o644 };
         let shall = if manifest.trees.is_empty() {
             Found::Nothing
         } else {
@@ -216,12 +250,12 @@ fn acquire_lock(lock: fs::File, dir: &Path) -> io::Result<fs::File> {
     Ok(lock)
 }
 
-fn read_manifest(dir: &Path) -> Result<Manifest, Failure> {
+fn read_manifest(dir: &Path) -> Result<Stored, Failure> {
     let path = dir.join(manifest::FILE);
     match fs::read_to_string(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Manifest::default()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Stored::default()),
         Err(error) => Err(file_error("read", &path, &error)),
-        Ok(text) => Manifest::read(&text).map_err(|error| {
+        Ok(text) => serde_json::from_str(&text).map_err(|error| {
             Failure::new(Code::Failed, format!("cannot read {}: {error}", path.display()))
                 .hint(format!("this file lists woodward's units; remove it, then {LOST_MANIFEST_HINT}"))
         }),

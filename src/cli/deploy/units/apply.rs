@@ -4,27 +4,30 @@
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 
-use super::change::Change;
+use super::change::{Change, Extent};
 use super::install::{check_name_conflicts, units_to_disable};
-use super::render_args::RenderArgs;
-use super::render_args::strict_failure;
+use super::options::Dropped;
+use super::render_args::{RenderArgs, strict_failure};
 use super::summary::Report;
+use super::update::Update;
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
 use crate::ui::wait::{Timeout, WaitMonitor};
-use crate::units::manifest;
 use crate::util::report::{self, Code, Failure, print_stderr};
 
-/// Update a tree's units and restart those that changed
+/// Make the installed and running units match a tree
 ///
 /// Prints the plan, then carries it out. Only units whose change requires a restart
 /// are restarted, along with the units that systemd restarts with them. Stopped
 /// units stay stopped. In a supervised unit, the daemon applies the tree file as a
-/// new revision. Fails if a service does not come up.
+/// new revision. Fails if a service does not come up, and retries that service when
+/// it is repeated. The options of the installation stay in effect.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     asked: RenderArgs,
+    #[command(flatten)]
+    dropped: Dropped,
     /// Directory of the units [default: systemd's unit directory]
     #[arg(short, long, value_name = "DIR")]
     output: Option<PathBuf>,
@@ -49,39 +52,48 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let wait = WaitMonitor::for_systemd("apply the units", &args.timeout);
     let manager = Manager::new(args.asked.scope(), None);
     let dir = args.output.clone().map_or_else(|| manager.unit_directory(), Ok)?;
-    let rendered = args.asked.render_as_installed(&dir)?;
+    let mut place = if args.dry_run { UnitDir::open_read_only(&dir)? } else { UnitDir::open(&dir)? };
+
+    let update = Update::prepare(&args.asked, &args.dropped, &mut place, false)?;
+    let Update { rendered, files, steps, .. } = &update;
     rendered.warnings.iter().for_each(print_stderr);
-    if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
-        Report::new(&rendered).print(&rendered, false)?;
+    if let Some(refused) = strict_failure(rendered, update.asked.strict) {
+        Report::new(rendered).print(rendered, false)?;
         return Err(refused);
     }
-    let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
-    let mut place = if args.dry_run { UnitDir::open_read_only(&dir)? } else { UnitDir::open(&dir)? };
-    let steps = place.steps(&rendered.plan.tree.id, &files)?;
-    let there = steps.iter().filter(|step| step.what != manifest::What::New);
-    let old: Vec<(&str, String)> = there.map(|step| (&*step.name, place.read_text(&step.name))).collect();
-    let old: Vec<(&str, &str)> = old.iter().map(|(name, text)| (*name, &**text)).collect();
-    let new: Vec<(&str, &str)> = files.iter().map(|file| (&*file.name, &*file.text)).collect();
-    let root = files.first().filter(|_| args.now).map(|file| file.name.clone());
-    let change = Change::predict(&manager, &old, &new, root)?;
-    let told = change.format(&rendered.plan.tree.id, args.json)?;
-    let heard = args.dry_run || print_plan(&told);
-    if args.dry_run {
-        report::print(&told);
+    if !manager.is_running() && !args.now {
+        print_stderr("warning: systemd is not running, so only the files are considered");
     }
-    check_name_conflicts(&rendered, None, &dir, &steps)?;
-    check_ownership(&dir, &steps, args.force)?;
+    update.check(&manager, args.now && !args.dry_run)?;
+
+    let extent = if args.now { Extent::StoppedTree } else { Extent::Running };
+    let mut change = Change::predict(update.request(extent))?;
+    let plan = change.format(args.json)?;
+    let heard = args.dry_run || print_plan(&plan);
+    if args.dry_run {
+        report::print(&plan);
+    }
+
+    check_name_conflicts(rendered, None, &dir, steps)?;
+    check_ownership(&dir, steps, args.force)?;
     if args.dry_run {
         return Ok(Code::Done);
     }
-    let tree = &rendered.plan.tree.id;
-    let after = place.manifest().clone().with(tree, &rendered.options, &files);
+
     // Units in a directory given with `--output` were never enabled, so there is nothing to disable.
-    let ends = if args.output.is_none() { units_to_disable(&place, &steps) } else { Vec::new() };
-    place.apply_steps(tree, after, &files, &steps, || {
+    let renamed = if args.output.is_none() { units_to_disable(&place, steps) } else { Vec::new() };
+    let was_enabled = renamed.iter().any(|unit| manager.systemctl(&["is-enabled"], [*unit]).is_ok());
+
+    let tree = &rendered.plan.tree.id;
+    let after = place.manifest().clone().with(tree, &rendered.options, files);
+    place.apply_steps(tree, after, files, steps, || {
         change.begin(&wait)?;
-        manager.disable(ends.iter().copied())
+        manager.disable(renamed.iter().copied())
     })?;
+    if was_enabled && !update.root().contains("@.") {
+        manager.systemctl(&["enable"], [update.root()])?;
+    }
+
     change.finish(&wait)?;
     Ok(if heard { Code::Done } else { Code::Failed })
 }

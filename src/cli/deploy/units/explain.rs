@@ -140,7 +140,7 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
         mode: None,
         systemd: owned.map(|owned| units::Release(owned.systemd)),
         user_scope: args.user_scope,
-        prefix: recover_prefix(stem, &path),
+        prefix: Some(recover_prefix(stem, &path)),
         strict: false,
         accept: Vec::new(),
         env: args.env.clone(),
@@ -149,6 +149,7 @@ fn regenerate(args: &Args, loaded: &Loaded) -> Result<Regenerated, Failure> {
         template: None,
         program: started,
     };
+    let asked = asked.merged_with(&place.options(&id).cloned().unwrap_or_default());
     let how = asked.tree_options(&asked.vars);
     let (reading, plan) = read_tree(&asked.tree, &how)?;
     let options = asked.render_options(how);

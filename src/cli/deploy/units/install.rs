@@ -3,30 +3,35 @@
 
 use std::path::{Path, PathBuf};
 
+use super::change::{Change, Extent};
+use super::options::Dropped;
 use super::render_args::RenderArgs;
 use super::render_args::strict_failure;
-use super::startup;
 use super::summary::Report;
+use super::update::Update;
 use crate::tools::systemd::Rendered;
 use crate::tools::systemd::search_path::shadowed_units;
-use crate::tools::systemd::systemctl::{Manager, unit_patterns};
+use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::unit_dir::{UnitDir, check_ownership};
 use crate::ui::wait::{Timeout, WaitMonitor};
-use crate::units::manifest::{self, File, Step, What};
+use crate::units::manifest::{Step, What};
 use crate::units::{Section, Unit};
-use crate::util::report::{self, Code, Failure};
+use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
 
 /// Install a tree's units in systemd's unit directory
 ///
 /// The directory is /etc/systemd/system, or ~/.config/systemd/user with --user-scope.
 /// The host's presets (systemd.preset(5)) decide whether the tree starts at boot, and
 /// `systemctl enable` overrides them. Units that are no longer in the tree are
-/// stopped and removed. Changed units keep running until they are restarted.
+/// stopped and removed. Without --now, changed units keep running until `units apply`
+/// restarts them. The options stay in effect for later installs and applies.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(flatten)]
     asked: RenderArgs,
-    /// Also start the tree, and wait until its services are up
+    #[command(flatten)]
+    dropped: Dropped,
+    /// Also start or update the services, and wait until they are up
     #[arg(long, conflicts_with = "root")]
     now: bool,
     /// Install below this root directory
@@ -47,17 +52,17 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let wait = WaitMonitor::for_systemd("install the units", &args.timeout);
     let manager = Manager::new(args.asked.scope(), args.root.as_deref());
     let dir = manager.unit_directory()?;
-    let rendered = args.asked.render_as_installed(&dir)?;
-    let mut report = Report::new(&rendered);
-    if args.now && !manager.is_running() {
-        let failure =
-            Failure::new(Code::Failed, format!("cannot start {}: systemd is not running", report.tree));
-        return Err(failure.hint("nothing was written; omit --now to only install the units"));
-    }
-    if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
-        report.print(&rendered, args.json)?;
+    let mut place = UnitDir::open(&dir)?;
+
+    let update = Update::prepare(&args.asked, &args.dropped, &mut place, true)?;
+    let Update { rendered, files, steps, .. } = &update;
+    let mut report = Report::new(rendered);
+    update.check(&manager, args.now)?;
+    if let Some(refused) = strict_failure(rendered, update.asked.strict) {
+        report.print(rendered, args.json)?;
         return Err(refused);
     }
+
     let entries = rendered
         .rendering
         .units
@@ -65,32 +70,25 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         .filter(|unit| has_install_section(unit))
         .map(|unit| unit.name.as_str());
     let (templates, entries): (Vec<&str>, Vec<&str>) = entries.partition(|name| name.contains("@."));
-    if let Some(template) = templates.first().filter(|_| args.now) {
-        let failure = Failure::usage(format!("cannot start {template}: it is a template"));
-        let instance = template.replace("@.", "@INSTANCE.");
-        return Err(
-            failure.hint(format!("nothing was written; omit --now, then run systemctl start {instance}"))
-        );
-    }
-    let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
     let tree = &rendered.plan.tree.id;
-    let mut place = UnitDir::open(&dir)?;
-    let steps = place.steps(tree, &files)?;
-    check_name_conflicts(&rendered, args.root.as_deref(), &dir, &steps)?;
-    check_ownership(&dir, &steps, args.force)?;
-    report.add_file_changes(&dir, &steps);
-    let going = steps.iter().filter(|step| step.what == What::Removed).map(|step| step.name.as_str());
-    // Slices are not stopped: a slice has no process of its own, and exists as long as it contains any.
-    let going: Vec<&str> = going.filter(|name| !name.ends_with(".slice")).collect();
-    let ends = units_to_disable(&place, &steps);
-    let after = place.manifest().clone().with(tree, &rendered.options, &files);
-    let fresh: Vec<&str> = entries.iter().copied().filter(|name| is_new(&steps, name)).collect();
+    check_name_conflicts(rendered, args.root.as_deref(), &dir, steps)?;
+    check_ownership(&dir, steps, args.force)?;
+    report.add_file_changes(&dir, steps);
+
+    let extent = if args.now { Extent::StoppedServices } else { Extent::FilesOnly };
+    let mut change = manager.is_running().then(|| Change::predict(update.request(extent))).transpose()?;
+    let plan = change.as_ref().filter(|change| change.affects_running_tree());
+    let plan = plan.map(|change| change.format(false)).transpose()?;
+
+    let ends = units_to_disable(&place, steps);
+    let after = place.manifest().clone().with(tree, &rendered.options, files);
+    let fresh: Vec<&str> = entries.iter().copied().filter(|name| is_new(steps, name)).collect();
     let unset: Vec<String> =
         after.unset(tree).filter(|name| !fresh.contains(&name.as_str())).cloned().collect();
     let both = fresh.iter().map(|name| (*name).to_owned()).chain(unset.clone()).collect();
     let after = after.with_unset(tree, both);
-    place.apply_steps(tree, after, &files, &steps, || {
-        stop_without_dependents(&manager, &going)?;
+    place.apply_steps(tree, after, files, steps, || {
+        change.iter_mut().try_for_each(|change| change.begin(&wait))?;
         manager.disable(ends.iter().copied())
     })?;
     report.mark_written();
@@ -98,14 +96,22 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     // A unit that an operator has enabled since the interrupted install stays enabled.
     preset(&manager, &["--preset-mode=enable-only"], &unset.iter().map(String::as_str).collect::<Vec<_>>())?;
     place.save_manifest(place.manifest().clone().with_unset(tree, Vec::new()))?;
-    manager.daemon_reload()?;
+
     if !args.json {
-        report.print(&rendered, false)?;
+        report.print(rendered, false)?;
     }
-    let started = if args.now { start(&manager, &files, &entries, &wait) } else { Ok(()) };
+    match plan {
+        Some(plan) if args.now => print_stderr_raw(plan),
+        Some(_) => {
+            print_stderr("the running services are not updated yet; run woodward units apply, or add --now")
+        }
+        None => {}
+    }
+
+    let started = change.iter_mut().try_for_each(|change| change.finish(&wait));
     // The JSON report follows the start, because it goes to standard output, and a closed pipe ends the program.
     if args.json {
-        report.print(&rendered, true)?;
+        report.print(rendered, true)?;
     }
     started?;
     if !args.json {
@@ -116,17 +122,6 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         });
     }
     Ok(Code::Done)
-}
-
-/// Starts the tree, and waits for the services that were not running.
-fn start(manager: &Manager, files: &[File], entries: &[&str], wait: &WaitMonitor) -> Result<(), Failure> {
-    let names = files.iter().map(|file| file.name.as_str()).filter(|name| !name.contains("@."));
-    let before = manager.properties("ActiveState", names)?;
-    let down: Vec<&str> =
-        before.iter().filter(|unit| unit.get("ActiveState") != "active").map(|unit| unit.get("Id")).collect();
-    // The unit of a native tree is active as soon as it has queued the starts of its services.
-    manager.systemctl(&["start"], entries.iter().copied())?;
-    startup::wait_until_up(manager, &down, wait)
 }
 
 /// Fails if a new unit would shadow another unit of the same name, usually one from a package. That unit
@@ -173,15 +168,6 @@ fn has_install_section(unit: &Unit) -> bool {
 
 fn is_new(steps: &[Step], name: &str) -> bool {
     steps.iter().any(|step| step.name == name && step.what == What::New)
-}
-
-/// Stops removed units by their own rules, without propagating the stop to other units.
-fn stop_without_dependents(manager: &Manager, units: &[&str]) -> Result<(), Failure> {
-    if units.is_empty() || !manager.is_running() {
-        return Ok(());
-    }
-    let units = unit_patterns(units);
-    manager.systemctl(&["stop", "--job-mode=ignore-dependencies"], units.iter().map(String::as_str)).map(drop)
 }
 
 /// Formats one line per unit, stating whether it is enabled and running.

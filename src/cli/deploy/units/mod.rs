@@ -12,19 +12,18 @@ mod apply;
 mod change;
 mod check;
 mod diff;
-mod environment_files;
 mod explain;
 mod generate;
 mod import;
 mod install;
 mod lint;
+mod options;
 mod package;
 mod remove;
 mod render_args;
-mod startup;
 mod summary;
-mod supervised;
 mod switch;
+mod update;
 
 use std::process::ExitCode;
 

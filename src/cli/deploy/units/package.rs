@@ -4,17 +4,23 @@ use crate::cli::deploy::units::render_args::RenderArgs;
 use crate::cli::deploy::units::render_args::strict_failure;
 use crate::cli::deploy::units::summary::Report;
 use crate::tools::systemd::package::{
-    PROGRAM, Package, build, default_name, parse_package_name, parse_package_version,
+    Contents, PROGRAM, Package, Selection, UNIT_DIR, build, default_name, parse_package_name,
+    parse_package_version,
 };
-use crate::util::report::{self, Code, Failure};
+use crate::tree::packaged::{self, PACKAGES, Packaged};
+use crate::units::forecast::pools;
+use crate::util::report::{self, Code, Failure, print_stderr, print_stderr_raw};
+use crate::util::values::quantities;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Build a .deb or .rpm package of a tree and its units
 ///
 /// Installing the package starts the services, and removing it stops them. An
-/// upgrade restarts the changed services and those that restart with them. The
-/// package includes the files that the tree refers to with ${dir}, and depends on
-/// the packages that provide its other programs.
+/// upgrade restarts the services whose settings or packaged files have changed. The
+/// package has the files that the tree names, except for data, and those given with
+/// --include. They are listed on standard error. It depends on the packages that
+/// provide the tree's other programs.
 #[derive(clap::Args)]
 #[command(group(clap::ArgGroup::new("kind").required(true)))]
 pub struct Args {
@@ -41,6 +47,15 @@ pub struct Args {
     /// Additional package dependencies
     #[arg(long, value_name = "PACKAGE", value_delimiter = ',')]
     needs: Vec<String>,
+    /// Add a file or directory from the tree's directory
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    include: Vec<PathBuf>,
+    /// Leave out a file or directory
+    #[arg(long, value_name = "PATH", value_delimiter = ',')]
+    exclude: Vec<PathBuf>,
+    /// How long an upgrade waits for the services [default: 5m]
+    #[arg(long, value_name = "TIME", value_parser = quantities::duration)]
+    upgrade_timeout: Option<Duration>,
 }
 
 /// Runs `woodward units package`.
@@ -58,25 +73,43 @@ pub fn run(mut args: Args) -> Result<Code, Failure> {
             None => default_name(&args.asked.render()?.plan.tree.id)?,
         },
     };
-    let there = PathBuf::from("/usr/share").join(&name);
+    let there = PathBuf::from(PACKAGES).join(&name);
     if args.asked.dir.replace(there.clone()).is_some() {
         let message = format!("cannot use --dir: the package installs its files in {}", there.display());
         return Err(Failure::usage(message).hint("use --name NAME to change the directory"));
     }
     args.asked.program.get_or_insert_with(|| PROGRAM.into());
-    let rendered = args.asked.render()?;
+
+    let selection = Selection { include: args.include, exclude: args.exclude };
+    let plan = args.asked.render()?.plan;
+    let contents = Contents::choose(&source, &there, &plan, &selection)?;
+    let packaged = Packaged { digests: contents.digests()?, pools: pools(&plan.tree) };
+
+    let rendered = args.asked.render_for_package(&packaged)?;
     let report = Report::new(&rendered);
     report.print(&rendered, false)?;
     if let Some(refused) = strict_failure(&rendered, args.asked.strict) {
         return Err(refused);
     }
+
+    print_stderr(format_args!("{name} contains:"));
+    rendered
+        .rendering
+        .units
+        .iter()
+        .for_each(|unit| print_stderr(format_args!("  /{UNIT_DIR}/{}", unit.name)));
+    print_stderr(format_args!("  {}", there.join(packaged::FILE).display()));
+    print_stderr_raw(contents.describe(&there));
+
     let package = Package {
         kind: if args.deb { "deb" } else { "rpm" },
         name,
         version: args.package_version,
         maintainer: args.maintainer,
         dependencies: args.needs,
-        source,
+        contents,
+        packaged,
+        timeout: args.upgrade_timeout.unwrap_or(super::switch::DEFAULT_TIMEOUT),
         install_directory: there,
     };
     let (code, files) = build(package, &rendered, &args.output)?;

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::change::Progress;
 use crate::tools::systemd::systemctl::slices_of;
 use crate::tools::systemd::systemctl::{Manager, unit_patterns};
 use crate::tools::systemd::unit_dir::{LOST_MANIFEST_HINT, UnitDir, check_ownership};
@@ -71,12 +72,14 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     names.iter().for_each(|name| drop(std::fs::remove_dir(dir.join(format!("{name}.d")))));
     manager.daemon_reload()?;
     if manager.is_running() {
+        Progress::load(scope, &id).discard();
         // `reset-failed` fails for a unit that is not loaded, which is harmless.
         unit_patterns(&names)
             .iter()
             .for_each(|name| drop(manager.systemctl(&["reset-failed"], [name.as_str()])));
         for slice in &slices {
-            if manager.systemctl(&["show", "-P", "RequiredBy"], [slice.as_str()])?.is_empty() {
+            if manager.systemctl(&["show", "--value", "--property=RequiredBy"], [slice.as_str()])?.is_empty()
+            {
                 manager.systemctl(&["stop"], [slice.as_str()])?;
             }
         }

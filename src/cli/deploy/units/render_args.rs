@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use super::options::Dropped;
 use crate::cli::develop::check::read_tree;
 use crate::daemon::trees::variable;
 use crate::tools::systemd::systemctl::{self, Manager};
 use crate::tools::systemd::unit_dir::UnitDir;
 use crate::tools::systemd::{Rendered, this_program};
+use crate::tree::packaged::Packaged;
 use crate::tree::{self};
 use crate::units::all_deviations::AnyDeviation;
 use crate::units::template::{self, Instances};
@@ -16,7 +18,7 @@ use crate::util::diagnostic::Severity;
 use crate::util::report::{Code, Failure};
 
 /// The tree to render and the options for rendering it.
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub struct RenderArgs {
     /// Tree file
     #[arg(value_name = "TREE")]
@@ -37,8 +39,8 @@ pub struct RenderArgs {
     #[arg(long)]
     pub user_scope: bool,
     /// Prefix for every unit name
-    #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true, value_parser = prefix)]
-    pub prefix: String,
+    #[arg(long, value_name = "PREFIX", value_parser = prefix)]
+    pub prefix: Option<String>,
     /// Fail if the units would behave differently from the tree
     #[arg(long)]
     pub strict: bool,
@@ -75,12 +77,17 @@ pub struct RenderArgs {
 impl RenderArgs {
     /// Reads the tree and renders it.
     pub fn render(&self) -> Result<Rendered, Failure> {
-        self.render_all(None)
+        self.render_all(None, &Packaged::default())
     }
 
-    /// Like [`RenderArgs::render`], but without `--mode` the tree keeps the mode of its units in `dir`.
-    pub fn render_as_installed(&self, dir: &Path) -> Result<Rendered, Failure> {
-        self.render_all(self.mode.is_none().then(|| UnitDir::open_read_only(dir)).transpose()?.as_ref())
+    /// Like [`RenderArgs::render`], with the digests of the packaged files.
+    pub(super) fn render_for_package(&self, packaged: &Packaged) -> Result<Rendered, Failure> {
+        self.render_all(None, packaged)
+    }
+
+    /// Like [`RenderArgs::render`], but without `--mode` the tree keeps the mode of its units in `place`.
+    pub fn render_as_installed(&self, place: &UnitDir) -> Result<Rendered, Failure> {
+        self.render_all(self.mode.is_none().then_some(place), &Packaged::default())
     }
 
     /// Renders the tree for a comparison with `dir`: as `units apply` would if that is systemd's directory, and otherwise as
@@ -88,7 +95,12 @@ impl RenderArgs {
     pub fn render_for_comparison(&self, dir: &Path) -> Result<Rendered, Failure> {
         let is_installed =
             Manager::new(self.scope(), None).unit_directory().is_ok_and(|own| own == absolute(dir));
-        if is_installed { self.render_as_installed(dir) } else { self.render() }
+        if !is_installed {
+            return self.render();
+        }
+
+        let place = UnitDir::open_read_only(dir)?;
+        self.with_kept_options(&place, &Dropped::default(), false)?.render_as_installed(&place)
     }
 
     /// Returns the systemd instance that the units are for.
@@ -96,9 +108,9 @@ impl RenderArgs {
         if self.user_scope { Scope::User } else { Scope::System }
     }
 
-    fn render_all(&self, installed: Option<&UnitDir>) -> Result<Rendered, Failure> {
+    fn render_all(&self, installed: Option<&UnitDir>, packaged: &Packaged) -> Result<Rendered, Failure> {
         let Some((name, values)) = &self.template else {
-            return self.render_with_vars(&self.vars, installed);
+            return self.render_with_vars(&self.vars, installed, packaged);
         };
         let mut first = None;
         let mut renderings = Vec::new();
@@ -106,7 +118,7 @@ impl RenderArgs {
             let given = [(name.clone(), value.clone())];
             let vars: Vec<_> =
                 self.vars.iter().filter(|(other, _)| other != name).chain(&given).cloned().collect();
-            let mut rendered = self.render_with_vars(&vars, installed)?;
+            let mut rendered = self.render_with_vars(&vars, installed, packaged)?;
             renderings.push((value.clone(), std::mem::take(&mut rendered.rendering)));
             first.get_or_insert(rendered);
         }
@@ -122,9 +134,12 @@ impl RenderArgs {
         &self,
         vars: &[(String, String)],
         installed: Option<&UnitDir>,
+        packaged: &Packaged,
     ) -> Result<Rendered, Failure> {
         let how = self.tree_options(vars);
-        let (reading, plan) = read_tree(&self.tree, &how)?;
+        let (reading, mut plan) = read_tree(&self.tree, &how)?;
+        packaged.mark(&mut plan.workers);
+
         let mut options = self.render_options(how);
         let mut supervised = BTreeMap::new();
         if let Some((place, owned)) =
@@ -168,7 +183,7 @@ impl RenderArgs {
             mode: self.mode.unwrap_or_default(),
             release: self.systemd.unwrap_or_else(systemctl::host_release),
             scope: self.scope(),
-            prefix: self.prefix.clone(),
+            prefix: self.prefix.clone().unwrap_or_default(),
             source: self.dir.as_ref().map_or_else(|| absolute(&self.tree), |dir| dir.join(file)),
             program: self.program.clone().unwrap_or_else(this_program),
             vars: reading.vars.into_iter().chain(host).collect(),

@@ -1,16 +1,26 @@
-//! `woodward units switch` (hidden): applies the new units after a package upgrade.
+//! `woodward units switch` (hidden): applies the units of a package that was installed or upgraded.
 //!
 //! It performs the same [`Change`] as [`super::apply`], but the package manager has already replaced the files.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::apply::print_plan;
-use super::change::Change;
-use crate::tools::systemd::systemctl::Manager;
+use super::change::{Change, Extent, Request};
+use crate::tools::systemd::installed::{Installed, UnitTexts};
+use crate::tools::systemd::unit_dir::file_error;
+use crate::tree::Files;
+use crate::tree::packaged::Packaged;
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::units::Scope;
 use crate::util::report::{Code, Failure};
+
+const UNIT_DIRECTORY: &str = "/usr/lib/systemd/system";
+/// The timeout for a package that specifies none. The package manager holds its lock meanwhile.
+pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+/// A dependency that stays down for this long fails the upgrade, before any service is stopped.
+const DEPENDENCY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Apply the units of an upgraded package to the running services
 #[derive(clap::Args)]
@@ -21,32 +31,53 @@ pub struct Args {
     /// Names of the current units
     #[arg(value_name = "UNIT")]
     units: Vec<String>,
+    /// Start the tree if it is stopped
+    #[arg(long)]
+    now: bool,
     #[command(flatten)]
     timeout: Timeout,
 }
 
 /// Runs `woodward units switch`.
 pub fn run(args: &Args) -> Result<Code, Failure> {
-    let read = |dir: &str, name: &String| {
-        let file = PathBuf::from(dir).join(name);
-        let text = fs::read_to_string(&file);
-        text.map(|text| (name.clone(), text))
-            .map_err(|error| Failure::new(Code::Failed, format!("cannot read {}: {error}", file.display())))
-    };
-    let there = fs::read_dir(&args.before).into_iter().flatten().flatten();
-    let there: Vec<String> = there.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
-    let before = args.before.to_string_lossy();
-    let old: Vec<(String, String)> =
-        there.iter().map(|name| read(&before, name)).collect::<Result<_, _>>()?;
-    let new: Vec<(String, String)> =
-        args.units.iter().map(|name| read("/usr/lib/systemd/system", name)).collect::<Result<_, _>>()?;
-    let [old, new] =
-        [&old, &new].map(|files| files.iter().map(|(name, text)| (&**name, &**text)).collect::<Vec<_>>());
-    let manager = Manager::new(Scope::System, None);
-    let wait = WaitMonitor::for_systemd("upgrade the units", &args.timeout);
-    let change = Change::predict(&manager, &old, &new, None)?;
-    print_plan(&change.format("units", false)?);
+    let timeout = Timeout { timeout: args.timeout.timeout.or(Some(DEFAULT_TIMEOUT)) };
+    let wait = WaitMonitor::for_systemd("upgrade the units", &timeout);
+
+    let entries = fs::read_dir(&args.before).into_iter().flatten().flatten();
+    let previous: Vec<String> =
+        entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    let new = read_units(Path::new(UNIT_DIRECTORY), &args.units)?;
+    let old = if previous.is_empty() { new.clone() } else { read_units(&args.before, &previous)? };
+    let source = Installed::new(Scope::System, &new, &Default::default()).source;
+
+    let mut change = Change::predict(Request {
+        old,
+        new,
+        extent: if args.now { Extent::StoppedTree } else { Extent::Running },
+        pools: Packaged::read(&source, &Files::default()).unwrap_or_default().pools,
+        dependency_timeout: Some(DEPENDENCY_TIMEOUT),
+        ..Request::default()
+    })?;
+    print_plan(&change.format(false)?);
+
+    // A repetition must compare with what runs by then, and not with the copies that `preinst` has made.
+    change.record()?;
+    if args.before.extension().is_some_and(|end| end == "before") {
+        for copy in previous.iter().map(|name| args.before.join(name)) {
+            fs::remove_file(&copy).map_err(|error| file_error("remove", &copy, &error))?;
+        }
+    }
+
     change.begin(&wait)?;
     change.finish(&wait)?;
     Ok(Code::Done)
+}
+
+fn read_units(directory: &Path, names: &[String]) -> Result<UnitTexts, Failure> {
+    let read = |name: &String| {
+        let file = directory.join(name);
+        let text = fs::read_to_string(&file).map_err(|error| file_error("read", &file, &error))?;
+        Ok((name.clone(), text))
+    };
+    names.iter().map(read).collect()
 }

@@ -80,7 +80,10 @@ pub(super) fn of(model: &Model) -> Vec<Node> {
 }
 
 fn units_by_path(model: &Model) -> BTreeMap<String, Vec<String>> {
-    let path_of = |name: &str| model.unit(name).map(|unit| unit.text("X-Woodward", "Path", ""));
+    // A unit with a role of its own is a helper for the whole tree.
+    let is_of_child = |unit: &&Loaded| unit.last("X-Woodward", "Role").is_none();
+    let path_of =
+        |name: &str| model.unit(name).filter(is_of_child).map(|unit| unit.text("X-Woodward", "Path", ""));
     let is_root = |name: &str| path_of(name).is_some_and(|path| !path.contains('/'));
     let has_tree_instances = model.names().any(|name| name.contains('@') && is_root(name));
 

@@ -29,11 +29,15 @@ impl Installed {
             let error = format!("cannot check {}: the file of {unit} is missing or not readable", self.tree);
             return Err(Failure::new(Code::NotPermitted, error).hint("run the command as root"));
         }
-        self.known_records()
+        self.read_records(true)
     }
 
-    /// Like [`Installed::records`], but leaves out the children whose unit files are missing.
+    /// Like [`Installed::records`], but leaves out the children of missing files and of silent daemons.
     pub(crate) fn known_records(&self) -> Result<Vec<ChildState>, Failure> {
+        self.read_records(false)
+    }
+
+    fn read_records(&self, needs_daemons: bool) -> Result<Vec<ChildState>, Failure> {
         let names = self.nodes.iter().flat_map(|node| node.auxiliaries.iter().chain([&node.unit]));
         let shown = self.manager().properties(PROPERTIES, names.map(String::as_str))?;
         let states: States<'_> = shown.iter().map(|unit| (unit.get("Id"), unit)).collect();
@@ -69,8 +73,10 @@ impl Installed {
 
             child.complete_text();
             match (node.role, child.state) {
-                (Role::Supervised, State::Up) => records.extend(self.records_of_daemon(node, unit)?),
-                (Role::Supervised, State::Starting) => {
+                (Role::Supervised, State::Up) if needs_daemons => {
+                    records.extend(self.records_of_daemon(node, unit)?)
+                }
+                (Role::Supervised, State::Starting | State::Up) => {
                     records.push(child);
                     records.extend(self.records_of_daemon(node, unit).into_iter().flatten().skip(1));
                 }

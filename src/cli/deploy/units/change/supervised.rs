@@ -8,11 +8,11 @@ use hyper::Method;
 use crate::cli::running::apply::pending_changes;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
-use crate::control::target::{self, invalid_response};
-use crate::daemon::existing::keeper_of;
+use crate::control::target::invalid_response;
 use crate::daemon::trees::{absolute, through_links};
 use crate::record::format::printable;
 use crate::runtime::apply::{Forecast, What};
+use crate::tools::systemd::installed::daemon_of;
 use crate::tools::systemd::systemctl::Manager;
 use crate::units::read::Loaded;
 use crate::units::supervised::RunCommand;
@@ -21,6 +21,10 @@ use crate::util::report::{Code, Failure, print_stderr};
 /// A running supervised unit whose daemon applies the tree file.
 pub(super) struct Supervised {
     pub unit: String,
+    /// Whether it applies the tree file before the other units change.
+    pub is_first: bool,
+    /// What its daemon would change.
+    pub summary: Option<String>,
     client: Client,
     endpoint: Endpoint,
     /// The query that names the tree file and the variables.
@@ -30,12 +34,15 @@ pub(super) struct Supervised {
 
 impl Supervised {
     /// Finds the daemon of an active unit, if both its `old` and its `new` file are those of a supervised unit.
+    /// `given` names the variables on the command line.
     pub(super) fn find(
         manager: &Manager,
-        unit: &str,
         old: &Loaded,
         new: &Loaded,
+        given: &[String],
+        is_first: bool,
     ) -> Result<Option<Supervised>, Failure> {
+        let unit = new.name.full.as_str();
         let Some((old, new)) = RunCommand::of(old).zip(RunCommand::of(new)) else { return Ok(None) };
         let keeper = manager.systemctl(&["show", "--value", "--property=MainPID"], [unit])?;
         // A unit that is waiting for its restart will read the new file then.
@@ -52,29 +59,42 @@ impl Supervised {
         let source = expand(new.words.get(2).map_or("", String::as_str));
         let mut query =
             format!("file={}", encode(&absolute(&through_links(Path::new(&source))).to_string_lossy()));
-        // All variables are sent, because the old file may have been installed without being deployed.
-        for (name, value) in &new.variables {
+
+        // Sending an unchanged variable would replace the value that an operator has set with `woodward apply`.
+        let is_sent = |(name, value): &(&String, &String)| {
+            given.contains(name) || old.variables.get(*name) != Some(*value)
+        };
+        for (name, value) in new.variables.iter().filter(is_sent) {
             query += &format!("&var.{}={}", encode(name), encode(&expand(value)));
         }
-        let silent = || {
-            let error = format!("cannot apply the tree to {unit}: its daemon does not answer");
-            Failure::new(Code::TryAgain, error).hint(format!("check it with systemctl status {unit}"))
-        };
-        let client = Client::find(None, &target::host()).map_err(|_| silent())?;
-        let is_its =
-            |endpoint: &&Endpoint| keeper_of(endpoint.daemon.pid.cast_signed()).to_string() == keeper;
-        let endpoint = client.endpoints().iter().find(is_its).ok_or_else(silent)?.clone();
-        Ok(Some(Supervised {
+
+        let (client, endpoint) = daemon_of(unit, &keeper)?;
+        let mut supervised = Supervised {
             unit: unit.to_owned(),
+            is_first,
+            summary: None,
             client,
             endpoint,
             query,
             has_new_variables: old.variables != new.variables,
-        }))
+        };
+        supervised.summary = supervised.predict()?;
+        Ok(Some(supervised))
+    }
+
+    /// Starts a child that has failed. The result is left to the verdict.
+    pub(super) fn start(&self, path: &str) {
+        // The daemon's name for the tree lacks the instance of a template.
+        let tree =
+            self.endpoint.daemon.trees.first().and_then(|tree| tree.split('/').next()).unwrap_or_default();
+        let below = path.split_once('/').map_or("", |(_, below)| below);
+
+        let uri = format!("/v1/start?path={}", encode(&format!("{tree}/{below}")));
+        let _ = self.client.stream(&Method::POST, vec![(&self.endpoint, uri)], |_| Ok(()));
     }
 
     /// Returns a summary of what the daemon would do, or `None` if nothing changes.
-    pub(super) fn predict(&self) -> Result<Option<String>, Failure> {
+    fn predict(&self) -> Result<Option<String>, Failure> {
         let changes = |forecast: &Forecast| {
             forecast.paths.iter().any(|path| path.what != What::Stay || !path.changed.is_empty())
         };

@@ -13,32 +13,38 @@
     reason = "a foreground command runs the packaging tools and waits for them"
 )]
 
+mod contents;
+mod digests;
+mod references;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::Rendered;
 use super::systemctl::slices_of;
 use super::systemctl::unit_patterns;
 use crate::plan::container::OWN;
-use crate::plan::{WorkerPlan, for_each_string, programs};
+use crate::plan::{WorkerPlan, programs};
+use crate::tree::packaged::{self, Packaged};
 use crate::units::manifest;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::values::timestamps;
+pub(crate) use contents::{Contents, Selection};
 
-const PACK_SCRIPT: &str = include_str!("../../../units/package/pack");
+const PACK_SCRIPT: &str = include_str!("../../../../units/package/pack");
 const MAINTAINER_SCRIPTS: [(&str, &str); 4] = [
-    ("preinst", include_str!("../../../units/package/tree/preinst")),
-    ("postinst", include_str!("../../../units/package/tree/postinst")),
-    ("prerm", include_str!("../../../units/package/tree/prerm")),
-    ("postrm", include_str!("../../../units/package/tree/postrm")),
+    ("preinst", include_str!("../../../../units/package/tree/preinst")),
+    ("postinst", include_str!("../../../../units/package/tree/postinst")),
+    ("prerm", include_str!("../../../../units/package/tree/prerm")),
+    ("postrm", include_str!("../../../../units/package/tree/postrm")),
 ];
 /// The path at which woodward's own packages install the binary.
 pub(crate) const PROGRAM: &str = "/usr/bin/woodward";
-const UNIT_DIR: &str = "usr/lib/systemd/system";
+pub(crate) const UNIT_DIR: &str = "usr/lib/systemd/system";
 
 /// The description of a package to build.
 pub struct Package {
@@ -49,24 +55,29 @@ pub struct Package {
     pub version: Option<String>,
     pub maintainer: String,
     pub dependencies: Vec<String>,
-    /// The tree file.
-    pub source: PathBuf,
+    pub contents: Contents,
+    pub packaged: Packaged,
+    /// How long the package waits for its services.
+    pub timeout: Duration,
     /// Where the package installs the tree and its files.
     pub install_directory: PathBuf,
 }
 
 /// Builds the package in the directory `output`. Returns the exit code and the output of the packaging script.
 pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Code, String), Failure> {
-    let Package { kind, name, version, maintainer, dependencies, source, install_directory: there } = package;
-    let here = source.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")).to_owned();
+    let Package {
+        kind,
+        name,
+        version,
+        maintainer,
+        dependencies,
+        contents,
+        packaged,
+        timeout,
+        install_directory: there,
+    } = package;
+    let Contents { here, files, .. } = contents;
     let units = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
-    let mut files = collect_tree_files(&here, source.file_name().map(PathBuf::from).unwrap_or_default());
-    files.extend(units.iter().flat_map(|unit| referenced_paths(&unit.text, &there, &here)));
-    // A supervised unit does not describe its services.
-    for mut worker in rendered.plan.workers.iter().cloned() {
-        for_each_string(&mut worker, &mut |text| files.extend(referenced_paths(text, &there, &here)));
-    }
-    check_inside_tree_dir(&files, &source)?;
 
     let work = StagingDir::new()?;
     let root = work.0.join("root");
@@ -85,7 +96,14 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
         fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(unit.mode))
             .map_err(cannot)?;
     }
-    copy(&here, &files, &root.join(own))?;
+
+    // The length of a command line is limited.
+    for some in Vec::from_iter(&files).chunks(500) {
+        copy(&here, some, &root.join(&own))?;
+    }
+    let description = root.join(own).join(packaged::FILE);
+    fs::write(&description, format!("{:#}\n", serde_json::json!(packaged))).map_err(cannot)?;
+    fs::set_permissions(description, std::os::unix::fs::PermissionsExt::from_mode(0o644)).map_err(cannot)?;
 
     let version = version.unwrap_or_else(|| version_from_mtime(&here, &files));
     let own = rendered.options.program == Path::new(PROGRAM);
@@ -112,8 +130,8 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     if !has_machine_code(&root) {
         declared.push(("arch", "all".to_owned()));
     }
-    let scripts =
-        MAINTAINER_SCRIPTS.map(|(file, text)| (file, fill_placeholders(text, &name, rendered, &units)));
+    let scripts = MAINTAINER_SCRIPTS
+        .map(|(file, text)| (file, fill_placeholders(text, &name, rendered, &units, timeout)));
     for (file, text) in declared.into_iter().chain(scripts) {
         fs::write(about.join(file), text).map_err(cannot)?;
     }
@@ -151,95 +169,8 @@ pub(crate) fn default_name(tree: &str) -> Result<String, Failure> {
     Ok(format!("woodward-tree-{id}"))
 }
 
-/// Collects the tree file, its layers, and the files that they refer to by relative path: included trees,
-/// lists and environment files.
-fn collect_tree_files(here: &Path, tree: PathBuf) -> BTreeSet<PathBuf> {
-    let mut found = BTreeSet::new();
-    let mut open = vec![tree];
-    while let Some(file) = open.pop() {
-        if file.extension().is_some_and(|end| end == "toml") {
-            let text = fs::read_to_string(here.join(&file)).unwrap_or_default();
-            let dir = file.parent().unwrap_or(Path::new(""));
-            let named = text.split(['"', '\'']).filter(|word| !word.is_empty() && !word.starts_with('/'));
-            open.extend(
-                named
-                    .map(|word| normalize(&dir.join(word)))
-                    .filter(|path| is_uncollected_file(here, path, &found)),
-            );
-            let layers = file.with_extension("d");
-            let there = fs::read_dir(here.join(&layers)).into_iter().flatten().flatten();
-            open.extend(
-                there
-                    .map(|entry| layers.join(entry.file_name()))
-                    .filter(|path| is_uncollected_file(here, path, &found)),
-            );
-        }
-        found.insert(file);
-    }
-    found
-}
-
-fn is_uncollected_file(here: &Path, path: &Path, found: &BTreeSet<PathBuf>) -> bool {
-    here.join(path).is_file() && !found.contains(path)
-}
-
-/// Removes `.` and `x/..` from a path without accessing the file system.
-fn normalize(path: &Path) -> PathBuf {
-    let mut out = PathBuf::new();
-    for part in path.components() {
-        match part {
-            Component::CurDir => {}
-            Component::ParentDir if out.file_name().is_some() => drop(out.pop()),
-            part => out.push(part),
-        }
-    }
-    out
-}
-
-/// Returns the paths in a unit's text that are below the install directory `there` and exist below the source
-/// directory `here`. The results are relative.
-fn referenced_paths(text: &str, there: &Path, here: &Path) -> Vec<PathBuf> {
-    let prefix = format!("{}/", there.display());
-    let mut found = Vec::new();
-    for line in text.lines().filter(|line| !line.starts_with(['#', '['])) {
-        for (at, _) in line.match_indices(&prefix) {
-            let rest = line[at + prefix.len()..].replace("%%", "%");
-            let ends = rest.match_indices([' ', '"', '\'', ':', ';', ',', '=']).map(|(end, _)| end);
-            // Take the longest path that exists, because file names may contain spaces.
-            let mut ends: Vec<usize> = ends.chain([rest.len()]).collect();
-            ends.reverse();
-            let path = ends
-                .iter()
-                .map(|&end| &rest[..end])
-                .find(|path| !path.is_empty() && here.join(path).exists());
-            found.extend(path.map(|path| path.trim_end_matches('/').into()));
-        }
-    }
-    found
-}
-
-/// Fails if a file is outside the tree's directory, because it would be installed in a directory that the
-/// package does not own.
-fn check_inside_tree_dir(files: &BTreeSet<PathBuf>, tree: &Path) -> Result<(), Failure> {
-    let below = |path: &&PathBuf| {
-        path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
-    };
-    let outside: Vec<String> =
-        files.iter().filter(|path| !below(path)).map(|path| path.display().to_string()).collect();
-    if outside.is_empty() {
-        return Ok(());
-    }
-    let message = format!(
-        "cannot package {}: it refers to files outside its directory: {}",
-        tree.display(),
-        outside.join(", ")
-    );
-    Err(Failure::new(Code::Config, message)
-        .hint("move the files into the tree's directory, or refer to them by their installed paths and add the package that installs them with --needs"))
-}
-
 /// Copies files and directories recursively, following symbolic links.
-fn copy(from: &Path, files: &BTreeSet<PathBuf>, to: &Path) -> Result<(), Failure> {
+fn copy(from: &Path, files: &[&PathBuf], to: &Path) -> Result<(), Failure> {
     let cannot =
         |why: String| Failure::new(Code::Failed, format!("cannot copy the files of the tree: {why}"));
     let mut command = Command::new("cp");
@@ -257,13 +188,21 @@ fn copy(from: &Path, files: &BTreeSet<PathBuf>, to: &Path) -> Result<(), Failure
     }
 }
 
-/// Returns a version that increases with every change: the latest modification time of a file or a layer
-/// directory. The latter also covers the removal of a layer.
+/// Returns a version that increases with every change: the latest modification time of a file, a subdirectory
+/// or a layer directory. The directories cover the removal of a file.
 fn version_from_mtime(here: &Path, files: &BTreeSet<PathBuf>) -> String {
     let trees = files.iter().filter(|file| file.extension().is_some_and(|end| end == "toml"));
     let layers = trees.map(|file| here.join(file.with_extension("d")));
-    let written =
-        files.iter().map(|file| here.join(file)).chain(layers).filter_map(|path| latest_mtime(&path)).max();
+    let directories =
+        files.iter().flat_map(|file| file.ancestors().skip(1)).filter(|path| *path != Path::new(""));
+    let emptied = directories.filter_map(|path| here.join(path).metadata().ok()?.modified().ok());
+    let written = files
+        .iter()
+        .map(|file| here.join(file))
+        .chain(layers)
+        .filter_map(|path| latest_mtime(&path))
+        .chain(emptied)
+        .max();
     let since_epoch = written.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
     let time = timestamps::format(since_epoch.unwrap_or_default(), 0);
     let digits: String = time.chars().filter(char::is_ascii_digit).collect();
@@ -289,6 +228,7 @@ fn external_programs(rendered: &Rendered, there: &Path) -> Vec<String> {
                 // This is woodward itself, on which every package already depends.
                 _ if program == OWN => {}
                 _ if Path::new(program).starts_with(there) => {}
+                _ if program.contains('/') && Path::new(program).is_relative() => {}
                 _ if program.contains('/') => drop(found.insert(program.to_owned())),
                 Ok(file) => drop(found.insert(file.display().to_string())),
                 Err(_) => print_stderr(format_args!(
@@ -324,7 +264,13 @@ fn has_machine_code(dir: &Path) -> bool {
 }
 
 /// Fills in the `@NAME@`-style placeholders of a maintainer script.
-fn fill_placeholders(text: &str, name: &str, rendered: &Rendered, units: &[manifest::File]) -> String {
+fn fill_placeholders(
+    text: &str,
+    name: &str,
+    rendered: &Rendered,
+    units: &[manifest::File],
+    timeout: Duration,
+) -> String {
     let entries: Vec<&str> = units
         .iter()
         .filter(|unit| unit.text.contains("\n[Install]\n"))
@@ -335,6 +281,8 @@ fn fill_placeholders(text: &str, name: &str, rendered: &Rendered, units: &[manif
     let slices = slices_of(units.iter().map(|unit| unit.text.as_str()));
     text.replace("@NAME@", name)
         .replace("@PROGRAM@", &crate::units::escape::shell(&rendered.options.program.display().to_string()))
+        .replace("@TREE@", &rendered.plan.tree.id)
+        .replace("@TIMEOUT@", &format!("{}s", timeout.as_secs().max(1)))
         .replace("@UNITS@", &all.join(" "))
         .replace("@ENTRIES@", &started.join(" "))
         .replace("@RUNNING@", &unit_patterns(&entries).join(" "))
@@ -387,44 +335,6 @@ impl Drop for StagingDir {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn paths_that_a_unit_uses_below_the_tree_directory_are_found() {
-        let here = tempfile::tempdir().unwrap();
-        for file in ["run", "my file", "conf/a", "50%"] {
-            fs::create_dir_all(here.path().join(file).parent().unwrap()).unwrap();
-            fs::write(here.path().join(file), "").unwrap();
-        }
-        let there = Path::new("/usr/share/t");
-        let check = |line: &str, expected: &[&str]| {
-            let expected: Vec<PathBuf> = expected.iter().map(PathBuf::from).collect();
-            assert_eq!(referenced_paths(line, there, here.path()), expected, "{line}");
-        };
-        check("ExecStart=/usr/share/t/run --conf=/usr/share/t/conf/ -v", &["run", "conf"]);
-        check("ExecStart=/usr/share/t/run \"/usr/share/t/my file\"", &["run", "my file"]);
-        check("Environment=P=/usr/share/t/conf:/usr/share/t/50%%", &["conf", "50%"]);
-        check("ExecStart=/usr/share/t/made-at-run-time /usr/share/tt/run", &[]);
-    }
-
-    #[test]
-    fn layers_and_referenced_files_are_collected_with_the_tree() {
-        let here = tempfile::tempdir().unwrap();
-        fs::create_dir(here.path().join("site.d")).unwrap();
-        for (file, text) in [
-            ("site.toml", "include = \"other.toml\"\ncommand = [\"/bin/sh\", \"not there\"]"),
-            ("other.toml", "each.x = 'list.toml'\ninclude = \"site.toml\""),
-            ("list.toml", ""),
-            ("site.d/local.toml", "environment_file = \"../site.env\""),
-            ("site.env", ""),
-            ("unnamed", ""),
-        ] {
-            fs::write(here.path().join(file), text).unwrap();
-        }
-        let found = collect_tree_files(here.path(), "site.toml".into());
-        let found: Vec<_> = found.iter().map(|path| path.display().to_string()).collect();
-        assert_eq!(found, ["list.toml", "other.toml", "site.d/local.toml", "site.env", "site.toml"]);
-        assert_eq!(normalize(Path::new("../a/./b/..")), Path::new("../a"));
-    }
 
     #[test]
     fn every_change_makes_a_newer_version() {

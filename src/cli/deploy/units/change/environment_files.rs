@@ -1,4 +1,4 @@
-//! Finds the running native services whose environment files have changed. A unit only names these files, so comparing unit
+//! Finds the native services whose environment files have changed. A unit only names these files, so comparing unit
 //! files does not show that.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::os::clock;
 use crate::tools::systemd::systemctl::{Manager, UnitProperties};
 use crate::tree::environment_file;
-use crate::units::forecast::Model;
+use crate::units::forecast::{Model, is_job};
 use crate::units::read::Loaded;
 use crate::util::report::Failure;
 
@@ -36,29 +36,43 @@ const ADDED: &[&str] = &[
 ];
 const ADDED_PREFIXES: &[&str] = &["LC_", "LISTEN_", "MEMORY_PRESSURE_", "SYSTEMD_", "WATCHDOG_", "XDG_"];
 
-/// Returns the `active` services that were started with other values than their environment files have now.
-pub(super) fn outdated(
-    manager: &Manager,
-    units: &Model,
-    active: &BTreeSet<String>,
-) -> Result<BTreeSet<String>, Failure> {
-    let has_files = |name: &&String| {
-        units.unit(name).is_some_and(|unit| unit.last("Service", "EnvironmentFile").is_some())
+/// Returns the services that were last started with other values than their environment files have now.
+pub(super) fn outdated(manager: &Manager, units: &Model) -> Result<BTreeSet<String>, Failure> {
+    let has_files = |name: &&str| {
+        let has = |unit: &Loaded| {
+            ["Service", "X-Woodward"].iter().any(|section| unit.last(section, "EnvironmentFile").is_some())
+        };
+        !name.contains("@.")
+            && units.unit(name).is_some_and(|unit| has(unit) && !is_job(unit))
+            && manager.is_running()
     };
-    let properties = "ActiveState,MainPID,ExecMainStartTimestampMonotonic,EnvironmentFiles";
-    let states = manager.properties(properties, active.iter().filter(has_files).map(String::as_str))?;
+
+    let properties =
+        "ActiveState,MainPID,ExecMainStartTimestampMonotonic,InactiveExitTimestampMonotonic,EnvironmentFiles";
+    let states = manager.properties(properties, units.names().filter(has_files))?;
     let outdated = states.iter().filter(|state| {
-        state.get("ActiveState") == "active"
+        state.get("ActiveState") != "inactive"
             && units.unit(state.get("Id")).is_some_and(|unit| is_outdated(unit, state))
     });
     Ok(outdated.map(|state| state.get("Id").to_owned()).collect())
 }
 
+/// Returns the files that a helper reads for the unit, followed by those that systemd reads itself.
+fn files_of(unit: &Loaded, state: &UnitProperties) -> Vec<String> {
+    let of_helper = unit.all("X-Woodward", "EnvironmentFile");
+    let of_helper = of_helper.map(|line| unit.name.expand(line.value.trim_start_matches('-')).0);
+
+    let of_systemd =
+        state.all("EnvironmentFiles").filter_map(|line| Some(line.rsplit_once(" (")?.0.to_owned()));
+    of_helper.chain(of_systemd.filter(|file| !file.contains("/woodward-units/"))).collect()
+}
+
 fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
-    let files: Vec<&str> =
-        state.all("EnvironmentFiles").filter_map(|line| Some(line.rsplit_once(" (")?.0)).collect();
+    let files = files_of(unit, state);
+    // A unit that could not start has no time for its main process.
     let start =
-        Duration::from_micros(state.get("ExecMainStartTimestampMonotonic").parse().unwrap_or_default());
+        state.number("ExecMainStartTimestampMonotonic").max(state.number("InactiveExitTimestampMonotonic"));
+    let start = Duration::from_micros(start);
     let started = SystemTime::now() - Duration::from_millis(clock::now().0).saturating_sub(start);
     if !files.iter().filter_map(|file| last_change(file)).any(|changed| changed > started) {
         return false;

@@ -1,0 +1,209 @@
+//! Makes the running units match a tree, for `units apply`, `units install` and a package upgrade.
+//!
+//! This file predicts a change. It compares the new files with those that the running units were started
+//! from (`progress`), and adds the units that are wanted but down (`recovery`). `report` prints the
+//! prediction, `steps` carries it out, and `startup` gets the verdict.
+
+mod environment_files;
+mod progress;
+mod recovery;
+mod report;
+mod startup;
+mod steps;
+mod supervised;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use woodward_engine::spec::Tree;
+
+use crate::record::state::ChildState;
+use crate::record::view::State;
+use crate::tools::systemd::installed::{Installed, Node, Role, UnitTexts, instances};
+use crate::tools::systemd::systemctl::Manager;
+use crate::units::Scope;
+use crate::units::forecast::{Because, Forecast, What, forecast_with_pending};
+use crate::units::supervised::has_migration;
+use crate::util::report::Failure;
+pub(super) use progress::Progress;
+use recovery::Recovery;
+use supervised::Supervised;
+
+type Names = BTreeSet<String>;
+
+/// What a command wants.
+#[derive(Default)]
+pub(super) struct Request<'r> {
+    pub scope: Scope,
+    /// The files that are being replaced.
+    pub old: UnitTexts,
+    pub new: UnitTexts,
+    pub extent: Extent,
+    /// The pool of each child that restarts in turn, by path.
+    pub pools: BTreeMap<String, String>,
+    /// The names of the variables on the command line.
+    pub variables: Vec<String>,
+    /// The tree, for the `min_uptime` of its services.
+    pub tree: Option<&'r Tree>,
+    /// How long to wait for the dependencies of the services that have to restart.
+    pub dependency_timeout: Option<Duration>,
+}
+
+/// How much a change does, in ascending order.
+#[derive(Clone, Copy, Default, PartialEq, PartialOrd)]
+pub(super) enum Extent {
+    /// It leaves the starts and restarts to a later change.
+    FilesOnly,
+    /// It leaves down what an operator has stopped.
+    #[default]
+    Running,
+    /// It also starts a stopped tree.
+    StoppedTree,
+    /// It also starts stopped services.
+    StoppedServices,
+}
+
+/// A predicted change, which can be printed and carried out.
+pub(super) struct Change<'r> {
+    request: Request<'r>,
+    manager: Manager,
+    /// The units as they were started, and as they are wanted.
+    old: Installed,
+    new: Installed,
+    /// The records from before the change, by path.
+    before: BTreeMap<String, ChildState>,
+    /// The units that were active or activating.
+    active: Names,
+    progress: Progress,
+    forecast: Forecast,
+    recovery: Recovery,
+    /// The rounds of the rolling restart. Each has at most one unit of each pool.
+    rounds: Vec<Vec<String>>,
+    supervised: Vec<Supervised>,
+}
+
+impl<'r> Change<'r> {
+    pub(super) fn predict(request: Request<'r>) -> Result<Change<'r>, Failure> {
+        let manager = Manager::new(request.scope, None);
+        let instances = instances(&manager, request.old.keys().chain(request.new.keys()))?;
+        let new = Installed::new(request.scope, &request.new, &instances);
+        let mut progress = Progress::load(request.scope, &new.tree);
+
+        let names = request.old.keys().chain(progress.started_from.keys()).map(String::as_str);
+        let names: BTreeSet<&str> =
+            names.chain(new.model.names()).chain(instances.iter().map(String::as_str)).collect();
+        let is_running = manager.is_running();
+        let names = names.into_iter().filter(|name| is_running && !name.contains("@."));
+        let mut running = manager.properties("ActiveState,InvocationID,Markers", names)?;
+        running.retain(|unit| matches!(unit.get("ActiveState"), "active" | "activating" | "reloading"));
+
+        let started_from = progress.update(&running, &request.old, &request.new);
+        let old = Installed::new(request.scope, &started_from, &instances);
+        let before = if is_running { old.known_records()? } else { Vec::new() };
+
+        let mut change = Change {
+            before: before.into_iter().map(|child| (child.path.clone(), child)).collect(),
+            active: running.iter().map(|unit| unit.get("Id").to_owned()).collect(),
+            request,
+            manager,
+            old,
+            new,
+            progress,
+            forecast: Forecast::default(),
+            recovery: Recovery::default(),
+            rounds: Vec::new(),
+            supervised: Vec::new(),
+        };
+
+        let marked = running.iter().filter(|unit| unit.get("Markers").contains("needs-restart"));
+        change.plan(marked.map(|unit| unit.get("Id").to_owned()).collect())?;
+        Ok(change)
+    }
+
+    /// Decides what happens to each unit. systemd has the `marked` units down for a restart.
+    fn plan(&mut self, mut marked: Names) -> Result<(), Failure> {
+        let outdated = environment_files::outdated(&self.manager, &self.new.model)?;
+        marked.extend(outdated.iter().cloned());
+        self.forecast = self.forecast_with(&marked, &Names::new());
+        if self.request.extent != Extent::FilesOnly {
+            self.supervised = self.find_supervised()?;
+        }
+
+        self.recovery = self.plan_recovery(&outdated);
+        marked.extend(self.recovery.units.iter().cloned());
+        self.forecast = self.forecast_with(&marked, &self.recovery.units);
+        self.rounds = self.plan_rounds();
+
+        for fate in self.forecast.fates.iter_mut().filter(|fate| outdated.contains(&fate.unit)) {
+            if let Because::Keys(keys) = &mut fate.because {
+                keys.push("the content of EnvironmentFile".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    fn forecast_with(&self, marked: &Names, wanted: &Names) -> Forecast {
+        forecast_with_pending(&self.old.model, &self.new.model, &self.active, marked, wanted)
+    }
+
+    /// Returns the running supervised units whose daemons have to apply the tree file.
+    fn find_supervised(&self) -> Result<Vec<Supervised>, Failure> {
+        let restarts = self.forecast.of(What::Restart);
+        let is_alone = self.forecast.fates.iter().all(|fate| fate.what == What::Reread);
+
+        let mut found = Vec::new();
+        for name in &self.active {
+            let Some((old, new)) = self.old.model.unit(name).zip(self.new.model.unit(name)) else { continue };
+            if has_migration(new) || !restarts.contains(&name.as_str()) {
+                let is_first = has_migration(new) || is_alone;
+                found.extend(Supervised::find(&self.manager, old, new, &self.request.variables, is_first)?);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns the units that the change starts or restarts.
+    fn launched(&self) -> Names {
+        let fates =
+            self.forecast.fates.iter().filter(|fate| matches!(fate.what, What::Start | What::Restart));
+        fates.map(|fate| fate.unit.clone()).collect()
+    }
+
+    fn state_before(&self, path: &str) -> Option<State> {
+        Some(self.before.get(path)?.state)
+    }
+
+    /// Divides the running members of pools into rounds. A member is left out if another unit's restart
+    /// takes it along, or if another unit needs its new process.
+    fn plan_rounds(&self) -> Vec<Vec<String>> {
+        let launched = self.launched();
+        let is_launched = |node: &&Node| launched.contains(&node.unit);
+        let needed: BTreeSet<&String> =
+            self.new.nodes.iter().filter(is_launched).flat_map(|node| &node.needs).collect();
+        let follows = |node: &Node| {
+            let unit = self.new.model.unit(&node.unit).into_iter();
+            let mut leaders =
+                unit.flat_map(|unit| ["PartOf", "Requires"].map(|key| unit.units(key))).flatten();
+            leaders.any(|(leader, ..)| launched.contains(&leader))
+        };
+
+        let mut pools: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut rounds: Vec<Vec<String>> = Vec::new();
+        for node in self.new.nodes.iter().filter(is_launched) {
+            let template = node.path.split_once('#').map(|(template, _)| template);
+            let Some(pool) = template.or(self.request.pools.get(&node.path).map(String::as_str)) else {
+                continue;
+            };
+            let is_serving = node.role == Role::Service && self.state_before(&node.path) == Some(State::Up);
+            if !is_serving || needed.contains(&node.unit) || follows(node) {
+                continue;
+            }
+
+            let turn = pools.entry(pool).or_default();
+            rounds.resize(rounds.len().max(*turn + 1), Vec::new());
+            rounds[*turn].push(node.unit.clone());
+            *turn += 1;
+        }
+        rounds
+    }
+}

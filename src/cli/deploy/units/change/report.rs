@@ -1,0 +1,123 @@
+//! Prints the prediction of a change.
+
+use serde::Serialize;
+
+use super::Change;
+use crate::tree::packaged::DIGEST_VARIABLE;
+use crate::ui::style::{blanks, width};
+use crate::units::forecast::{Because, Fate, What};
+use crate::util::report::{Code, Failure};
+
+/// The predicted effect on one unit.
+#[derive(Serialize)]
+struct ChangeRow {
+    unit: String,
+    what: &'static str,
+    because: String,
+}
+
+impl Change<'_> {
+    /// Formats the prediction as a table or as JSON.
+    pub(in crate::cli::deploy::units) fn format(&self, json: bool) -> Result<String, Failure> {
+        let deploys = self.deploy_rows();
+        let [stop, restart, start] =
+            [What::Stop, What::Restart, What::Start].map(|what| self.forecast.of(what).len());
+        let mut out = format!("{}: {restart} restart, {start} start, {stop} stop", self.new.tree);
+        if !deploys.is_empty() {
+            out += &format!(", {} deploy", deploys.len());
+        }
+
+        let is_covered =
+            |fate: &Fate| fate.what == What::Reread && deploys.iter().any(|row| row.unit == fate.unit);
+        let mut rows: Vec<ChangeRow> =
+            self.forecast.fates.iter().filter(|fate| !is_covered(fate)).map(|fate| self.row(fate)).collect();
+        rows.extend(deploys);
+        if json {
+            let text = serde_json::to_string_pretty(&rows)
+                .map_err(|error| Failure::new(Code::Failed, format!("cannot write the report: {error}")))?;
+            return Ok(text + "\n");
+        }
+
+        out += if rows.is_empty() { "; nothing changes\n" } else { "\n" };
+        let wide = rows.iter().map(|row| width(&row.unit)).max().unwrap_or(0);
+        for ChangeRow { unit, what, because } in rows {
+            out += &format!("  {what:8}  {unit}{}  {because}\n", blanks(wide - width(&unit)));
+        }
+        Ok(out)
+    }
+
+    /// Returns whether the change affects a tree that is already running.
+    pub(in crate::cli::deploy::units) fn affects_running_tree(&self) -> bool {
+        self.has_trials() && !(self.launched().is_empty() && self.deploy_rows().is_empty())
+    }
+
+    fn deploy_rows(&self) -> Vec<ChangeRow> {
+        let mut rows = Vec::new();
+        for supervised in &self.supervised {
+            let unit = supervised.unit.clone();
+            let changes = supervised.summary.iter().map(|summary| format!("its services change: {summary}"));
+            let retried =
+                self.recovery.in_daemons.iter().filter(|path| self.new.unit_of(path) == Some(&unit));
+            let clauses: Vec<String> =
+                changes.chain(retried.map(|path| format!("{path} starts again"))).collect();
+
+            if !clauses.is_empty() {
+                rows.push(ChangeRow { unit, what: "deploys", because: clauses.join("; ") });
+            }
+        }
+        rows
+    }
+
+    /// Returns whether a running service has changed `keys` that systemd uses only when it starts the service.
+    fn awaits_restart(&self, fate: &Fate, keys: &[String]) -> bool {
+        fate.what == What::Reread
+            && self.active.contains(&fate.unit)
+            && keys.iter().any(|key| matches!(key.as_str(), "ExecStartPre" | "ExecStartPost"))
+    }
+
+    fn row(&self, fate: &Fate) -> ChangeRow {
+        let what = match fate.what {
+            What::Stop => "stops",
+            What::Restart => "restarts",
+            What::Start => "starts",
+            What::Reread => "goes on",
+        };
+
+        let mut because = match &fate.because {
+            Because::Keys(keys) if keys.is_empty() && self.recovery.units.contains(&fate.unit) => {
+                "it has not come up".to_owned()
+            }
+            Because::Keys(keys) if keys.is_empty() => {
+                "a restart from an earlier apply is still pending".to_owned()
+            }
+            Because::Keys(keys) if self.awaits_restart(fate, keys) => {
+                format!("{}: not in effect until systemctl restart {}", keys.join(", "), fate.unit)
+            }
+            Because::Keys(keys) => {
+                let keys: Vec<&str> =
+                    keys.iter().filter(|key| *key != "Hash").map(|key| self.name_of(fate, key)).collect();
+                format!("{} differ{}", keys.join(", "), if keys.len() == 1 { "s" } else { "" })
+            }
+            Because::Follows { unit, key } if fate.what == What::Start => {
+                format!("{unit} {} it", key.to_lowercase())
+            }
+            Because::Follows { unit, key } => format!("{key}={unit}"),
+            Because::New => "new in the tree".to_owned(),
+            Because::Gone => "no longer in the tree".to_owned(),
+            Because::Wanted => "it is not running".to_owned(),
+        };
+        if self.rounds.len() > 1 && self.rounds.iter().any(|round| round.contains(&fate.unit)) {
+            because += "; one at a time";
+        }
+        ChangeRow { unit: fate.unit.clone(), what, because }
+    }
+
+    /// Returns the name under which a changed key is shown.
+    fn name_of<'k>(&self, fate: &Fate, key: &'k str) -> &'k str {
+        let [old, new] = [&self.old, &self.new].map(|tree| {
+            let words = tree.model.unit(&fate.unit)?.words("Service", "Environment");
+            words.into_iter().map(|(_, word)| word.text).find(|word| word.starts_with(DIGEST_VARIABLE))
+        });
+        if key == "Environment" && old != new { "a packaged file" } else { key }
+    }
+}

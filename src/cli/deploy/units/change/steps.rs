@@ -1,0 +1,186 @@
+//! Carries out a change.
+//!
+//! 1. Wait for the dependencies of the services that have to restart, so that none is stopped in vain.
+//! 2. Have supervised units apply the tree file, if nothing else changes or a migration must run first.
+//! 3. Record what remains to be done, and stop the removed units with their old files.
+//! 4. The caller puts the new files into place.
+//! 5. Enqueue the restarts at once, so that systemd orders them as one transaction, and get the verdict.
+//! 6. Restart the members of pools in turn.
+//! 7. Have the other supervised units apply the tree file, and get the final verdict.
+
+use super::{Change, Extent, Names};
+use crate::record::format::is_within;
+use crate::runtime::verdict::Proof;
+use crate::tools::systemd::installed::{Node, Role};
+use crate::ui::wait::WaitMonitor;
+use crate::units::forecast::What;
+use crate::util::report::Failure;
+
+impl Change<'_> {
+    /// Records what has to be done. From then on, the old files are no longer needed for a comparison.
+    pub(in crate::cli::deploy::units) fn record(&mut self) -> Result<(), Failure> {
+        let starts = self.forecast.of(What::Start).into_iter().map(str::to_owned);
+        self.progress.unstarted = starts.chain(self.changing_mode()).collect();
+
+        let launched = self.launched();
+        self.progress.unproven.extend(launched);
+        self.progress.save()
+    }
+
+    /// Performs the steps that need the old files.
+    pub(in crate::cli::deploy::units) fn begin(&mut self, wait: &WaitMonitor) -> Result<(), Failure> {
+        if !self.manager.is_running() {
+            return Ok(());
+        }
+
+        let mut stops: Vec<String> = self.forecast.of(What::Stop).into_iter().map(str::to_owned).collect();
+        if self.request.extent != Extent::FilesOnly {
+            self.await_dependencies(wait)?;
+            self.deploy(true, wait)?;
+            stops.extend(self.changing_mode());
+        }
+
+        self.record()?;
+        self.systemctl(&["stop", "--job-mode=ignore-requirements"], &stops)
+    }
+
+    /// Performs the steps that need the new files, and waits until the services are up.
+    pub(in crate::cli::deploy::units) fn finish(&mut self, wait: &WaitMonitor) -> Result<(), Failure> {
+        if !self.manager.is_running() {
+            return Ok(());
+        }
+
+        self.manager.daemon_reload().map_err(with_recovery_hint)?;
+        self.progress.is_loaded = true;
+        self.progress.save()?;
+        if self.request.extent == Extent::FilesOnly {
+            return Ok(());
+        }
+
+        let launched = self.launched();
+        let at_once = &launched - &self.rounds.iter().flatten().cloned().collect();
+        self.enqueue(&at_once).map_err(with_recovery_hint)?;
+        self.progress.unstarted.clear();
+        self.progress.save()?;
+        self.confirm(&at_once, &Names::new(), Proof::Trial, wait)?;
+
+        let mut rolled = Names::new();
+        for round in &self.rounds {
+            // The first member of a pool tests the release for the others.
+            let proof = if rolled.is_empty() { Proof::Trial } else { Proof::Readiness };
+            rolled.extend(round.iter().cloned());
+
+            self.enqueue(&round.iter().cloned().collect()).map_err(with_recovery_hint)?;
+            self.confirm(&rolled, &Names::new(), proof, wait)?;
+        }
+
+        self.deploy(false, wait)?;
+        self.retry_in_daemons(wait);
+        self.confirm(&rolled, &self.recovery.awaited, Proof::Trial, wait)?;
+
+        self.progress.discard();
+        self.warn_about_the_rest();
+        Ok(())
+    }
+
+    /// Returns the running units that change between native and supervised. Only their old files can stop
+    /// their services in order.
+    fn changing_mode(&self) -> Vec<String> {
+        let supervised = |nodes: &[Node]| -> Names {
+            nodes.iter().filter(|node| node.role == Role::Supervised).map(|node| node.unit.clone()).collect()
+        };
+
+        let changing = &supervised(&self.old.nodes) ^ &supervised(&self.new.nodes);
+        let restarts = self.forecast.of(What::Restart);
+        changing.into_iter().filter(|unit| restarts.contains(&unit.as_str())).collect()
+    }
+
+    fn deploy(&mut self, is_first: bool, wait: &WaitMonitor) -> Result<(), Failure> {
+        let launched = self.launched();
+        for supervised in self.supervised.iter().filter(|unit| unit.is_first == is_first) {
+            wait.waiting_for(format!("{} to apply the tree", supervised.unit));
+            supervised.apply()?;
+
+            if !launched.contains(&supervised.unit) {
+                self.progress.started_from.remove(&supervised.unit);
+                self.progress.save()?;
+            }
+        }
+
+        wait.waiting_for("systemd");
+        Ok(())
+    }
+
+    fn retry_in_daemons(&self, wait: &WaitMonitor) {
+        for node in self.new.nodes.iter().filter(|node| node.role == Role::Supervised) {
+            let Some(supervised) = self.supervised.iter().find(|it| it.unit == node.unit) else { continue };
+
+            for path in self.recovery.in_daemons.iter().filter(|path| is_within(path, &node.path)) {
+                wait.waiting_for(format!("{path} to start"));
+                supervised.start(path);
+            }
+        }
+    }
+
+    /// Tells systemd to start or restart these units.
+    fn enqueue(&self, units: &Names) -> Result<(), Failure> {
+        let among = |names: Vec<&str>| -> Vec<String> {
+            names.into_iter().filter(|name| units.contains(*name)).map(str::to_owned).collect()
+        };
+
+        // Crashes of the old release must not be blamed on the new one. This fails for a unit that is not
+        // loaded, which has no count to reset.
+        let _ = self.systemctl(&["reset-failed"], &Vec::from_iter(units.iter().cloned()));
+        for node in self.new.nodes.iter().filter(|node| units.contains(&node.unit)) {
+            if self.has_trials() && matches!(node.role, Role::Service | Role::Oneshot) {
+                self.progress.request_trial(&node.unit)?;
+            }
+        }
+
+        // Each start is a transaction of its own, which systemd orders only against the jobs that exist.
+        let restarts: Names = among(self.forecast.of(What::Restart)).into_iter().collect();
+        let pulled: Names = units.iter().flat_map(|unit| self.new.model.pulls(unit)).collect();
+        let is_root = |unit: &String| self.new.nodes.iter().any(|node| node.is_root() && node.unit == *unit);
+        let starts = among(self.forecast.of(What::Start)).into_iter();
+        let starts = starts.filter(|unit| !pulled.contains(unit) || is_root(unit));
+        let (late, early): (Vec<String>, Vec<String>) = starts.partition(|name| {
+            let after = self.new.model.unit(name).map(|unit| unit.units("After")).unwrap_or_default();
+            after.iter().any(|(earlier, ..)| restarts.contains(earlier))
+        });
+
+        self.systemctl(&["start", "--no-block"], &early)?;
+        self.restart(among(self.forecast.roots()))?;
+        self.systemctl(&["start", "--no-block"], &late)
+    }
+
+    fn restart(&self, mut units: Vec<String>) -> Result<(), Failure> {
+        // A mark has no effect on a unit that was stopped, and an old systemd has no marks.
+        if units.len() > 1 && self.new.nodes.iter().any(|node| node.role == Role::Anchor) {
+            let stopped = self.changing_mode();
+            for unit in units.iter().filter(|unit| !stopped.contains(unit)) {
+                self.manager
+                    .systemctl(&["set-property", "--runtime"], [unit.as_str(), "Markers=+needs-restart"])?;
+            }
+
+            self.manager.systemctl(&["reload-or-restart", "--no-block", "--marked"], [])?;
+            units.retain(|unit| stopped.contains(unit));
+        }
+        self.systemctl(&["restart", "--no-block"], &units)
+    }
+
+    /// Returns whether services start on trial. The start of a whole tree follows the usual restart rules.
+    pub(super) fn has_trials(&self) -> bool {
+        self.new.nodes.iter().any(|node| node.is_root() && self.active.contains(&node.unit))
+    }
+
+    fn systemctl(&self, words: &[&str], units: &[String]) -> Result<(), Failure> {
+        if units.is_empty() {
+            return Ok(());
+        }
+        self.manager.systemctl(words, units.iter().map(String::as_str)).map(drop)
+    }
+}
+
+fn with_recovery_hint(failure: Failure) -> Failure {
+    failure.hint("the files are installed; run the same command again to finish the change")
+}

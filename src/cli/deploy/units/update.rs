@@ -1,0 +1,113 @@
+//! What `units install` and `units apply` have in common before they change anything.
+
+use super::change::{Extent, Request};
+use super::options::Dropped;
+use super::render_args::RenderArgs;
+use crate::tools::systemd::Rendered;
+use crate::tools::systemd::installed::{Installed, Role, UnitTexts, instances};
+use crate::tools::systemd::systemctl::Manager;
+use crate::tools::systemd::unit_dir::UnitDir;
+use crate::units::Mode;
+use crate::units::forecast::pools;
+use crate::units::manifest::{self, File, Step, What};
+use crate::util::report::{Code, Failure};
+
+/// The new units of a tree, beside those that are installed.
+pub(super) struct Update {
+    /// The arguments, together with the options of the installation.
+    pub asked: RenderArgs,
+    pub rendered: Rendered,
+    pub files: Vec<File>,
+    pub steps: Vec<Step>,
+    old: UnitTexts,
+    /// The names of the variables on the command line.
+    variables: Vec<String>,
+}
+
+impl Update {
+    /// Renders the tree for `place`. See [`RenderArgs::with_kept_options`] for `may_be_new`.
+    pub(super) fn prepare(
+        given: &RenderArgs,
+        dropped: &Dropped,
+        place: &mut UnitDir,
+        may_be_new: bool,
+    ) -> Result<Update, Failure> {
+        let asked = given.with_kept_options(place, dropped, may_be_new)?;
+        let rendered = asked.render_as_installed(place).map_err(|failure| {
+            if failure.hint.is_some() || asked.vars.len() == given.vars.len() {
+                return failure;
+            }
+            failure.hint("if the tree no longer has a variable of the installation, add --unset NAME")
+        })?;
+        place.keep_options(asked.to_keep());
+
+        let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
+        let steps = place.steps(&rendered.plan.tree.id, &files)?;
+        let existing = steps.iter().filter(|step| step.what != What::New);
+        let old = existing.map(|step| (step.name.clone(), place.read_text(&step.name))).collect();
+
+        let variables = given.vars.iter().map(|(name, _)| name.clone()).collect();
+        Ok(Update { asked, rendered, files, steps, old, variables })
+    }
+
+    /// Returns the name of the unit that starts the tree.
+    pub(super) fn root(&self) -> &str {
+        self.files.first().map_or("", |file| &file.name)
+    }
+
+    /// Fails if the tree cannot be started although the command `starts` it, or if the update would stop
+    /// running services as a side effect of new names or a new mode.
+    pub(super) fn check(&self, manager: &Manager, starts: bool) -> Result<(), Failure> {
+        let tree = &self.rendered.plan.tree.id;
+        let root = self.root();
+        if starts && !manager.is_running() {
+            return Err(Failure::new(Code::Failed, format!("cannot start {tree}: systemd is not running"))
+                .hint("nothing was written; omit --now to only install the units"));
+        }
+        if starts && root.contains("@.") {
+            let instance = root.replace("@.", "@INSTANCE.");
+            return Err(Failure::usage(format!("cannot start {root}: it is a template"))
+                .hint(format!("nothing was written; omit --now, then run systemctl start {instance}")));
+        }
+
+        let installed = Installed::new(self.asked.scope(), &self.old, &instances(manager, self.old.keys())?);
+        if !manager.is_running() || !installed.is_running() {
+            return Ok(());
+        }
+
+        let running = installed.root_unit();
+        if running.split('@').next() != root.split('@').next() {
+            let scope = manager.scope_flag();
+            let error = format!("cannot install {tree} as {root}: it is running as {running}");
+            return Err(Failure::new(Code::Failed, error).hint(format!(
+                "nothing was written; a second copy needs another `id`; to rename the units, first run systemctl{scope} stop {running}"
+            )));
+        }
+
+        let is_native =
+            |path: &str| installed.nodes.iter().any(|node| node.role == Role::Anchor && node.path == path);
+        let mut choices = self.rendered.rendering.choices.iter().filter(|_| self.asked.mode.is_none());
+        if let Some(choice) =
+            choices.find(|choice| choice.mode == Mode::Supervised && is_native(&choice.path))
+        {
+            let error = format!("cannot keep the native units of {}: {}", choice.path, choice.reason);
+            return Err(Failure::new(Code::Config, error).hint(
+                "nothing was written; use --mode auto to restart its services in a supervised unit, or --accept the deviation",
+            ));
+        }
+        Ok(())
+    }
+
+    pub(super) fn request(&self, extent: Extent) -> Request<'_> {
+        Request {
+            scope: self.asked.scope(),
+            old: self.old.clone(),
+            new: self.files.iter().map(|file| (file.name.clone(), file.text.clone())).collect(),
+            extent,
+            pools: pools(&self.rendered.plan.tree),
+            variables: self.variables.clone(),
+            tree: Some(&self.rendered.plan.tree),
+            dependency_timeout: None,
+        }
+    }
+}
