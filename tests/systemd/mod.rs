@@ -7,6 +7,7 @@ mod sessions;
 mod supervised;
 mod unit_apply;
 mod unit_commands;
+mod unit_deploy;
 mod unit_explain;
 mod unit_files;
 mod unit_generated;

@@ -7,6 +7,7 @@
 //! ```
 
 mod acs;
+mod applies;
 pub mod bed;
 mod boot;
 mod containers;

@@ -1,0 +1,236 @@
+//! Tests that `units apply`, `install --now` and package upgrades make a real systemd run what is wanted.
+
+use crate::systemd::Systemd;
+
+/// A release works unless `/run/bad-RELEASE` exists. A working process shows as `sleep NUMBER RELEASE`.
+const TREE: &str = r#"id = "t"
+order = "dependencies"
+vars = { release = "1", size = "100" }
+[[child]]
+id = "db"
+command = "sleep 1000 ${size}"
+[[child]]
+id = "w${n}"
+each.n = 2
+after = ["db"]
+command = ["sh", "-c", "[ ! -e /run/bad-${release} ] || exit 1; echo ready; exec sleep 200${n} ${release}"]
+ready.log = "ready"
+"#;
+
+struct Host(Systemd);
+
+impl Host {
+    fn with(tree: &str) -> Host {
+        Host(Systemd::with(tree, |_, _| {}))
+    }
+
+    /// Runs a script in the tree's directory, checks its exit status, and returns all its output.
+    #[track_caller]
+    fn exits(&self, status: u8, script: &str) -> String {
+        let output = self.0.sh(&format!("cd /etc/woodward/trees; ({script}) 2>&1; echo exit $?"));
+        assert!(output.ends_with(&format!("exit {status}")), "{script}\n{output}");
+        output
+    }
+
+    #[track_caller]
+    fn units(&self, status: u8, arguments: &str) -> String {
+        self.exits(status, &format!("woodward units {arguments}"))
+    }
+
+    /// Returns the PID of the service that sleeps with these arguments.
+    fn pid(&self, arguments: &str) -> String {
+        let find = format!("pgrep -fx 'sleep {arguments}'");
+        self.0.wait(&find);
+        self.0.sh(&find)
+    }
+
+    /// Builds the next version of the package, and installs it.
+    #[track_caller]
+    fn upgrade(&self, status: u8, flags: &str) -> String {
+        let version = "$(echo >>/run/versions; wc -l </run/versions)";
+        self.exits(0, "rm -rf /tmp/out /usr/sbin/policy-rc.d");
+        self.units(0, &format!("package t.toml --deb -o /tmp/out --package-version {version} {flags}"));
+
+        // An empty database is much faster to read than the host's.
+        self.exits(status, "mkdir -p /run/dpkg; dpkg --admindir=/run/dpkg -i --force-depends /tmp/out/*.deb")
+    }
+}
+
+#[test]
+fn a_bad_release_fails_until_the_previous_file_is_applied() {
+    for mode in ["native", "supervised"] {
+        let host = Host::with(TREE);
+        host.units(0, &format!("install t.toml --now --mode {mode}"));
+        let untouched = || [host.pid("1000 100"), host.pid("2001 1")];
+        let before = untouched();
+
+        host.exits(
+            0,
+            "touch /run/bad-2; cp t.toml previous.toml; sed -i 's/release = \"1\"/release = \"2\"/' t.toml",
+        );
+        for _ in 0..2 {
+            assert!(host.units(1, "apply t.toml").contains("t/w0"));
+        }
+
+        host.units(0, "apply previous.toml");
+        host.pid("2000 1");
+        assert_eq!(untouched(), before, "{mode}");
+    }
+}
+
+#[test]
+fn a_first_start_fails_until_its_cause_is_removed() {
+    let parks = "limit = { intensity = 0, period = '1h', exhausted = 'park' }";
+    let gives_up = "backoff = false";
+
+    for (mode, keys) in [("supervised", parks), ("native", parks), ("native", gives_up)] {
+        let host = Host::with(&format!("{TREE}{keys}"));
+        host.exits(0, "touch /run/bad-1");
+        host.units(1, &format!("install t.toml --now --mode {mode}"));
+        if keys == gives_up {
+            host.0.wait("systemctl is-failed t");
+        }
+        host.units(1, "apply t.toml");
+        host.0.wait("! systemctl list-jobs --no-legend | grep -q service");
+
+        host.exits(0, "rm /run/bad-1");
+        host.units(0, "apply t.toml");
+        host.pid("2001 1");
+    }
+}
+
+#[test]
+fn a_service_whose_dependency_is_stopped_keeps_running() {
+    let host = Host::with(TREE);
+    host.units(0, "install t.toml --now");
+    let worker = host.pid("2000 1");
+
+    host.exits(0, "systemctl stop t-db");
+    assert!(host.units(0, "apply t.toml").contains("warning: t/db is stopped"));
+    assert!(host.units(1, "apply t.toml --var release=2").contains("systemctl start t-db.service"));
+    assert_eq!(host.pid("2000 1"), worker);
+
+    host.units(0, "install t.toml --now --var release=2");
+    host.pid("2001 2");
+}
+
+#[test]
+fn a_corrected_environment_file_reaches_a_parked_service() {
+    let app = "[[child]]\nid = 'app'\ncommand = ['sh', '-c', 'exec sleep 3000 $TIME']\nenvironment_file = '/etc/app.env'\n\
+               limit = { intensity = 0, period = '1h', exhausted = 'park' }";
+    let host = Host::with(&format!("{TREE}{app}"));
+    host.exits(0, "echo TIME=never >/etc/app.env; woodward units install t.toml && systemctl start t.target");
+    host.0.wait("systemctl is-failed t-app");
+
+    host.exits(0, "sleep 0.1; echo TIME=5 >/etc/app.env");
+    host.units(0, "apply t.toml --var size=7");
+    host.pid("3000 5");
+}
+
+#[test]
+fn options_stay_in_effect_until_they_are_changed() {
+    let host = Host::with(TREE);
+    host.units(0, "install t.toml --now --prefix prod- --var size=7");
+    let database = host.pid("1000 7");
+
+    // The apply finds the files up to date, and the processes not.
+    host.units(0, "install t.toml --var release=2");
+    host.pid("2001 1");
+    host.units(0, "apply t.toml");
+    host.pid("2001 2");
+    host.units(0, "check t.toml -o /etc/systemd/system");
+
+    assert!(host.units(1, "install t.toml --prefix test-").contains("running as prod-t.service"));
+    assert_eq!(host.pid("1000 7"), database);
+    host.units(0, "apply t.toml --unset size");
+    host.pid("1000 100");
+}
+
+#[test]
+fn the_mode_of_a_running_tree_changes_only_on_request() {
+    let host = Host::with(TREE);
+    host.units(0, "install t.toml --now --var release=1");
+    host.exits(0, "echo 'console = true' >>t.toml");
+    assert!(host.units(78, "apply t.toml").contains("--mode auto"));
+    host.units(0, "apply t.toml --mode auto");
+
+    host.exits(0, "woodward apply t.toml --var release=5");
+    let worker = host.pid("2001 5");
+    host.units(0, "apply t.toml --var size=7");
+    assert_eq!(host.pid("2001 5"), worker, "the operator's variable stays");
+
+    host.exits(0, "sed -i /console/d t.toml");
+    host.units(0, "apply t.toml --mode native");
+    assert_eq!(host.pid("1000 7"), host.0.sh("systemctl show -P MainPID t-db"));
+}
+
+#[test]
+fn an_upgrade_restarts_the_users_of_a_changed_file() {
+    let child = |id: &str| format!("[[child]]\nid = '{id}'\ncommand = 'sh {id}.sh'\nready.log = 'ready'\n");
+    let tree = format!("id = 't'\ndefaults.working_directory = '${{dir}}'\n{}{}", child("a"), child("b"));
+
+    for mode in ["--mode native", "--mode supervised"] {
+        let host = Host::with(&tree);
+        let release =
+            |id: &str, time: u32| host.exits(0, &format!("echo 'echo ready; exec sleep {time}' >{id}.sh"));
+        release("a", 1001);
+        release("b", 2001);
+        host.upgrade(0, mode);
+        let unchanged = host.pid("1001");
+
+        host.exits(0, "echo 'exit 1' >b.sh");
+        host.upgrade(1, mode);
+        host.exits(1, "dpkg --admindir=/run/dpkg --force-depends --configure -a");
+
+        release("b", 2002);
+        host.upgrade(0, mode);
+        host.pid("2002");
+        assert_eq!(host.pid("1001"), unchanged, "{mode}");
+    }
+}
+
+#[test]
+fn an_upgrade_stops_nothing_while_an_external_child_is_down() {
+    let external = "kind = 'external'\nready.exec = 'test ! -e /run/away'";
+    let tree = TREE.replace("command = \"sleep 1000 ${size}\"", external);
+    let host = Host::with(&tree);
+    host.upgrade(0, "--mode native");
+    let worker = host.pid("2000 1");
+
+    host.exits(0, "touch /run/away; systemctl stop t-db; systemctl start --no-block t-db");
+    let output = host.upgrade(1, "--mode native --var release=2");
+    assert!(output.contains("timed out waiting for t/db"), "{output}");
+    assert_eq!(host.pid("2000 1"), worker);
+
+    // The units of the next version equal those that never ran.
+    host.exits(0, "rm /run/away; systemctl start t-db");
+    host.upgrade(0, "--mode native --var release=2");
+    host.pid("2001 2");
+}
+
+#[test]
+fn a_package_has_the_code_and_the_listed_files_but_no_data() {
+    let host = Host::with(
+        "id = 't'\nenvironment = { STORE = '${dir}/data', PAGES = '${dir}/pages', DB = '${dir}/shop.db' }\n\
+         [[child]]\nid = 'app'\ncommand = 'python3 app.py'\nworking_directory = '${dir}'\ndirectories = ['data']",
+    );
+    host.exits(0, "mkdir data pages; touch app.py util.py shop.db data/orders pages/index");
+    let files = |flags: &str| {
+        let printed = host.units(0, &format!("package t.toml --deb -o /tmp/out {flags}"));
+        let listed = host
+            .0
+            .sh("dpkg -c /tmp/out/*.deb | sed -n 's|^-.*/share/woodward-tree-t/||p' | sort; rm -r /tmp/out");
+        assert!(
+            listed.lines().all(|file| printed.contains(&format!("woodward-tree-t/{file}\n"))),
+            "{printed}"
+        );
+        listed.replace("\nwoodward-package.json", "").replace('\n', " ")
+    };
+
+    assert!(host.units(78, "package t.toml --deb").contains("--include pages"));
+    assert_eq!(files("--exclude pages"), "app.py t.toml");
+    assert_eq!(files("--include ."), "app.py pages/index t.toml util.py");
+    assert_eq!(files("--include pages,shop.db"), "app.py pages/index shop.db t.toml");
+    host.units(1, "package t.toml --deb --include missing");
+    host.units(64, "package t.toml --deb --include /etc/hosts");
+}
