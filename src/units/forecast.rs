@@ -332,6 +332,8 @@ fn change_needs_restart(old: &Loaded, new: &Loaded, section: &str, key: &str) ->
             let (_, words) = line.split_once(" ready ")?;
             words.find("--health-").or_else(|| words.find("--watchdog")).map(|at| &words[at..])
         }),
+        // A helper reads these files for the service.
+        ("X-Woodward", "EnvironmentFile") => true,
         _ => takes_restart(section, key),
     }
 }

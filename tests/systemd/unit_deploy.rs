@@ -122,9 +122,13 @@ fn a_corrected_environment_file_reaches_a_parked_service() {
     host.exits(0, "echo TIME=never >/etc/app.env; woodward units install t.toml && systemctl start t.target");
     host.0.wait("systemctl is-failed t-app");
 
-    host.exits(0, "sleep 0.1; echo TIME=5 >/etc/app.env");
+    host.exits(0, "sleep 0.1; echo TIME=5 >/etc/app.env; echo TIME=6 >/etc/other.env");
     host.units(0, "apply t.toml --var size=7");
     host.pid("3000 5");
+
+    host.exits(0, "sed -i s/app.env/other.env/ t.toml");
+    host.units(0, "apply t.toml");
+    host.pid("3000 6");
 }
 
 #[test]
