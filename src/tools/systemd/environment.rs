@@ -9,9 +9,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use super::installed::runtime_directory;
 use crate::os::sidecar;
 use crate::tree::environment_file;
-use crate::units::escape;
+use crate::units::forecast::Model;
+use crate::units::read::Loaded;
+use crate::units::service::COPIES_PREFIX;
+use crate::units::{Scope, escape};
 use crate::util::atomic_file::{self, PRIVATE};
 use crate::util::input;
 use crate::util::report::print_stderr;
@@ -67,6 +71,37 @@ pub(crate) fn run_if_exists(args: &IfExistsArgs) -> ExitCode {
     let error = sidecar::execute(&args.command, &[]);
     print_stderr(format_args!("cannot execute {program}: {error}"));
     ExitCode::from(sidecar::CANNOT_EXECUTE)
+}
+
+/// Writes the copies that the new units of a running tree lack. systemd stops a service with its new unit, so
+/// the stop command and hooks of a service that was started without a copy would miss their variables.
+pub(crate) fn add_missing_copies(units: &Model, scope: Scope) {
+    let directory = runtime_directory(scope);
+    let services = units.names().filter(|name| !name.contains("@.")).filter_map(|name| units.unit(name));
+
+    for args in services.filter_map(|unit| missing_copy(unit, &directory)) {
+        // The next start of the service reports the same error.
+        let _ = copy_files(&args);
+    }
+}
+
+/// Returns the arguments of a unit's `woodward units environment`, if its tree runs and it has no copy.
+fn missing_copy(unit: &Loaded, directory: &Path) -> Option<Args> {
+    let (_, command) = unit.commands("Service", "ExecStartPre").into_iter().next()?;
+    let words: Vec<String> = command.argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
+
+    let copy = words.get(3)?.strip_prefix("%t/woodward-units/")?;
+    let (root, _) = copy.strip_prefix(COPIES_PREFIX)?.split_once('/')?;
+    let copy = directory.join(copy);
+    if copy.exists() || !directory.join(root).exists() {
+        return None;
+    }
+
+    Some(Args {
+        copy,
+        file: words.iter().filter_map(|word| word.strip_prefix("--file=")).map(str::to_owned).collect(),
+        except: words.iter().skip_while(|word| *word != "--except").skip(1).cloned().collect(),
+    })
 }
 
 fn copy_files(args: &Args) -> Result<(), String> {

@@ -25,6 +25,7 @@ use super::this_program;
 use crate::daemon::trees::installed_tree_files;
 use crate::settings;
 use crate::tree::{self};
+use crate::units::forecast::Model;
 use crate::units::manifest;
 use crate::units::{self, Mode, Options, Scope, Section};
 use crate::util::atomic_file::{self, PRIVATE};
@@ -111,6 +112,9 @@ pub fn run(args: &Args) -> ExitCode {
             code = Code::Failed;
         }
         if !units.is_empty() {
+            let texts = units.iter().map(|unit| (unit.name.as_str(), unit.text.as_str()));
+            super::environment::add_missing_copies(&Model::of(texts, &BTreeSet::new()), Scope::System);
+
             taken.extend(units.iter().map(|unit| unit.name.clone()));
             generated.insert(file, units);
         }

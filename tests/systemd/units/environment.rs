@@ -47,3 +47,11 @@ fn a_missing_file_counts_toward_the_restart_limit_and_runs_no_hook() {
     assert_eq!(bed.sh("journalctl -o cat | grep -c 'cannot read the environment file /run/a.env'"), "3");
     assert_eq!(bed.sh("test -e /tmp/stopped || echo none"), "none");
 }
+
+#[test]
+fn the_hooks_of_a_running_service_get_a_file_that_an_apply_adds() {
+    let mut bed = Bed::with_tree(WRITE_FILE, &TREE.replace("environment_file", "#environment_file"), "--now");
+    let output = bed.sh("sed -i 's/^#//' /proof/t.toml; woodward units apply /proof/t.toml");
+
+    assert_eq!(bed.sh("cat /tmp/stopped"), "two words", "{output}");
+}

@@ -11,6 +11,7 @@
 use super::{Change, Extent, Names};
 use crate::record::format::is_within;
 use crate::runtime::verdict::Proof;
+use crate::tools::systemd::environment;
 use crate::tools::systemd::installed::{Node, Role};
 use crate::ui::wait::WaitMonitor;
 use crate::units::forecast::What;
@@ -50,6 +51,7 @@ impl Change<'_> {
             return Ok(());
         }
 
+        environment::add_missing_copies(&self.new.model, self.new.scope);
         self.manager.daemon_reload().map_err(with_recovery_hint)?;
         self.progress.is_loaded = true;
         self.progress.save()?;
