@@ -8,6 +8,7 @@ mod control {
     pub(super) mod attach;
     pub(super) mod exec;
     pub(super) mod selection;
+    pub(super) mod waits;
 }
 mod deploy {
     #[path = "without_cluster.rs"]
@@ -56,6 +57,7 @@ Usage: woodward run [OPTIONS] FILE...
        woodward why [PATH]...
        woodward logs|events [-f] [-n N] [--since TIME] [--until TIME] [PATH]...
        woodward start|stop|restart|reload [OPTIONS] PATH...|--all
+       woodward waits [--cancel ID | --now ID] [-m TEXT]
        woodward revisions [TREE [NUMBER]]
        woodward rollback [--to NUMBER] [OPTIONS] [TREE]
        woodward attach [--read-only] [--send TEXT] [--control-keys] PATH
@@ -119,6 +121,7 @@ fn dispatch(name: &str, args: Arguments) -> Result<ExitCode, Failure> {
         "stop" => control("stop", args, &[], &["dry-run", "save", "now"])?,
         "restart" => control("restart", args, &[], &["dry-run", "only", "now"])?,
         "reload" => control("reload", args, &[], &[])?,
+        "waits" => control::waits::run(&parse_waits(args)?),
         "revisions" => inspect::revisions::run(parse_revisions(args)?),
         "rollback" => running::rollback::run(parse_rollback(args)?),
         "attach" => control::attach::run(parse_attach(args)?),
@@ -272,6 +275,23 @@ fn parse_logs(args: Arguments) -> Result<inspect::logs::Args, Failure> {
 fn parse_events(args: Arguments) -> Result<inspect::events::Args, Failure> {
     let inspect::logs::Args { paths, follow, lines, filter, json, state, target } = parse_logs(args)?;
     Ok(inspect::events::Args { paths, follow, lines, filter, json, state, target })
+}
+
+fn parse_waits(args: Arguments) -> Result<control::waits::Args, Failure> {
+    let line = parse_client(args, &["cancel", "now", "message"], &[])?;
+    line.refuse_both("cancel", "now")?;
+    if !line.operands.is_empty() {
+        return Err(Failure::usage("cannot read the command line: waits takes only options")
+            .hint("woodward waits [--cancel ID | --now ID]"));
+    }
+
+    Ok(control::waits::Args {
+        cancel: line.text("cancel"),
+        now: line.text("now"),
+        message: line.text("message"),
+        json: line.has("json"),
+        target: target(&line),
+    })
 }
 
 fn parse_revisions(args: Arguments) -> Result<inspect::revisions::Args, Failure> {

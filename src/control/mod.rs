@@ -32,6 +32,8 @@
 //! | `GET /v1/usage?path=` | Each child's resource usage, restarts by reason and time to readiness |
 //! | `GET /v1/chaos` | The processes of every generation (requires the `chaos` setting) |
 //! | `POST /v1/chaos?path=&fault=&time=&pick=` | Injects one fault (requires the `chaos` setting) |
+//! | `GET /v1/waits` | The operations that wait for busy services |
+//! | `POST /v1/waits/cancel`, `/now`, `/follow` | The wait afterwards, or the rest of its operation |
 //! | `GET /v1/problems` | The open problems and the silences |
 //! | `POST /v1/silence`, `/v1/unsilence` | The silence that was set, or those that were ended |
 //! | `GET /v1/alerts` | Whether each alert channel works |
@@ -103,6 +105,7 @@ mod uptime;
 #[cfg(feature = "full")]
 pub mod usage;
 pub(crate) mod wait;
+mod waits;
 
 pub(crate) use crate::runtime::waiting;
 /// The name of [`DaemonApi`] in version 0.1.

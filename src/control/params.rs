@@ -5,27 +5,39 @@ use crate::util::report::Code;
 
 /// The query parameters that have not been consumed yet, in their original order.
 #[derive(Debug)]
-pub(super) struct Params(Vec<(String, String)>);
+pub(super) struct Params {
+    pairs: Vec<(String, String)>,
+    /// Whether the request has the header [`KEEP_WAITING`].
+    pub keeps_waiting: bool,
+}
+
+/// The header with which a client asks that its disconnect should not cancel a wait for busy services. Unlike a
+/// query parameter, it is ignored by earlier daemons.
+pub(super) const KEEP_WAITING: &str = "woodward-keep-waiting";
 
 #[cfg(feature = "full")]
 impl<S: Send + Sync> axum::extract::FromRequestParts<S> for Params {
     type Rejection = std::convert::Infallible;
 
     async fn from_request_parts(parts: &mut http::request::Parts, _: &S) -> Result<Params, Self::Rejection> {
-        Ok(Params::parse(parts.uri.query().unwrap_or_default()))
+        let keeps_waiting = parts.headers.get(KEEP_WAITING).is_some_and(|value| value == "true");
+        Ok(Params { keeps_waiting, ..Params::parse(parts.uri.query().unwrap_or_default()) })
     }
 }
 
 impl Params {
     /// Decodes a query string.
     pub(super) fn parse(query: &str) -> Params {
-        Params(form_urlencoded::parse(query.as_bytes()).into_owned().collect())
+        Params {
+            pairs: form_urlencoded::parse(query.as_bytes()).into_owned().collect(),
+            keeps_waiting: false,
+        }
     }
 
     /// Removes the parameter `name` and returns its value, unless it is missing or empty.
     pub(super) fn take(&mut self, name: &str) -> Option<String> {
-        let at = self.0.iter().position(|(n, _)| n == name)?;
-        Some(self.0.remove(at).1).filter(|value| !value.is_empty())
+        let at = self.pairs.iter().position(|(n, _)| n == name)?;
+        Some(self.pairs.remove(at).1).filter(|value| !value.is_empty())
     }
 
     /// Like [`Params::take`], but fails if the parameter is missing or empty.
@@ -60,8 +72,8 @@ impl Params {
         wanted: &str,
         is_valid: fn(&str) -> bool,
     ) -> Result<Vec<String>, Problem> {
-        let Some(at) = self.0.iter().position(|(n, _)| n == name) else { return Ok(Vec::new()) };
-        let (_, value) = self.0.remove(at);
+        let Some(at) = self.pairs.iter().position(|(n, _)| n == name) else { return Ok(Vec::new()) };
+        let (_, value) = self.pairs.remove(at);
         if value.split(',').all(is_valid) {
             Ok(value.split(',').map(str::to_owned).collect())
         } else {
@@ -71,8 +83,8 @@ impl Params {
 
     /// Removes a boolean parameter. It is true if given without a value, and false if missing.
     pub(super) fn flag(&mut self, name: &str) -> Result<bool, Problem> {
-        let Some(at) = self.0.iter().position(|(n, _)| n == name) else { return Ok(false) };
-        match self.0.remove(at).1.as_str() {
+        let Some(at) = self.pairs.iter().position(|(n, _)| n == name) else { return Ok(false) };
+        match self.pairs.remove(at).1.as_str() {
             "" | "1" | "true" => Ok(true),
             "0" | "false" => Ok(false),
             other => Err(Problem::with_code(
@@ -85,19 +97,21 @@ impl Params {
     /// Removes all parameters of the form `PREFIX.name=value`, and returns their names and values.
     pub(super) fn take_prefixed(&mut self, prefix: &str) -> Vec<(String, String)> {
         let mut found = Vec::new();
-        self.0.retain(|(name, value)| match name.strip_prefix(prefix).and_then(|n| n.strip_prefix('.')) {
-            Some(name) => {
-                found.push((name.to_owned(), value.clone()));
-                false
+        self.pairs.retain(|(name, value)| {
+            match name.strip_prefix(prefix).and_then(|n| n.strip_prefix('.')) {
+                Some(name) => {
+                    found.push((name.to_owned(), value.clone()));
+                    false
+                }
+                None => true,
             }
-            None => true,
         });
         found
     }
 
     /// Fails if any parameter was not consumed.
     pub(super) fn finish(self) -> Result<(), Problem> {
-        match self.0.first() {
+        match self.pairs.first() {
             None => Ok(()),
             Some((name, _)) => Err(Problem::with_code(
                 Code::Usage,

@@ -79,6 +79,11 @@ pub(super) async fn show<H: DaemonApi>(
         let probe = crate::record::fact::probe(&busy.probe);
         let max = crate::record::format::span(busy.max);
         shown.settings.push(("busy".to_owned(), format!("{}, at most {max}", hide(secrets, &probe))));
+        for (key, command) in [("drain", &busy.drain), ("resume", &busy.resume)] {
+            let command =
+                command.as_ref().map(|it| crate::util::secrets::hide_arguments(secrets, it).join(" "));
+            shown.settings.extend(command.map(|command| (key.to_owned(), command)));
+        }
     }
     if let Some(hook) = worker.and_then(|worker| worker.before_kill.as_ref()) {
         let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);

@@ -15,11 +15,11 @@ use tokio::time::timeout;
 
 use super::bind::Listener;
 use super::message::Problem;
-use super::params::Params;
+use super::params::{KEEP_WAITING, Params};
 use super::server::{
     Access, Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries,
 };
-use super::{commands, follow, programs, revisions, show};
+use super::{commands, follow, programs, revisions, show, waits};
 use crate::runtime::Handle;
 use crate::util::input::limits::SMALL_REQUEST;
 use crate::util::report::Code;
@@ -60,10 +60,16 @@ impl Request {
         let mut parts = head.lines().next().unwrap_or_default().split_ascii_whitespace();
         let (method, target) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
+
+        let mut params = Params::parse(query);
+        let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+        params.keeps_waiting =
+            headers.any(|(name, value)| name.eq_ignore_ascii_case(KEEP_WAITING) && value.trim() == "true");
+
         Request {
             method: method.to_owned(),
             path: percent_decode_str(path).decode_utf8_lossy().into_owned(),
-            params: Params::parse(query),
+            params,
             accepts_chunks: parts.next() == Some("HTTP/1.1"),
         }
     }
@@ -143,6 +149,10 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
         ("GET", ["", "v1", "why"]) => queries::why(state, params).await,
         ("GET", ["", "v1", "up"]) => super::wait::up(state, params).await,
         ("GET", ["", "v1", "wait"]) => super::wait::wait(state, params).await,
+        ("GET", ["", "v1", "waits"]) => waits::list(state, params).await,
+        ("POST", ["", "v1", "waits", "cancel"]) => waits::cancel(state, ConnectInfo(peer), params).await,
+        ("POST", ["", "v1", "waits", "now"]) => waits::go_ahead(state, ConnectInfo(peer), params).await,
+        ("POST", ["", "v1", "waits", "follow"]) => waits::follow(state, ConnectInfo(peer), params).await,
         ("GET", ["", "v1", "settings"]) => queries::settings(state, params).await,
         ("GET", ["", "v1", "revisions"]) => revisions::list(state, params).await,
         ("POST", ["", "v1", "rollback"]) => revisions::roll_back(state, ConnectInfo(peer), params).await,

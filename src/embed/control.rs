@@ -15,7 +15,7 @@ use crate::control::resolve;
 use crate::record::Who;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
-use crate::runtime::busy::{Interruption, Operation};
+use crate::runtime::busy::{Deferral, Interruption, Operation};
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
 use crate::runtime::{Closed, Handle};
 
@@ -268,7 +268,7 @@ impl Control {
             let why = "it is the root supervisor; stop the tree instead".to_owned();
             return Err(Refused { verb: "remove", path: path.clone(), why });
         };
-        self.wait_until_idle("remove", path, Operation::Remove, false).await?;
+        let _protection = self.wait_until_idle("remove", path, Operation::Remove, false).await?;
         self.terminate_and_delete(above, id).await?;
         self.require_returned("remove", path.clone())
     }
@@ -459,9 +459,10 @@ impl Control {
         now: bool,
     ) -> Result<(), Refused> {
         let path = self.resolve(verb, path)?;
-        if let Some(operation) = Operation::of(&what) {
-            self.wait_until_idle(verb, &path, operation, now).await?;
-        }
+        let _protection = match Operation::of(&what) {
+            Some(operation) => Some(self.wait_until_idle(verb, &path, operation, now).await?),
+            None => None,
+        };
 
         let is_restart = match what {
             Verb::Start => false,
@@ -546,20 +547,22 @@ impl Control {
         }
     }
 
+    /// Waits for busy services. They stay drained and protected until the result is dropped.
     async fn wait_until_idle(
         &self,
         verb: &'static str,
         path: &str,
         operation: Operation,
         now: bool,
-    ) -> Result<(), Refused> {
+    ) -> Result<Deferral, Refused> {
         let mut deferral =
             self.handle.defer(Interruption { operation, path: path.to_owned(), who: requester() }, now);
         deferral.over().await.map_err(|why| {
             let why =
                 if why == crate::runtime::busy::STOPPING { "the tree is stopping".to_owned() } else { why };
             Refused { verb, path: path.to_owned(), why }
-        })
+        })?;
+        Ok(deferral)
     }
 
     /// Sends a request to the child or supervisor at `to`. `verb` and `path` are used in the error.

@@ -102,6 +102,7 @@ impl Engine {
             Input::ContinueRoll(generation) => {
                 self.turn(now, outputs, |engine| engine.permit_roll(generation))
             }
+            Input::CancelRoll(generation) => self.turn(now, outputs, |engine| engine.cancel_roll(generation)),
             Input::ForgetTree(id) => self.turn(now, outputs, |engine| engine.drop_ended_tree(&id)),
 
             Input::GuardRoll { generation, is_guarded } => self.set_roll_guard(generation, is_guarded),
@@ -112,6 +113,7 @@ impl Engine {
             Input::MoveStopDeadline { generation, to, killed } => {
                 self.move_stop_timer(generation, to, killed)
             }
+            Input::RenewStopDeadlines { generation, from } => self.renew_stop_deadlines(generation, from),
             Input::ExpectTrials(trials) => self.expected_trials = trials,
             Input::UseTrials { tree, enabled } => self.enable_trials(&tree, enabled),
             Input::SetSavedStops(paths) => self.replace_saved_stops(paths),

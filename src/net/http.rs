@@ -229,11 +229,16 @@ pub(crate) async fn request_once(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     method: Method,
     uri: Uri,
+    headers: &[(&'static str, &'static str)],
 ) -> hyper::Result<Response<Incoming>> {
     let mut request = Request::new(Full::default());
     *request.method_mut() = method;
     *request.uri_mut() = uri;
     request.headers_mut().insert(header::HOST, HeaderValue::from_static("w"));
+    for &(name, value) in headers {
+        request.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+
     let (mut sender, _) = handshake(&Builder::new(), stream).await?;
     sender.send_request(request).await
 }

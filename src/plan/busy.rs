@@ -16,12 +16,28 @@ pub struct Busy {
     pub every: Duration,
     /// The timeout of one probe.
     pub timeout: Duration,
+    /// The command that tells the service to finish its work and to begin no more.
+    pub drain: Option<Vec<String>>,
+    /// The command that undoes `drain`.
+    pub resume: Option<Vec<String>>,
 }
 
 impl Busy {
     /// Returns the settings with the default interval and timeout.
     pub(crate) fn new(probe: Probe, max: Duration) -> Busy {
-        Busy { probe, max, every: Duration::from_secs(1), timeout: Duration::from_secs(3) }
+        Busy {
+            probe,
+            max,
+            every: Duration::from_secs(1),
+            timeout: Duration::from_secs(3),
+            drain: None,
+            resume: None,
+        }
+    }
+
+    /// Returns the `drain` and `resume` commands.
+    pub(crate) fn commands_mut(&mut self) -> impl Iterator<Item = &mut Vec<String>> {
+        self.drain.iter_mut().chain(&mut self.resume)
     }
 
     /// Returns whether the service sends its state with sd_notify instead of being probed.

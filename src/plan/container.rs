@@ -209,6 +209,9 @@ impl Container {
         if let Some(Probe::Exec(command)) = plan.busy.as_mut().map(|busy| &mut busy.probe) {
             inside(command);
         }
+        for command in plan.busy.iter_mut().flat_map(|busy| busy.commands_mut()) {
+            inside(command);
+        }
         let health = match plan.health.as_mut().map(|health| &mut health.check) {
             Some(Check::Probe(Probe::Exec(command))) => Some(command),
             _ => None,

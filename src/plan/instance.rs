@@ -136,6 +136,7 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
     }
     if let Some(busy) = &mut plan.busy {
         for_each_probe_string(&mut busy.probe, fill, &path);
+        busy.commands_mut().flatten().for_each(&mut *fill);
     }
     if let Some(ready) = &mut plan.ready {
         for_each_probe_string(ready, fill, &path);

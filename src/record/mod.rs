@@ -42,6 +42,7 @@ pub(crate) mod state;
 #[cfg(test)]
 mod tests;
 pub mod view;
+pub(crate) mod waits;
 
 use std::collections::BTreeMap;
 use std::io;

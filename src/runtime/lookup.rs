@@ -112,6 +112,9 @@ impl Handle {
             externals.entry(path).or_default().runbook = Some(link);
         }
         self.add_revisions(&mut externals);
+        for wait in self.open_waits() {
+            externals.entry(wait.path.clone()).or_default().waits.push(wait);
+        }
         let dropped = self.record.dropped_within(top);
         let dropped = |path: &str| dropped.get(path).copied().unwrap_or(0);
         if self.clock_jump().is_some() {

@@ -133,6 +133,8 @@ pub struct Handle {
     groups: Groups,
     /// What this host wants from the service directory.
     directory: tokio::sync::watch::Sender<directory::Wanted>,
+    /// The operations that busy services delay, and the latest ones that they have delayed.
+    waits: tokio::sync::watch::Sender<Vec<crate::record::waits::OpenWait>>,
     /// The wall clock minus the monotonic clock when the view was published, in milliseconds.
     clock_offset: Arc<std::sync::atomic::AtomicI64>,
 }

@@ -136,6 +136,11 @@ impl Tasks {
     /// Runs the check `name` for the child at `path`. The child's own check takes precedence over a global
     /// one.
     pub(super) async fn run_check(&self, path: &str, name: &str) -> Result<(), String> {
+        self.try_check(path, name).await?
+    }
+
+    /// Like [`Tasks::run_check`], with an outer error for a check that returned no result.
+    pub(super) async fn try_check(&self, path: &str, name: &str) -> Result<Result<(), String>, String> {
         let checks = || self.0.checks.locked();
         let own = checks().get(&*format!("{}{name}", template(path))).cloned();
         let Some(ask) = own.or_else(|| checks().get(name).cloned()) else {
@@ -144,7 +149,7 @@ impl Tasks {
         // Call the closure inside the spawned task, so that a panic becomes a failed check.
         let mut asked = AbortOnDrop(self.spawn(async move { ask().await }));
         match (&mut asked.0).await {
-            Ok(answer) => answer,
+            Ok(answer) => Ok(answer),
             Err(error) if error.is_panic() => {
                 Err(format!("panicked: {}", panic_message(&*error.into_panic())))
             }

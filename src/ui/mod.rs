@@ -9,6 +9,7 @@ pub mod detail;
 pub mod diff;
 #[cfg(feature = "full")]
 pub(crate) mod incidents;
+pub(crate) mod own_wait;
 pub mod page;
 #[cfg(feature = "full")]
 pub mod plan;
@@ -23,3 +24,4 @@ pub mod svg;
 #[cfg(feature = "top")]
 pub mod top;
 pub mod wait;
+pub(crate) mod waits;

@@ -197,7 +197,13 @@ impl Watcher {
         let why = format!("timed out after {} waiting for {}", span(timeout), awaited.text());
         let failure = Failure::new(Code::TryAgain, format!("cannot {}: {why}", self.action));
         let busy = "to interrupt the busy service, repeat the command with --now";
-        self.exit(&failure.hint(if matches!(awaited, Awaited::Busy(_)) { busy } else { self.hint }));
+        super::own_wait::cancel(|result| {
+            self.exit(&match result {
+                Some(Ok(())) => failure.hint(format!("the operation was cancelled; {busy}")),
+                None if matches!(awaited, Awaited::Busy(_)) => failure.hint(busy),
+                Some(Err(_)) | None => failure.hint(self.hint),
+            });
+        });
     }
 
     /// Exits the process, unless the command has finished in the meantime.
@@ -295,12 +301,12 @@ fn stays_silent(socket: &Path) -> Option<Problem> {
     })?
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> Option<T> {
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Option<T> {
     Some(tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?.block_on(future))
 }
 
 /// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line on a terminal.
-fn say(text: &str, resume: bool) {
+pub(super) fn say(text: &str, resume: bool) {
     let open = OPEN_LINE.locked();
     report::print_stderr(format_args!("{}{text}", if open.is_empty() { "" } else { "\n" }));
     if resume && std::io::stdout().is_terminal() && std::io::stderr().is_terminal() {

@@ -65,7 +65,9 @@ impl AnyDeviation {
             FewerAlerts => {
                 "alerts report only parked services and supervisors that stay down after giving up"
             }
-            NoBusy => "systemd stops and restarts a service without waiting while it is busy",
+            NoBusy => {
+                "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`"
+            }
             LeftoversKilled => {
                 "processes that a main process leaves during a stop are killed without the stop signal; behind a launcher such as npm, set `stop.kill = \"group\"`"
             }

@@ -1,5 +1,6 @@
 //! Tests that planned operations wait for a busy service, and that nothing else does.
 
+use std::io::Read;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,10 +11,11 @@ use woodward::embed::{Builder, Service, Supervisor, check};
 use crate::support::bed::{Bed, kill};
 use crate::support::daemon::kill_the_daemon;
 
-const BY_FILE: &str = r#"busy = { file = "exposing", max = "1h", every = "50ms" }"#;
+pub(super) const BY_FILE: &str =
+    r#"busy = { file = "exposing", max = "1h", every = "50ms", timeout = "1m" }"#;
 
 /// Returns a tree in which the camera depends on the name server.
-fn tree(keys: &str) -> String {
+pub(super) fn tree(keys: &str) -> String {
     format!(
         r#"id = "t"
 strategy = "rest_for_one"
@@ -31,13 +33,13 @@ command = "sleep 2000"
     )
 }
 
-fn exposing(keys: &str) -> Bed {
+pub(super) fn exposing(keys: &str) -> Bed {
     let bed = Bed::up(&tree(keys));
     bed.write("exposing", "");
     bed
 }
 
-fn end_exposure(bed: &Bed) {
+pub(super) fn end_exposure(bed: &Bed) {
     std::fs::remove_file(bed.path().join("exposing")).expect("the file exists");
 }
 
@@ -56,16 +58,34 @@ fn wait_for_no_delay(bed: &Bed) {
     bed.wait("the mark to be cleared", |bed| reason(bed, "t/camera").ends_with("busy"));
 }
 
-fn wait_for_restart(bed: &Bed, path: &str, generation: u64) {
+pub(super) fn wait_for_restart(bed: &Bed, path: &str, generation: u64) {
     bed.wait("the restart", |bed| bed.generation(path) > generation && bed.state(path) == "up");
 }
 
-fn in_background(bed: &Bed, args: &[&str]) -> Child {
+pub(super) fn in_background(bed: &Bed, args: &[&str]) -> Child {
     bed.command().args(args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the client starts")
 }
 
+/// Starts a client, and returns once it has printed that its operation waits.
+pub(super) fn waiting_client(bed: &Bed, args: &[&str]) -> Child {
+    let mut client = in_background(bed, args);
+    let output = client.stdout.as_mut().expect("a pipe");
+
+    let mut printed = Vec::new();
+    while !printed.ends_with(b"waits for it") {
+        let mut byte = [0];
+        assert!(
+            output.read_exact(&mut byte).is_ok(),
+            "it does not wait: {}",
+            String::from_utf8_lossy(&printed)
+        );
+        printed.extend(byte);
+    }
+    client
+}
+
 /// Waits for a client, and returns whether it succeeded and what it printed.
-fn finish(client: Child) -> (bool, String) {
+pub(super) fn finish(client: Child) -> (bool, String) {
     let output = client.wait_with_output().expect("the client exits");
     (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
@@ -106,9 +126,9 @@ fn a_cancelled_or_superseded_operation_leaves_no_mark() {
     let bed = exposing(BY_FILE);
     let pid = bed.pid("t/camera");
     for args in [&["stop", "--save", "camera"][..], &["apply", "--var", "release=2"]] {
-        let mut client = in_background(&bed, args);
+        let client = waiting_client(&bed, args);
         wait_for_delay(&bed, &format!("the {}", args[0]));
-        client.kill().expect("the client runs");
+        kill(client.id() as i32, libc::SIGTERM);
         finish(client);
         wait_for_no_delay(&bed);
     }
@@ -141,7 +161,7 @@ fn now_a_crash_and_a_shutdown_do_not_wait() {
 }
 
 #[test]
-fn a_dead_or_unhealthy_service_and_a_hanging_probe_block_nothing() {
+fn a_dead_or_unhealthy_service_blocks_nothing() {
     let health = r#"health = { exec = "test ! -e hung", every = "50ms", timeout = "1m", misses = 1 }"#;
     let bed = exposing(&format!("{BY_FILE}\n{health}"));
     let client = in_background(&bed, &["restart", "--only", "names"]);
@@ -154,10 +174,6 @@ fn a_dead_or_unhealthy_service_and_a_hanging_probe_block_nothing() {
     wait_for_delay(&bed, "the stop");
     bed.write("hung", "");
     assert!(finish(client).0);
-    bed.stop();
-
-    let bed = Bed::up(&tree(r#"busy = { exec = "sleep 1000", timeout = "200ms" }"#));
-    assert!(!bed.client_ok(&["stop", "camera"]).contains("waits for it"));
     bed.stop();
 }
 
@@ -223,8 +239,7 @@ time.sleep(1000)";
     for args in [&["restart", "names"][..], &["apply", "--var", "release=2"]] {
         bed.wait("the service to be busy", |bed| reason(bed, "t/camera").ends_with("busy"));
         let (generation, what) = (bed.generation("t/camera"), format!("the {}", args[0]));
-        let client = in_background(&bed, args);
-        wait_for_delay(&bed, &what);
+        let client = waiting_client(&bed, args);
         bed.client_ok(&["upgrade"]);
         wait_for_delay(&bed, &what);
         kill_the_daemon(&bed);
@@ -232,7 +247,8 @@ time.sleep(1000)";
         assert_eq!(bed.generation("t/camera"), generation);
         kill(bed.pid("t/camera"), libc::SIGUSR1);
         wait_for_restart(&bed, "t/camera", generation);
-        finish(client);
+        let (succeeded, text) = finish(client);
+        assert!(succeeded && text.contains("reconnecting"), "{text}");
     }
     assert!(bed.client_ok(&["status", "names"]).contains("sleep 1002"));
     bed.stop();
@@ -266,6 +282,7 @@ fn plan_and_units_show_busy_and_a_table_without_a_probe_is_refused() {
     }
     for (keys, error) in [
         ("busy = { max = \"1m\" }", "has no probe"),
+        ("busy = { file = \"x\", resume = \"true\" }", "never runs without"),
         ("busy = { file = \"x\", exec = \"true\" }", "takes one probe"),
         ("busy = { file = \"x\", every = \"0s\" }", "cannot be"),
     ] {

@@ -114,7 +114,7 @@ impl EventReader {
                 self.notes(path).is_over_mark = true;
                 tracker.note_crash(now, restarts_often(path, "it keeps growing past its memory mark"));
             }
-            (EventKind::OutOfMemory, _) => {
+            (EventKind::OutOfMemory | EventKind::BusyExpired, _) => {
                 let fault = Fault::new(path, kind.name(), false, format!("It was {}.", event.text));
                 tracker.note_event(now, self.with_deploy(fault.into()));
             }

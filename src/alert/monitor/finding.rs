@@ -60,7 +60,8 @@ impl Deref for Finding {
 impl Finding {
     /// Returns what identifies the problem: the path of a row, and otherwise a name that no path can have.
     pub(super) fn key(&self) -> String {
-        if self.path.is_empty() || self.cluster.is_some() {
+        // Lost work is news whatever becomes of the service, and whatever else is wrong with it.
+        if self.path.is_empty() || self.cluster.is_some() || self.kind == "busy_expired" {
             key_of(&self.kind, &self.path)
         } else {
             self.path.clone()

@@ -55,6 +55,7 @@ fn headline(item: &Item) -> (String, String) {
             let kind = kind.replace("_lost", "_back").replace("not_kept", "kept_again");
             return (format!("Resolved: {}", fault.summary()), kind);
         }
+        _ if kind == "busy_expired" => ("has lost no more work", "ready"),
         (None, _) => ("was removed", "stopped_by_apply"),
         _ if kind == "job_failed" => ("has succeeded again", "done"),
         _ if kind.starts_with("job_") => ("is on schedule again", "done"),

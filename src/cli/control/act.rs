@@ -12,12 +12,13 @@ use super::selection::Selection;
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Shown, Step};
-use crate::control::target::{Target, invalid_response};
+use crate::control::target::Target;
 use crate::control::waiting::describe;
 use crate::os::clock;
 use crate::record::format::{is_within, parent};
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::State;
+use crate::ui::own_wait;
 use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::Style;
 use crate::ui::wait::{self, Timeout, WaitMonitor};
@@ -205,8 +206,7 @@ fn send_one(
     }
     let mut printer = ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
     let mut along = Vec::new();
-    let streamed = client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
-        let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+    let streamed = own_wait::stream(client, endpoint, uri, |text, step| {
         wait.note(&step);
         let printed = printer.step(&step, clock::wall());
         wait::print(&if args.json { format!("{text}\n") } else { printed });
@@ -219,7 +219,6 @@ fn send_one(
             wait.waiting_for_paths(&endpoint.socket, [&[path.to_owned()], &goes_along[..]].concat());
             along = goes_along;
         }
-        Ok(())
     });
     if streamed.is_err() && !args.json {
         wait::print(&printer.close_line());

@@ -13,3 +13,4 @@ pub(super) mod signal;
 pub(super) mod silence;
 pub(super) mod start;
 pub(super) mod stop;
+pub(super) mod waits;

@@ -16,8 +16,8 @@ const GROUPS: &[(&str, &[&str])] = &[
     (
         "Control",
         &[
-            "start", "stop", "restart", "reload", "signal", "hold", "release", "silence", "set", "attach",
-            "exec",
+            "start", "stop", "restart", "reload", "signal", "hold", "release", "waits", "silence", "set",
+            "attach", "exec",
         ],
     ),
     ("Write and test trees", &["init", "check", "plan", "simulate", "import", "chaos", "replay"]),
@@ -129,7 +129,9 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("cluster fence", "Test the fence agents of a node without switching it off", "--test node1"),
     ("cluster audit", "Check the events of two nodes for split brain", "node1.json node2.json"),
     ("pacemaker generate", "Write the Pacemaker configuration for a tree", "shop.toml > shop.crm"),
-    ("silence", "Send no alerts about the mirror for two hours", "mirror --for 2h -m cleaning"),
+    ("waits", "Cancel an operation that waits for a busy service", "--cancel 5f0c2a91"),
+("waits", "Let it go ahead and interrupt the service", "--now 5f0c2a91"),
+("silence", "Send no alerts about the mirror for two hours", "mirror --for 2h -m cleaning"),
     ("silence", "End that silence early", "mirror --end"),
     ("test-alert", "Check that alerts reach their receivers", ""),
     ("settings", "Show every setting and where its value comes from", ""),

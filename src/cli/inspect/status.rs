@@ -18,10 +18,11 @@ use crate::os::clock;
 use crate::record::condition::{Condition, Report};
 use crate::record::format::{parent, printable};
 use crate::record::problems::ProblemList;
-use crate::ui::detail;
+use crate::record::waits::OpenWait;
 use crate::ui::page::{Page, clause, columns, page};
 use crate::ui::problems::{self, Layout};
 use crate::ui::style::{Style, watch, wrap};
+use crate::ui::{detail, waits};
 use crate::util::report::{self, Code, Failure};
 use crate::util::values::durations::compact;
 
@@ -199,6 +200,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
             lists.push(client.problems_beside(endpoint, "", &report));
+            pages.extend(report.waits().into_iter().map(|wait| waits::describe(wait, "")));
             pages.extend(runbooks(&report));
             pages.extend(storage_warnings(client, endpoint));
         }
@@ -291,10 +293,27 @@ fn details(
     let away = away.map_or(String::new(), |(_, line)| wrap_hanging(&line).join("\n") + "\n\n");
     let revision = super::revisions::in_effect(client, endpoint, Some(path));
     let problems = draw_problems(args, &client.problems_beside(endpoint, path, report));
-    let sections = storage_warnings(client, endpoint).into_iter().chain(problems);
+    let sections = waits_around(client, endpoint, report)
+        .into_iter()
+        .chain(storage_warnings(client, endpoint))
+        .chain(problems);
     let warnings = sections.fold(String::new(), |text, section| text + "\n" + &section);
 
     Ok(away + &detail::format_detail(&shown, report.iter().next(), &subtree, looks) + &revision + &warnings)
+}
+
+/// Describes the operations on a subtree that wait, and the other operations that its services delay.
+fn waits_around(client: &Client, endpoint: &Endpoint, report: &Report) -> Vec<String> {
+    let delaying: HashSet<&str> =
+        report.rows.iter().filter(|row| row.delayed.is_some()).map(|row| &*row.path).collect();
+    let all: Vec<OpenWait> =
+        if delaying.is_empty() { Vec::new() } else { client.get(endpoint, "/v1/waits").unwrap_or_default() };
+
+    let own = report.waits();
+    let others = all.iter().filter(|wait| {
+        own.iter().all(|own| own.id != wait.id) && wait.services.iter().any(|it| delaying.contains(&*it.path))
+    });
+    own.iter().copied().chain(others).map(|wait| waits::describe(wait, "")).collect()
 }
 
 /// Returns a line for each runbook of the failed and degraded services. A link that several of them share is shown once.

@@ -3,12 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use http::Method;
-
 use crate::cli::deploy::cluster::locate_remote;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Step};
-use crate::control::target::invalid_response;
 use crate::control::waiting::describe;
 use crate::os::clock;
 use crate::plan::diff::Effect;
@@ -18,6 +15,7 @@ use crate::runtime::apply_first;
 use crate::runtime::changes::{FOLLOWED, Listed, NOTICE};
 use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
+use crate::ui::own_wait;
 use crate::ui::progress::{ProgressPrinter, is_about_busy};
 use crate::ui::style::{Style, WIDTH};
 use crate::ui::wait::{self, WaitMonitor};
@@ -49,11 +47,9 @@ pub(in crate::cli) fn send_and_follow(
     for endpoint in endpoints {
         let mut follower = Follower::new(endpoint, uri, output, wait);
         wait.waiting_for("the daemon to read the tree files and run `before_apply`, after any earlier apply");
-        let streamed = client.stream(&Method::POST, vec![(endpoint, uri.to_owned())], |json| {
-            let step: Step = serde_json::from_str(json).map_err(|error| invalid_response(&error))?;
+        let streamed = own_wait::stream(client, endpoint, uri.to_owned(), |json, step| {
             let text = follower.step(step);
             wait::print(&if output.json { format!("{json}\n") } else { text });
-            Ok(())
         });
         follower.print_summaries(client);
         // A failure in one daemon must not keep the request from reaching the others.

@@ -2,7 +2,7 @@
 
 use tokio::task::spawn;
 
-use super::outcome::{Follower, SeenEvents};
+use super::outcome::{Concern, Follower, SeenEvents};
 use super::{CommandError, CommandTask};
 use crate::control::api::DaemonApi;
 use crate::os::clock;
@@ -25,7 +25,7 @@ impl<H: DaemonApi> CommandTask<H> {
             task: &task,
             verb: "start",
             facts,
-            concerned: accepted.iter().cloned().collect(),
+            concerned: Concern { paths: accepted.iter().cloned().collect(), wait_id: None },
             starts_instance: false,
             seen: SeenEvents::default(),
         };

@@ -1,6 +1,6 @@
 //! Handles the commands that act on a child, such as `start` and `stop`. The request goes to the engine, its
 //! events are streamed to the client, and the outcome comes last. If the client disconnects, the work
-//! continues, unless it is still waiting for a busy service.
+//! continues. Only a wait for busy services is cancelled, unless the client has asked to keep it.
 
 #[cfg(feature = "full")]
 mod group;
@@ -14,7 +14,7 @@ use tokio::sync::mpsc::Sender;
 use tokio::task::spawn;
 use woodward_engine::{Reply, Verb};
 
-use self::outcome::{Follower, SeenEvents};
+use self::outcome::{Concern, Follower, SeenEvents};
 use super::api::DaemonApi;
 use super::backend::Backend;
 use super::follow;
@@ -26,7 +26,9 @@ use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::format::parent;
-use crate::runtime::busy::{Interruption, Operation, STOPPING, Update};
+use crate::record::kinds::EventKind;
+use crate::record::waits::{OpenWait, WaitKind};
+use crate::runtime::busy::{Deferral, Interruption, Operation, STOPPING, Update};
 use crate::runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
 use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::util::report::{Code, Failure};
@@ -137,6 +139,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let now = matches!(command.name(), "stop" | "restart") && params.flag("now")?;
     let who = peer.requester(&mut params);
     let wait = !params.flag("no_wait")?;
+    let is_attached = !params.keeps_waiting;
     params.finish()?;
     let path = resolve_one(&daemon, &asked)?;
     let (sender, response) = follow::json_lines_response();
@@ -151,9 +154,58 @@ pub(super) async fn handle_command<H: DaemonApi>(
             return task.start_group(cluster).await;
         }
 
-        task.serve_when_idle(command, who, wait, now).await;
+        task.serve_when_idle(command, who, wait, now, is_attached).await;
     });
     Ok(response)
+}
+
+/// Streams the rest of a waiting `restart` or `stop` to a client that has reconnected.
+pub(super) fn follow_wait<H: DaemonApi>(daemon: Backend<H>, wait: OpenWait) -> Response {
+    let command = match wait.kind {
+        WaitKind::Stop => ChildCommand::Engine("stop", Verb::Stop { with_dependents: false }),
+        _ => ChildCommand::Engine("restart", Verb::Restart { only: wait.only }),
+    };
+
+    let (sender, response) = follow::json_lines_response();
+    spawn(CommandTask { daemon, path: wait.path, sender }.serve(
+        command,
+        Execution::Elsewhere(wait.id),
+        true,
+    ));
+    response
+}
+
+/// What carries a command out.
+enum Execution {
+    /// This request, for this user. Busy services stay protected for as long as the deferral exists.
+    Here(Who, Option<Deferral>),
+    /// The operation whose wait has this ID.
+    Elsewhere(String),
+}
+
+impl Execution {
+    fn wait_id(&self) -> Option<&str> {
+        match self {
+            Execution::Here(_, deferral) => deferral.as_ref()?.id(),
+            Execution::Elsewhere(id) => Some(id),
+        }
+    }
+
+    async fn run(
+        self,
+        command: ChildCommand,
+        daemon: Backend<impl DaemonApi>,
+        path: String,
+        stores: bool,
+    ) -> Result<Reply, CommandError> {
+        match self {
+            Execution::Here(who, _deferral) => command.carry_out(daemon, path, who, stores).await,
+            Execution::Elsewhere(id) => {
+                let runtime = daemon.handle().map_err(|_| CommandError::Lost)?;
+                runtime.operation_over(&id).await.map(|()| Reply::Ok).map_err(CommandError::Cancelled)
+            }
+        }
+    }
 }
 
 /// Why a command was not carried out.
@@ -161,6 +213,8 @@ enum CommandError {
     Instance(InstanceError),
     ServiceAction(ServiceActionError),
     Saving(Failure),
+    /// Its wait for busy services has ended for this reason.
+    Cancelled(String),
     /// The task that sent the request has panicked.
     Lost,
 }
@@ -189,6 +243,10 @@ impl CommandError {
                     .hint(format!("woodward start {path} --arg NAME=VALUE"))
             }
             CommandError::Saving(failure) => super::revisions::problem(failure),
+            CommandError::Cancelled(why) => {
+                let code = if why == STOPPING { Code::TryAgain } else { Code::Failed };
+                Problem::with_code(code, format!("cannot {verb} {about}: {why}"))
+            }
             CommandError::Lost => refusal::cannot(verb, about, "the daemon lost the request"),
         }
     }
@@ -208,8 +266,16 @@ struct CommandTask<H> {
 }
 
 impl<H: DaemonApi> CommandTask<H> {
-    /// Serves a command as soon as no service that it interrupts is busy, or at once with `now`.
-    async fn serve_when_idle(self, command: ChildCommand, who: Who, wait: bool, now: bool) {
+    /// Serves a command as soon as no service that it interrupts is busy, or at once with `now`. If the
+    /// wait `is_attached`, a disconnect cancels it.
+    async fn serve_when_idle(
+        self,
+        command: ChildCommand,
+        who: Who,
+        wait: bool,
+        now: bool,
+        is_attached: bool,
+    ) {
         let operation = match &command {
             ChildCommand::Engine(_, verb) => Operation::of(verb),
             ChildCommand::SavedStop => Some(Operation::Stop { save: true }),
@@ -219,21 +285,23 @@ impl<H: DaemonApi> CommandTask<H> {
             operation.map(|operation| Interruption { operation, path: self.path.clone(), who: who.clone() });
         let Some(mut deferral) = interruption.and_then(|interruption| self.daemon.defer(interruption, now))
         else {
-            return self.serve(command, who, wait).await;
+            return self.serve(command, Execution::Here(who, None), wait).await;
         };
 
         let mut is_delayed = false;
         let result = loop {
             let update = tokio::select! {
                 update = deferral.next() => update,
-                () = self.sender.closed(), if is_delayed => return,
+                () = self.sender.closed(), if is_delayed && is_attached => return,
             };
-            match update {
+            let event = match update {
                 Update::Over(result) => break result,
-                Update::Event(event) => self.send(&Step::Fact(event)).await,
-            }
-            is_delayed = true;
-            if !wait {
+                Update::Event(event) => event,
+            };
+            is_delayed |= event.has_kind(EventKind::Deferred);
+            self.send(&Step::Fact(event)).await;
+
+            if is_delayed && !wait {
                 self.send(&self.outcome(&self.path, None, Vec::new())).await;
                 let CommandTask { daemon, path, sender } = self;
                 drop(sender);
@@ -244,13 +312,15 @@ impl<H: DaemonApi> CommandTask<H> {
                 return;
             }
         };
-        let Err(why) = result else { return self.serve(command, who, wait).await };
-        let code = if why == STOPPING { Code::TryAgain } else { Code::Failed };
-        let problem = Problem::with_code(code, format!("cannot {} {}: {why}", command.name(), self.path));
+
+        let Err(why) = result else {
+            return self.serve(command, Execution::Here(who, Some(deferral)), wait).await;
+        };
+        let problem = CommandError::Cancelled(why).into_problem(command.name(), &self.path, &self.path);
         self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
     }
 
-    async fn serve(self, command: ChildCommand, who: Who, wait: bool) {
+    async fn serve(self, command: ChildCommand, execution: Execution, wait: bool) {
         let verb = command.name();
         let plan = self.daemon.plan_of(&self.path);
         let goes_along = match &command {
@@ -270,9 +340,10 @@ impl<H: DaemonApi> CommandTask<H> {
 
         if wait
             && let ChildCommand::Instance(arguments) = &command
+            && let Execution::Here(who, _) = &execution
             && let Ok(runtime) = self.daemon.handle()
         {
-            return self.start_instance(&runtime, arguments.clone(), who).await;
+            return self.start_instance(&runtime, arguments.clone(), who.clone()).await;
         }
 
         let starts = matches!(command, ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }));
@@ -299,7 +370,10 @@ impl<H: DaemonApi> CommandTask<H> {
             verb,
             // Subscribe before sending the request, so that its first event is not missed.
             facts: self.daemon.follow_facts(),
-            concerned: goes_along.into_iter().chain([self.path.clone()]).collect(),
+            concerned: Concern {
+                paths: goes_along.into_iter().chain([self.path.clone()]).collect(),
+                wait_id: execution.wait_id().map(str::to_owned),
+            },
             starts_instance: matches!(command, ChildCommand::Instance(_)),
             seen: SeenEvents::default(),
         };
@@ -307,7 +381,7 @@ impl<H: DaemonApi> CommandTask<H> {
         // Even without waiting for the services, success must mean that the stored decision has changed.
         let stores = matches!(command, ChildCommand::SavedStop)
             || (verb == "start" && self.daemon.has_saved_stop(&self.path));
-        let request = spawn(command.carry_out(self.daemon.clone(), self.path.clone(), who, stores));
+        let request = spawn(execution.run(command, self.daemon.clone(), self.path.clone(), stores));
 
         let outcome = match goal {
             _ if !wait => follower.until_accepted(request, stores).await,

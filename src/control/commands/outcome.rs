@@ -16,6 +16,7 @@ use crate::control::api::DaemonApi;
 use crate::control::message::{Problem, Step};
 use crate::record::fact::FactLine;
 use crate::record::kinds::FactKind;
+use crate::record::waits::{OWN, WAIT};
 use crate::runtime::dynamic::AddedChild;
 use crate::runtime::verdict::{Announcer, EndedEarly, Judge, Phase, Target, Unmet, Verdict, is_below_any};
 
@@ -40,13 +41,29 @@ enum Ending {
     EndedEarly(Box<EndedEarly>),
 }
 
+/// The events that are forwarded to the client of a command.
+pub(super) struct Concern {
+    /// The paths at and below which all events are forwarded.
+    pub paths: HashSet<String>,
+    /// The ID of the command's own wait, whose events may be about other services.
+    pub wait_id: Option<String>,
+}
+
+impl Concern {
+    fn select(&self, fact: &FactLine) -> Option<Step> {
+        if self.wait_id.is_some() && fact.word(WAIT) == self.wait_id.as_deref() {
+            return Some(Step::Fact(fact.clone().with(OWN, true)));
+        }
+        is_below_any(&fact.path, &self.paths).then(|| Step::Fact(fact.clone()))
+    }
+}
+
 /// One command that is under way.
 pub(super) struct Follower<'a, H> {
     pub task: &'a CommandTask<H>,
     pub verb: &'static str,
     pub facts: Receiver<Arc<FactLine>>,
-    /// The paths at and below which events are forwarded.
-    pub concerned: HashSet<String>,
+    pub concerned: Concern,
     pub starts_instance: bool,
     pub seen: SeenEvents,
 }
@@ -202,10 +219,11 @@ impl<H: DaemonApi> Follower<'_, H> {
         // Only the events that are queued now are forwarded, so that a busy tree cannot delay the outcome.
         for _ in 0..self.facts.len() {
             match self.facts.try_recv() {
-                Ok(fact) if is_below_any(&fact.path, &self.concerned) => {
-                    self.forward(Step::Fact((*fact).clone())).await
+                Ok(fact) => {
+                    if let Some(step) = self.concerned.select(&fact) {
+                        self.forward(step).await;
+                    }
                 }
-                Ok(_) => {}
                 Err(TryRecvError::Lagged(count)) => self.forward(Step::skipped(count)).await,
                 Err(TryRecvError::Empty | TryRecvError::Closed) => return,
             }
@@ -220,12 +238,15 @@ impl<H: DaemonApi> Follower<'_, H> {
     }
 }
 
-/// Waits for the next event at or below one of the `concerned` paths.
-async fn next_event(facts: &mut Receiver<Arc<FactLine>>, concerned: &HashSet<String>) -> Step {
+/// Waits for the next event that concerns the command.
+async fn next_event(facts: &mut Receiver<Arc<FactLine>>, concerned: &Concern) -> Step {
     loop {
         match facts.recv().await {
-            Ok(fact) if is_below_any(&fact.path, concerned) => return Step::Fact((*fact).clone()),
-            Ok(_) => {}
+            Ok(fact) => {
+                if let Some(step) = concerned.select(&fact) {
+                    return step;
+                }
+            }
             Err(RecvError::Lagged(count)) => return Step::skipped(count),
             Err(RecvError::Closed) => return std::future::pending().await,
         }

@@ -22,6 +22,7 @@ use super::protocol::{Query, Request, Survey};
 use super::rename;
 use crate::control::json_lines_response;
 use crate::control::message::Problem;
+use crate::control::params::KEEP_WAITING;
 use crate::control::places::Host;
 use crate::net::http::request_once;
 use crate::util::report::{Code, Failure};
@@ -232,8 +233,10 @@ impl Forwarded {
         let uri = uri.parse::<Uri>().map_err(|error| failed(&error))?;
         // The names of failover groups are the same on every node, and stay as they are.
         let prefix = if uri.path().starts_with("/v1/cluster") { String::new() } else { prefix };
-        let (head, mut body) =
-            request_once(channel, request.method, uri).await.map_err(|error| failed(&error))?.into_parts();
+        let (head, mut body) = request_once(channel, request.method, uri, &[(KEEP_WAITING, "true")])
+            .await
+            .map_err(|error| failed(&error))?
+            .into_parts();
         let (lines, mut response) = json_lines_response();
         *response.status_mut() = head.status;
         if let Some(kind) = head.headers.get(hyper::header::CONTENT_TYPE) {

@@ -25,7 +25,7 @@ use crate::control::bind::Listener;
 use crate::control::message::Problem;
 use crate::control::{
     apply, chaos, cluster, commands, follow, impact, incidents, problems, programs, request_size, revisions,
-    show, shutdown, stream, test_alert, upgrade, uptime, usage, wait,
+    show, shutdown, stream, test_alert, upgrade, uptime, usage, wait, waits,
 };
 use crate::util::report::Code;
 
@@ -52,6 +52,10 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .route("/v1/why", get(queries::why::<H>))
         .route("/v1/up", get(wait::up::<H>))
         .route("/v1/wait", get(wait::wait::<H>))
+        .route("/v1/waits", get(waits::list::<H>))
+        .route("/v1/waits/cancel", post(waits::cancel::<H>))
+        .route("/v1/waits/now", post(waits::go_ahead::<H>))
+        .route("/v1/waits/follow", post(waits::follow::<H>))
         .route("/v1/settings", get(queries::settings::<H>))
         .route("/v1/availability", get(uptime::availability::<H>))
         .route("/v1/stretches", get(uptime::stretches::<H>))

@@ -7,6 +7,7 @@ pub use hyper::body::Incoming;
 use tokio::net::UnixStream;
 
 use super::TransportError;
+use crate::control::params::KEEP_WAITING;
 use crate::net::http::request_once;
 
 /// Sends a request without a body, and returns the response as soon as its headers have arrived.
@@ -16,7 +17,7 @@ pub async fn send(
     uri: &str,
 ) -> Result<Response<Incoming>, TransportError> {
     let uri = uri.parse::<Uri>().map_err(|error| TransportError::Invalid(error.to_string()))?;
-    request_once(stream, method, uri).await.map_err(classify_error)
+    request_once(stream, method, uri, &[(KEEP_WAITING, "true")]).await.map_err(classify_error)
 }
 
 /// Returns the next piece of a response body, or `None` at its end.

@@ -9,6 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 
 use super::TransportError;
+use crate::control::params::KEEP_WAITING;
 
 /// The maximum length of a header line, and of the pieces that a body is read in.
 const MAX_READ: u64 = 64 << 10;
@@ -38,7 +39,9 @@ pub async fn send(
     method: Method,
     uri: &str,
 ) -> Result<Response<Incoming>, TransportError> {
-    stream.write_all(format!("{method} {uri} HTTP/1.1\r\nhost: w\r\n\r\n").as_bytes()).await?;
+    stream
+        .write_all(format!("{method} {uri} HTTP/1.1\r\nhost: w\r\n{KEEP_WAITING}: true\r\n\r\n").as_bytes())
+        .await?;
     let mut body = Incoming { reader: BufReader::new(stream), remaining: 0, has_more_chunks: false };
     let line = body.read_line().await?;
     let status = line.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));

@@ -10,11 +10,15 @@ use std::time::Duration;
 
 use woodward_engine::spec::{self, Backoff, Restart, Shutdown};
 
-use super::check::{Checks, Condition};
+use super::check::{Checks, Condition, box_check};
 use crate::plan::{Busy, Check, Health, Probe, WorkerPlan};
 use crate::runtime::task::{Body, CHECK_PREFIX, CheckFn};
 pub(super) use planner::{to_branch, to_plan};
 pub(super) use task::{box_body, to_outcome};
+
+/// The names under which the closures of [`Child::drain`] are registered.
+const DRAIN: &str = "@drain";
+const RESUME: &str = "@resume";
 
 /// The definition of a child of a supervisor. Use it through the aliases [`Service`], [`Task`] and
 /// [`Supervisor`].
@@ -359,6 +363,41 @@ impl<K: Worker> Child<K> {
         let work = self.kind.work();
         work.plan.busy = Some(Box::new(Busy::new(probe, max)));
         work.checks.extend(condition.closure.map(|check| (name, check)));
+        self
+    }
+
+    /// Asks a [busy](Child::busy) child to finish its work instead of only waiting for a pause.
+    ///
+    /// `drain` is called when an operation begins to wait, and must keep the child from beginning new work.
+    /// `resume` is called if that run of the child is still alive when the last such operation ends. A new run
+    /// must accept work by itself.
+    ///
+    /// Each call may take 30 s. A failed call is repeated every 5 s, so repeating it must be harmless. The tree
+    /// is refused if the child has no busy condition.
+    ///
+    /// # Examples
+    /// ```
+    /// use std::time::Duration;
+    /// use woodward::embed::{Probe, Service};
+    ///
+    /// let exposing = Probe::File { path: "/run/camera/exposing".into(), contains: None };
+    /// let camera = Service::new("camera", ["camerad"]).busy(exposing, Duration::from_secs(1800)).drain(
+    ///     || tokio::fs::write("/run/camera/mode", "finish"),
+    ///     || tokio::fs::write("/run/camera/mode", "continue"),
+    /// );
+    /// ```
+    pub fn drain<D, R, E>(
+        mut self,
+        drain: impl Fn() -> D + Send + Sync + 'static,
+        resume: impl Fn() -> R + Send + Sync + 'static,
+    ) -> Self
+    where
+        D: Future<Output = Result<(), E>> + Send + 'static,
+        R: Future<Output = Result<(), E>> + Send + 'static,
+        E: fmt::Display,
+    {
+        let checks = [(DRAIN.to_owned(), box_check(drain)), (RESUME.to_owned(), box_check(resume))];
+        self.kind.work().checks.extend(checks);
         self
     }
 }

@@ -126,7 +126,7 @@ impl Planner {
         description: &Option<String>,
         work: &Work,
     ) -> Result<spec::Kind, BuildError> {
-        let Work { plan, mut worker, checks } = work.clone();
+        let Work { mut plan, mut worker, checks } = work.clone();
         if let Some(Health { check: Check::Probe(probe), .. }) = &plan.health
             && !probe.repeats()
         {
@@ -142,6 +142,13 @@ impl Planner {
         if plan.busy.as_ref().is_some_and(|busy| !is_usable(&busy.probe)) {
             let why = "its busy condition must be a probe that can be repeated, a File without `contains`, or Notify for a service";
             return Err(BuildError { path, why: why.to_owned() });
+        }
+        if checks.iter().any(|(name, _)| name == super::DRAIN) {
+            let Some(busy) = &mut plan.busy else {
+                return Err(BuildError { path, why: "it has `drain` but no `busy` condition".to_owned() });
+            };
+            busy.drain = Some(vec![super::DRAIN.to_owned()]);
+            busy.resume = Some(vec![super::RESUME.to_owned()]);
         }
         worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();
         worker.key =

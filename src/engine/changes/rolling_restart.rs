@@ -70,6 +70,17 @@ impl Engine {
         }
     }
 
+    /// Gives up the rolling restart that waits for this generation.
+    pub(crate) fn cancel_roll(&mut self, generation: Gen) {
+        if let Some(&child_index) =
+            self.generations.get(&generation).filter(|_| self.is_roll_waiting(generation))
+        {
+            let node_index = self.child[child_index].node;
+            self.nodes[node_index].roll = None;
+            self.wake(node_index);
+        }
+    }
+
     /// Returns whether a routine restart of this generation has to wait so that its pool keeps serving: another
     /// instance is being restarted, or has not come back from its restart.
     #[doc(hidden)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// An input of [`crate::Engine::step`]. An input that names an unknown path or generation does nothing.
 ///
-/// The first five variants lead to decisions. The others only adjust timeouts and later decisions. They have
+/// The first block of variants leads to decisions. The others only adjust timeouts and later decisions. They have
 /// no output and leave every [`crate::PathId`] valid, so they may be sent while effects are being carried out.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -21,6 +21,8 @@ pub enum Input {
     CancelJobRun(Box<str>),
     /// Permits a rolling restart to stop this guarded generation.
     ContinueRoll(Gen),
+    /// Gives up the rolling restart that waits for this generation. The remaining instances keep running.
+    CancelRoll(Gen),
     /// Forgets this tree and everything that an operator has set on its paths, if the tree has ended.
     ForgetTree(Box<str>),
 
@@ -58,6 +60,13 @@ pub enum Input {
         to: Time,
         /// Moves the time at which a killed generation counts as stuck instead.
         killed: bool,
+    },
+    /// Restarts the deadlines of the stopping supervisors above a generation whose signal the embedder delays.
+    RenewStopDeadlines {
+        /// The generation that is being stopped.
+        generation: Gen,
+        /// The time from which each supervisor has its whole `shutdown` time.
+        from: Time,
     },
     /// Sets the trials of these paths as soon as a new plan or an adoption has made the paths known.
     ExpectTrials(Vec<(String, Trial)>),

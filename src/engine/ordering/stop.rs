@@ -150,6 +150,22 @@ impl Engine {
         }
     }
 
+    /// Makes the deadline of each supervisor above a generation count `from` this time, unless it has expired.
+    pub(crate) fn renew_stop_deadlines(&mut self, generation: crate::Gen, from: Time) {
+        let Some(mut child_index) = self.generations.get(&generation).copied() else { return };
+        let now = self.now;
+
+        while let Some(supervisor) = self.node_of(child_index).child {
+            let node_index = self.child[child_index].node;
+            if let Some(deadline) = self.nodes[node_index].deadline.as_mut().filter(|it| it.end > now) {
+                let end = from + deadline.whole;
+                deadline.end = end;
+                self.set_timer(supervisor, end, Alarm::SubtreeTimeout(supervisor));
+            }
+            child_index = supervisor;
+        }
+    }
+
     /// Returns how long `child_index` may take to stop, given its share of the supervisor's deadline. `None` means no
     /// limit.
     fn stop_timeout(&self, child_index: ChildIndex) -> Option<Duration> {

@@ -25,6 +25,7 @@ impl Display for Input {
             Input::RunJob(path) => write!(f, "run_job {path}"),
             Input::CancelJobRun(path) => write!(f, "cancel_job_run {path}"),
             Input::ContinueRoll(generation) => write!(f, "continue_roll {}", generation.0),
+            Input::CancelRoll(generation) => write!(f, "cancel_roll {}", generation.0),
             Input::ForgetTree(id) => write!(f, "forget_tree {id}"),
             Input::GuardRoll { generation, is_guarded } => {
                 write!(f, "guard_roll {} {}", generation.0, name_of(SWITCH, *is_guarded))
@@ -37,6 +38,9 @@ impl Display for Input {
             }
             Input::MoveStopDeadline { generation, to, killed } => {
                 write!(f, "move_stop_deadline {} {} {}", generation.0, to.0, name_of(KILLED, *killed))
+            }
+            Input::RenewStopDeadlines { generation, from } => {
+                write!(f, "renew_stop_deadlines {} {}", generation.0, from.0)
             }
             Input::ExpectTrials(trials) => {
                 f.write_str("expect_trials")?;
@@ -63,6 +67,7 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
         ["run_job", path] => Input::RunJob(path.into()),
         ["cancel_job_run", path] => Input::CancelJobRun(path.into()),
         ["continue_roll", number] => Input::ContinueRoll(generation(number)?),
+        ["cancel_roll", number] => Input::CancelRoll(generation(number)?),
         ["forget_tree", id] => Input::ForgetTree(id.into()),
         ["guard_roll", number, switch] => {
             Input::GuardRoll { generation: generation(number)?, is_guarded: value_of(SWITCH, switch)? }
@@ -80,6 +85,9 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
             to: time(to)?,
             killed: value_of(KILLED, stage)?,
         },
+        ["renew_stop_deadlines", number, from] => {
+            Input::RenewStopDeadlines { generation: generation(number)?, from: time(from)? }
+        }
         ["expect_trials", ref pairs @ ..] => {
             Input::ExpectTrials(pairs.iter().copied().map(read_trial).collect::<Result<_, _>>()?)
         }

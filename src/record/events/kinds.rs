@@ -96,9 +96,27 @@ kinds! {
     Blocked "blocked" Error
         "An embedded Rust task is blocking its thread"
         "The task did not stop when it was cancelled, and it cannot be killed. It does not start again until its thread has returned. Restart the program to end a call that hangs.";
+    BusyDrainFailed "busy_drain_failed" Warning
+        "A service cannot be drained"
+        "Its `busy.drain` command has failed. woodward repeats the command, and meanwhile waits for a pause in the service's work.";
+    BusyDrained "busy_drained" Info
+        "A service has been drained"
+        "Its `busy.drain` command has told it to begin no new work, because a planned operation waits for it.";
     BusyExpired "busy_expired" Warning
         "A busy service is interrupted"
         "An operation has waited for the service for as long as its `busy.max` allows, and no longer waits for it.";
+    BusyProbeFailed "busy_probe_failed" Warning
+        "The busy probe of a service gives no answer"
+        "The probe cannot run or has timed out. Its last answer stays in effect. If it has never answered, the service counts as busy.";
+    BusyProbeRestored "busy_probe_restored" Info
+        "The busy probe of a service answers again"
+        "Planned operations use its current answer again.";
+    BusyResumeFailed "busy_resume_failed" Error
+        "A service was left drained"
+        "Its `busy.resume` command has failed, so the service does no work. woodward repeats the command. Fix the command, or restart the service.";
+    BusyResumed "busy_resumed" Info
+        "A drained service accepts work again"
+        "The last operation that waited for the service has ended, and its `busy.resume` command has succeeded.";
     Chaos "chaos" Warning
         "A fault was injected"
         "`woodward chaos` is testing how this tree recovers. The failures that follow are intentional.";
@@ -129,9 +147,12 @@ kinds! {
     DeferralCancelled "deferral_cancelled" Notice
         "An operation no longer waits for a busy service"
         "The operation was cancelled or superseded before it began. The message gives the reason.";
+    DeferralOverridden "deferral_overridden" Notice
+        "An operation goes ahead although a service is busy"
+        "An operator has ended its wait with `woodward waits --now`.";
     Deferred "deferred" Notice
         "An operation waits for a busy service"
-        "The operation continues when the service is idle or its `busy.max` has expired. To interrupt the service, repeat the command with --now.";
+        "The operation continues when the service is idle or its `busy.max` has expired. `woodward waits` shows how to cancel it or let it go ahead now.";
     DependencyDown "dependency_down" Notice
         "A service has failed because of its dependency"
         "The service exited while @WOODWARD_DEPENDENCY@ was down or restarting. This does not count toward any restart limit. The service is started again when its dependency is up.";

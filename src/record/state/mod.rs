@@ -19,6 +19,7 @@ use woodward_engine::Time;
 
 use super::format::from_rfc3339;
 use super::view::{Kind, Row, State};
+use super::waits::Protection;
 use crate::os::clock;
 pub(crate) use cause::{Cause, RootCause};
 
@@ -43,6 +44,8 @@ pub(crate) struct ChildState {
     /// The planned operation that waits until the service is no longer busy.
     pub delayed: Option<Box<Delayed>>,
     pub is_busy: bool,
+    /// Set while the service is drained, or its `busy` probe gives no answer.
+    pub protection: Option<Box<Protection>>,
     /// Whether its restart type is `temporary`. Only its own daemon knows this.
     pub is_temporary: bool,
     /// Whether the running process belongs to an earlier revision, so that a restart is pending.
@@ -147,6 +150,7 @@ impl ChildState {
             job: None,
             delayed: None,
             is_busy: false,
+            protection: None,
             is_temporary: false,
             is_outdated: false,
             is_parked_without_trial: false,

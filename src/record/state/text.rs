@@ -126,6 +126,9 @@ impl ChildState {
             self.row.reason = job.reason(self.row.state);
             self.row.waits_for = Some(format!("schedule: {}", job.schedule));
         }
+        if self.protection.as_ref().is_some_and(|protection| protection.drained) {
+            self.add_to_reason("drained");
+        }
         if let Some(busy) = self.busy() {
             self.add_to_reason(&busy);
         }

@@ -3,22 +3,27 @@
 //! The code that carries out a planned operation first calls [`Handle::defer`], and changes nothing until the dispatcher
 //! lets it continue. Crashes, failed health checks, shutdowns and an expired lease never come here, so they never wait.
 //!
-//! [`wait`] decides for one operation, [`probe`] asks one service, and `dispatcher/busy.rs` connects them.
+//! [`wait`] decides for one operation, [`drain`] for one process, and [`probe`] queries one service.
+//! `dispatcher/busy` connects them.
 
+pub(super) mod drain;
 pub(super) mod probe;
+mod resumption;
 pub(super) mod wait;
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn;
 use woodward_engine::Verb;
 
 use super::changes::SavedChange;
 use super::inbox::{Inbox, Input};
-use super::{Handle, Who};
+use super::{Closed, Handle, Who};
 use crate::record::fact::FactLine;
+use crate::record::waits::{OpenWait, WAIT, WaitKind};
+use crate::util::report::{Code, Failure};
 use wait::Wait;
 
 /// The kind of the event that says what an operation is waiting for.
@@ -42,6 +47,8 @@ pub(crate) enum Operation {
     Apply {
         stops: Vec<String>,
         change: Option<SavedChange>,
+        #[serde(default)]
+        trees: Vec<String>,
     },
     /// The next step of a rolling restart, which replaces this generation.
     Roll(u64),
@@ -49,6 +56,8 @@ pub(crate) enum Operation {
     Recycle(u64),
     /// A planned move, failback or stop of a failover group.
     Handover,
+    /// An operation of another host that stops the provider of this external child.
+    Provider,
 }
 
 /// An operation, the path that it was requested for, and its requester.
@@ -69,6 +78,30 @@ impl Operation {
             _ => None,
         }
     }
+
+    /// Returns whether this is an operator's `restart` or `stop`.
+    pub(super) fn is_command(&self) -> bool {
+        matches!(self, Operation::Restart { .. } | Operation::Stop { .. })
+    }
+
+    pub(super) fn kind(&self) -> WaitKind {
+        match self {
+            Operation::Restart { .. } | Operation::Recycle(_) => WaitKind::Restart,
+            Operation::Stop { .. } => WaitKind::Stop,
+            Operation::Remove => WaitKind::Removal,
+            Operation::Apply { .. } => WaitKind::Apply,
+            Operation::Roll(_) => WaitKind::RollingRestart,
+            Operation::Handover => WaitKind::Handover,
+            Operation::Start | Operation::Provider => WaitKind::Other,
+        }
+    }
+}
+
+impl Interruption {
+    /// Returns whether both request the same, whoever has requested them.
+    pub(super) fn repeats(&self, other: &Interruption) -> bool {
+        self.path == other.path && self.operation == other.operation
+    }
 }
 
 impl fmt::Display for Interruption {
@@ -76,7 +109,7 @@ impl fmt::Display for Interruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self.operation {
             Operation::Restart { .. } | Operation::Recycle(_) => "restart",
-            Operation::Stop { .. } => "stop",
+            Operation::Stop { .. } | Operation::Provider => "stop",
             Operation::Start => "start",
             Operation::Remove => "removal",
             Operation::Apply { .. } => "apply",
@@ -88,11 +121,48 @@ impl fmt::Display for Interruption {
     }
 }
 
-/// A waiting operation as it is saved for the next daemon.
+/// An operation as it is saved for the next daemon.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct SavedWait {
     pub interruption: Interruption,
     pub wait: Wait,
+    /// Earlier releases save none of the following fields.
+    pub id: Option<String>,
+    /// When it was requested, in milliseconds since 1970.
+    pub requested: Option<u64>,
+    pub proceeding: Option<Proceeding>,
+    #[serde(default)]
+    pub protected: Vec<u64>,
+    #[serde(default)]
+    pub is_unlisted: bool,
+    #[serde(default)]
+    pub is_hurried: bool,
+}
+
+/// What was known when an operation was permitted to begin.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Proceeding {
+    /// The time on the monotonic clock.
+    pub since: u64,
+    /// The paths that it stops, including those that were not running.
+    pub stops: BTreeSet<String>,
+    /// The generation of its own path, if that was up.
+    pub generation: Option<u64>,
+}
+
+/// The saved operations that the next daemon must not request again.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct SavedOperations {
+    pub under_way: Vec<SavedWait>,
+    pub ended: Vec<OpenWait>,
+}
+
+/// How an operator ends a wait.
+pub(crate) enum Decision {
+    /// The operation is given up for this reason.
+    Cancel(String),
+    GoAhead(Who),
 }
 
 /// News about a deferred operation.
@@ -106,27 +176,43 @@ pub(crate) enum Update {
 /// A message to the dispatcher.
 #[allow(clippy::large_enum_variant, reason = "the whole request is boxed")]
 pub(super) enum Request {
-    /// Waits for the busy services, unless `now` is set. `earlier` continues a wait of the same operation.
-    Defer { interruption: Interruption, now: bool, earlier: Option<Wait>, updates: Updates },
-    /// Returns the operations that were waiting when the previous daemon exited.
-    Restored(oneshot::Sender<Vec<Interruption>>),
+    /// Waits for the busy services, unless `now` is set. `id` continues a wait of the same operation.
+    Defer {
+        interruption: Interruption,
+        now: bool,
+        id: Option<String>,
+        updates: Updates,
+    },
+    /// Returns the operations that were waiting when the previous daemon exited, each with its ID.
+    Restored(oneshot::Sender<Vec<(String, Interruption)>>),
+    End {
+        id: String,
+        decision: Decision,
+        answer: oneshot::Sender<Result<OpenWait, Failure>>,
+    },
 }
 
-/// The dispatcher's end of a [`Deferral`]. Each update comes with the state of the wait.
-pub(super) type Updates = mpsc::UnboundedSender<(Update, Wait)>;
+/// The dispatcher's end of a [`Deferral`]. Each update has the ID of the operation, if that is being tracked.
+pub(super) type Updates = mpsc::UnboundedSender<(Update, Option<String>)>;
 
-/// An operation that is waiting for busy services. Dropping it cancels the wait.
+/// A planned operation. Dropping it cancels its wait. After the wait, keep it until the engine has carried the
+/// operation out, because the services stay drained and protected for that long.
 pub(crate) struct Deferral {
-    updates: mpsc::UnboundedReceiver<(Update, Wait)>,
-    wait: Option<Wait>,
+    updates: mpsc::UnboundedReceiver<(Update, Option<String>)>,
+    id: Option<String>,
     inbox: Inbox,
     is_over: bool,
 }
 
 impl Deferral {
+    /// Returns the ID of the operation, which is known from the first update on.
+    pub(crate) fn id(&self) -> Option<&str> {
+        self.id.as_deref()
+    }
+
     pub(crate) async fn next(&mut self) -> Update {
-        let (update, wait) = self.updates.recv().await.unzip();
-        self.wait = wait;
+        let (update, id) = self.updates.recv().await.unzip();
+        self.id = id.flatten();
         let update = update.unwrap_or_else(|| Update::Over(Err(STOPPING.to_owned())));
         self.is_over = matches!(update, Update::Over(_));
         update
@@ -144,7 +230,7 @@ impl Deferral {
 
 impl Drop for Deferral {
     fn drop(&mut self) {
-        if !self.is_over {
+        if !self.is_over || self.id.is_some() {
             self.updates.close();
             self.inbox.request_turn();
         }
@@ -169,10 +255,19 @@ impl Handle {
         now: bool,
         earlier: Option<Deferral>,
     ) -> Deferral {
+        self.continue_wait(interruption, now, earlier.as_ref().and_then(|earlier| earlier.id.clone()))
+    }
+
+    /// Like [`Handle::defer`], for the operation with this `id` if there is one.
+    pub(super) fn continue_wait(
+        &self,
+        interruption: Interruption,
+        now: bool,
+        id: Option<String>,
+    ) -> Deferral {
         let (updates, receiver) = mpsc::unbounded_channel();
-        let earlier = earlier.and_then(|mut earlier| earlier.wait.take());
-        self.inbox.post(Input::Busy(Box::new(Request::Defer { interruption, now, earlier, updates })));
-        Deferral { updates: receiver, wait: None, inbox: self.inbox.clone(), is_over: false }
+        self.inbox.post(Input::Busy(Box::new(Request::Defer { interruption, now, id, updates })));
+        Deferral { updates: receiver, id: None, inbox: self.inbox.clone(), is_over: false }
     }
 
     /// Returns the IDs of the trees that have a service with `busy`.
@@ -182,46 +277,42 @@ impl Handle {
         with_busy.map(|plan| plan.tree.id.as_ref().into()).collect()
     }
 
-    /// Continues the operations that were waiting when the previous daemon exited. The engine and the cluster repeat their
-    /// own operations, which then keep their deadlines.
-    pub(super) async fn resume_deferred(self) {
-        let (answer, restored) = oneshot::channel();
-        self.inbox.post(Input::Busy(Box::new(Request::Restored(answer))));
-        for interruption in restored.await.unwrap_or_default() {
-            match interruption.operation {
-                Operation::Restart { .. } | Operation::Stop { .. } => {
-                    spawn(self.clone().resume_request(interruption));
-                }
-                Operation::Apply { change: Some(change), .. } => self.resume_change(change, interruption.who),
-                _ => {}
-            }
-        }
+    /// Returns the operations that busy services are delaying.
+    pub(crate) fn open_waits(&self) -> Vec<OpenWait> {
+        self.waits.borrow().iter().filter(|wait| wait.is_delayed()).cloned().collect()
     }
 
-    async fn resume_request(self, interruption: Interruption) {
-        if self.defer(interruption.clone(), false).over().await.is_err() {
-            return;
-        }
-        let path = &interruption.path;
-        let who = interruption.who.clone();
-        let verb = match interruption.operation {
-            Operation::Restart { only } => Verb::Restart { only },
-            Operation::Stop { save: false } => Verb::Stop { with_dependents: false },
-            _ => {
-                if let Err(failure) = self.stop_and_save(path, who).await {
-                    self.record.fact(cancelled(&interruption, &failure.message));
-                }
-                return;
-            }
-        };
-        // The client has lost its connection, so only the events show the outcome.
-        let _ = self.request(path, verb, who).await;
+    /// Returns the wait with this ID, even if it has ended lately.
+    pub(crate) fn find_wait(&self, id: &str) -> Result<OpenWait, Failure> {
+        self.waits.borrow().iter().find(|wait| wait.id == id).cloned().ok_or_else(|| no_such_wait(id))
+    }
+
+    /// Waits for the end of the operation with this ID. The error says why it did not take place.
+    pub(crate) async fn operation_over(&self, id: &str) -> Result<(), String> {
+        let is_over = |all: &Vec<OpenWait>| all.iter().all(|wait| wait.id != id || wait.is_over());
+        // The handle itself keeps the channel open.
+        let _ = self.waits.subscribe().wait_for(is_over).await;
+
+        self.find_wait(id).map_err(|_| "its outcome is no longer known".to_owned())?.error.map_or(Ok(()), Err)
+    }
+
+    /// Cancels a waiting operation or lets it go ahead, and returns what has become of it.
+    pub(crate) async fn end_wait(&self, id: &str, decision: Decision) -> Result<OpenWait, Failure> {
+        let (answer, result) = oneshot::channel();
+        self.inbox.post(Input::Busy(Box::new(Request::End { id: id.to_owned(), decision, answer })));
+
+        result.await.unwrap_or_else(|_| Err(Failure::new(Code::TryAgain, Closed.to_string())))
     }
 }
 
+pub(crate) fn no_such_wait(id: &str) -> Failure {
+    Failure::usage(format!("cannot find the wait {id:?}: it has ended, or never existed"))
+        .hint("list the waits with woodward waits")
+}
+
 /// Returns the event for an operation that has waited and does not take place.
-pub(super) fn cancelled(interruption: &Interruption, why: &str) -> FactLine {
-    let path = &interruption.path;
+pub(super) fn cancelled(id: &str, interruption: &Interruption, why: &str) -> FactLine {
     let text = format!("{interruption} no longer waits: {why}");
-    FactLine::note(crate::os::clock::wall(), 0, path, 0, "deferral_cancelled", text)
+    FactLine::note(crate::os::clock::wall(), 0, &interruption.path, 0, "deferral_cancelled", text)
+        .with(WAIT, id)
 }

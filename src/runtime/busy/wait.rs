@@ -3,23 +3,27 @@
 //! * An operation continues only on answers that are newer than its question, because an exposure may have begun since the
 //!   last regular probe.
 //! * Each service delays it by at most that service's `max`, counted from the request.
-//! * A service that has exited no longer delays it. Neither does its successor, which may have inherited a stale file.
+//! * A service that has exited while it was busy no longer delays it. Neither does its successor, which may have inherited a stale file.
+//! * Services that pause, but never at the same time, are stopped in turn, each in a pause of its own.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::Time;
 
 /// A running service that the operation would interrupt.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::runtime) struct Service<'a> {
-    pub path: &'a str,
+#[derive(Clone, Debug)]
+pub(in crate::runtime) struct Service {
+    pub path: Arc<str>,
     pub generation: u64,
     pub max: Duration,
     pub is_busy: bool,
-    /// When the probe that gave this answer began.
-    pub probed_at: Time,
+    /// When the probe that gave this answer began, or `None` if no answer counts yet.
+    pub probed_at: Option<Time>,
+    /// Whether the operation stops the service itself, so that its stop signal can wait for a pause.
+    pub can_take_turns: bool,
 }
 
 /// The state of one waiting operation. The next daemon continues with the part that is serialized.
@@ -28,8 +32,10 @@ pub(in crate::runtime) struct Service<'a> {
 pub(in crate::runtime) struct Wait {
     /// When the operation was requested, on the monotonic clock.
     since: u64,
-    /// The generation of each service that has delayed the operation.
+    /// The generation of each service that has delayed the operation and has not been idle since.
     delayed_by: BTreeMap<String, u64>,
+    /// The services that have become idle after they delayed the operation.
+    paused: BTreeSet<String>,
     /// The services whose `max` has expired.
     expired: BTreeSet<String>,
     /// The services are being probed, and their answers must not be older than this.
@@ -46,8 +52,8 @@ pub(in crate::runtime) struct Step {
     /// The services that are busy or, unless the wait is blocked, that must be probed now. The operation continues if there
     /// are none.
     pub awaited: Vec<usize>,
-    /// The services that delay the operation for the first time.
-    pub new: Vec<usize>,
+    /// Whether a service is known to be busy.
+    pub is_blocked: bool,
     /// The busy services whose `max` has just expired.
     pub expired: Vec<usize>,
 }
@@ -62,9 +68,21 @@ impl Wait {
         Wait { asked: None, is_blocked: false, ..self }
     }
 
-    /// Returns whether a service is known to be busy.
-    pub fn is_blocked(&self) -> bool {
-        self.is_blocked
+    /// Returns a wait for only these services, with the same deadlines.
+    pub fn narrowed_to(&self, services: &[Service]) -> Wait {
+        let paths = || services.iter().map(|service| service.path.to_string());
+
+        Wait {
+            delayed_by: paths()
+                .filter_map(|path| self.delayed_by.get(&path).map(|&first| (path, first)))
+                .collect(),
+            expired: paths().filter(|path| self.expired.contains(path)).collect(),
+            ..Wait::new(self.since())
+        }
+    }
+
+    pub fn since(&self) -> Time {
+        Time(self.since)
     }
 
     /// Returns when a service with this `max` stops delaying the operation.
@@ -72,43 +90,51 @@ impl Wait {
         Time(self.since) + max
     }
 
-    /// Returns whether any service has delayed the operation.
-    pub fn was_delayed(&self) -> bool {
-        !self.delayed_by.is_empty()
-    }
-
-    /// Decides whether the operation still has to wait. Call it whenever an answer, a service or the time has changed.
-    pub fn step(&mut self, now: Time, services: &[Service<'_>]) -> Step {
+    /// Decides whether the operation still has to wait. Call it whenever an answer, a service or the time has
+    /// changed.
+    pub fn step(&mut self, now: Time, services: &[Service]) -> Step {
         let mut step = Step::default();
         let mut open = Vec::new();
         for (at, service) in services.iter().enumerate() {
-            if self.delayed_by.get(service.path).is_some_and(|&first| first != service.generation) {
+            let path = &*service.path;
+            if self.delayed_by.get(path).is_some_and(|&first| first != service.generation) {
                 continue;
             }
+            if !service.is_busy && service.probed_at.is_some() && self.delayed_by.remove(path).is_some() {
+                self.paused.insert(path.to_owned());
+            }
+
             if now < self.deadline(service.max) {
                 open.push((at, service));
-            } else if service.is_busy && self.expired.insert(service.path.to_owned()) {
+            } else if service.is_busy && self.expired.insert(path.to_owned()) {
                 step.expired.push(at);
             }
         }
-        self.is_blocked &= open.iter().any(|(_, service)| service.is_busy);
+
+        let busy = || open.iter().map(|(_, service)| *service).filter(|service| service.is_busy);
+        let takes_turns = |service: &Service| service.can_take_turns && self.paused.contains(&*service.path);
+        if self.paused.len() > 1 && busy().next().is_some() && busy().all(takes_turns) {
+            return step;
+        }
+
+        self.is_blocked &= busy().next().is_some();
         if !self.is_blocked && self.asked.is_none() {
             self.asked = Some(now);
         }
         for &(at, service) in &open {
-            let is_fresh = self.asked.is_none_or(|asked| service.probed_at >= asked);
+            let is_fresh = service.probed_at >= self.asked;
             if service.is_busy || !is_fresh {
                 step.awaited.push(at);
             }
             if service.is_busy && is_fresh {
                 self.is_blocked = true;
-                if self.delayed_by.insert(service.path.to_owned(), service.generation).is_none() {
-                    step.new.push(at);
-                }
+                self.delayed_by.insert(service.path.to_string(), service.generation);
             }
         }
+
         if self.is_blocked {
             self.asked = None;
+            step.is_blocked = true;
             step.awaited.retain(|&at| services[at].is_busy);
         }
         step
@@ -119,8 +145,43 @@ impl Wait {
 mod tests {
     use super::*;
 
-    fn service(path: &str, is_busy: bool, probed_at: u64) -> Service<'_> {
-        Service { path, generation: 1, max: Duration::from_secs(1), is_busy, probed_at: Time(probed_at) }
+    fn service(path: &str, is_busy: bool, probed_at: u64) -> Service {
+        let probed_at = Some(Time(probed_at));
+        Service {
+            path: path.into(),
+            generation: 1,
+            max: Duration::from_secs(1),
+            is_busy,
+            probed_at,
+            can_take_turns: false,
+        }
+    }
+
+    #[test]
+    fn services_that_never_pause_together_take_turns_if_the_operation_stops_them() {
+        for can_take_turns in [false, true] {
+            let mut wait = Wait::new(Time(0));
+            let mut may_continue = |now, a, b| {
+                let services =
+                    [service("a", a, now), service("b", b, now)].map(|it| Service { can_take_turns, ..it });
+                wait.step(Time(now), &services).awaited.is_empty()
+            };
+
+            assert!(
+                !may_continue(0, true, true) && !may_continue(1, false, true) && !may_continue(2, true, true)
+            );
+            assert_eq!(may_continue(3, true, false), can_take_turns);
+        }
+    }
+
+    #[test]
+    fn the_successor_of_a_service_that_was_stopped_while_idle_is_protected() {
+        let mut wait = Wait::new(Time(0));
+        wait.step(Time(0), &[service("a", true, 0)]);
+        wait.step(Time(1), &[service("a", false, 1)]);
+
+        let successor = [Service { generation: 2, ..service("a", true, 5) }];
+        assert_eq!(wait.narrowed_to(&successor).step(Time(5), &successor).awaited, [0]);
     }
 
     #[test]
@@ -135,14 +196,14 @@ mod tests {
                 if services.iter().any(|it| it.is_busy) {
                     last_busy = now;
                 }
-                let may_continue = services.iter().all(|it| it.probed_at > Time(last_busy));
+                let may_continue = services.iter().all(|it| it.probed_at > Some(Time(last_busy)));
                 assert_eq!(step.awaited.is_empty(), may_continue, "{events:b} at {now}");
                 if may_continue {
                     break;
                 }
                 let event = events >> (2 * n);
                 let answering = &mut services[(event & 1) as usize];
-                (answering.is_busy, answering.probed_at) = (event & 2 != 0, Time(now));
+                (answering.is_busy, answering.probed_at) = (event & 2 != 0, Some(Time(now)));
             }
         }
     }
@@ -152,8 +213,8 @@ mod tests {
         let patient = Service { max: Duration::from_secs(9), ..service("b", true, 0) };
         let mut wait = Wait::new(Time(0));
         let services = [service("a", true, 0), patient];
-        assert_eq!(wait.step(Time(0), &services).new, [0, 1]);
-        let step = Step { awaited: vec![1], expired: vec![0], ..Step::default() };
+        assert_eq!(wait.step(Time(0), &services).awaited, [0, 1]);
+        let step = Step { awaited: vec![1], expired: vec![0], is_blocked: true };
         assert_eq!(wait.step(Time(1000), &services), step);
         assert_eq!(wait.step(Time(1001), &services), Step { expired: Vec::new(), ..step });
     }

@@ -7,9 +7,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::machine::Phase;
-use super::{Refusal, Terms, Update};
+use super::{Following, Refusal, Terms, Update};
+use crate::record::format::is_within;
+use crate::record::kinds::EventKind;
+use crate::record::waits::{WaitKind, WaitState};
 use crate::runtime::apply::{Batch, Operation, Refused, Wanted};
-use crate::runtime::busy::{self, Deferral, Interruption};
+use crate::runtime::busy::{self, Decision, Deferral, Interruption};
 use crate::runtime::{Handle, Who};
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
@@ -60,7 +63,7 @@ fn not_applied(why: &str) -> Refusal {
 
 impl Handle {
     /// Submits a change that was waiting when the previous daemon exited.
-    pub(in crate::runtime) fn resume_change(&self, change: SavedChange, who: Who) {
+    pub(in crate::runtime) fn resume_change(&self, id: String, change: SavedChange, who: Who) {
         let operation = match change.request {
             SavedRequest::File(file, vars) => Operation::Wanted(Wanted::File(file, vars)),
             SavedRequest::Undo(None) => Operation::Wanted(Wanted::Before),
@@ -69,18 +72,52 @@ impl Handle {
             SavedRequest::Remove(tree) => Operation::Remove(tree),
         };
         let SavedChange { rollback, save, rollout, keeps_environment, identities, .. } = change;
-        drop(self.submit(
-            operation,
-            Terms {
-                who,
-                rollback,
-                save,
-                rollout,
-                keeps_environment,
-                resumes: Some(identities),
-                ..Terms::default()
-            },
-        ));
+        let terms = Terms {
+            who,
+            rollback,
+            save,
+            rollout,
+            keeps_environment,
+            resumes: Some(identities),
+            wait_id: Some(id.clone()),
+            ..Terms::default()
+        };
+
+        let mut updates = self.submit(operation, terms.clone());
+        let (client, following) = Following::new();
+        self.changes.resumed.locked().insert(id.clone(), (following, terms));
+
+        let handle = self.clone();
+        tokio::spawn(async move {
+            let result = loop {
+                match updates.next().await {
+                    Update::Finished(result) => break result,
+                    // The client may never come back.
+                    update => drop(client.send(update)),
+                }
+            };
+
+            // A change that was refused before it could wait again must not leave its services drained.
+            if let Err(refusal) = &result {
+                let _ = handle.end_wait(&id, Decision::Cancel(refusal.failure.message.clone())).await;
+            }
+            let _ = client.send(Update::Finished(result));
+        });
+    }
+
+    /// Returns all updates of the change that continues this wait of the previous daemon. Only one client gets them.
+    pub(crate) fn take_resumed_change(&self, id: &str) -> Option<(Following, Terms)> {
+        self.changes.resumed.locked().remove(id)
+    }
+
+    /// Returns the ID of the wait at which a rolling restart in this tree was last cancelled, and the reason.
+    pub(super) fn cancelled_roll(&self, tree: &str) -> Option<(String, String)> {
+        let waits = self.waits.borrow();
+        let mut rolls =
+            waits.iter().filter(|it| it.kind == WaitKind::RollingRestart && is_within(&it.path, tree));
+        let wait = rolls.rfind(|wait| wait.state == WaitState::Cancelled)?;
+
+        Some((wait.id.clone(), format!("{} did not take place: {}", wait.operation, wait.error.as_ref()?)))
     }
 
     /// Runs the preparation of a change at a time when no service that the change interrupts is busy.
@@ -88,22 +125,18 @@ impl Handle {
         if batch.terms().resumes.as_ref().is_some_and(|identities| *identities != batch.identities()) {
             return Err(not_applied("the files were edited while the apply was waiting for a busy service"));
         }
-        if self.trees_with_busy().is_empty() {
+        if self.trees_with_busy().is_empty() && batch.terms().wait_id.is_none() {
             return Ok(self.prepare(id, batch).await?);
         }
-        let earlier = self.wait_for_busy_services(id, batch, Vec::new()).await?;
+
+        self.wait_for_busy_services(id, batch).await?;
         self.prepare(id, batch).await?;
         // A migration may have taken long enough for the next exposure to begin.
-        self.wait_for_busy_services(id, batch, earlier).await.map(drop)
+        self.wait_for_busy_services(id, batch).await
     }
 
-    /// Waits for each tree of a change. `earlier` is the result of the previous call for the same change.
-    async fn wait_for_busy_services(
-        &self,
-        id: u64,
-        batch: &Batch,
-        earlier: Vec<Deferral>,
-    ) -> Result<Vec<Deferral>, Refusal> {
+    /// Waits for all trees of a change at once. A second call for the same change continues the first wait.
+    async fn wait_for_busy_services(&self, id: u64, batch: &Batch) -> Result<(), Refusal> {
         let terms = batch.terms();
         let request = self.changes.with_pending(id, |pending| pending.saved_request.clone());
         let saved = |request| SavedChange {
@@ -114,17 +147,21 @@ impl Handle {
             keeps_environment: terms.keeps_environment,
             identities: batch.identities(),
         };
-        let change = request.map(saved);
-        let mut earlier = earlier.into_iter();
-        let mut over = Vec::new();
-        for (path, stops) in self.stopped_by(batch).await? {
-            let operation = busy::Operation::Apply { stops, change: change.clone() };
-            let interruption = Interruption { operation, path, who: terms.who.clone() };
-            let mut deferral = self.defer_again(interruption, terms.now, earlier.next());
-            self.follow_deferral(id, batch, &mut deferral).await?;
-            over.push(deferral);
-        }
-        Ok(over)
+
+        let stopped = self.stopped_by(batch).await?;
+        let first = stopped.iter().find(|(_, stops)| !stops.is_empty()).or(stopped.first());
+        let Some(path) = first.map(|(tree, _)| tree.clone()) else { return Ok(()) };
+        let (trees, stops): (Vec<String>, Vec<Vec<String>>) = stopped.into_iter().unzip();
+        let operation = busy::Operation::Apply { stops: stops.concat(), change: request.map(saved), trees };
+        let interruption = Interruption { operation, path, who: terms.who.clone() };
+
+        let earlier =
+            self.changes.with_pending(id, |pending| Some(pending.deferral.as_ref()?.id()?.to_owned()));
+        let mut deferral =
+            self.continue_wait(interruption, terms.now, earlier.or_else(|| terms.wait_id.clone()));
+        self.follow_deferral(id, batch, &mut deferral).await?;
+        self.changes.with_pending(id, |pending| pending.deferral = Some(deferral));
+        Ok(())
     }
 
     /// Passes the events of a wait to the client until it is over, or until the change is cancelled or superseded.
@@ -138,14 +175,16 @@ impl Handle {
                 }
                 Ok(busy::Update::Over(result)) => return result.map_err(|why| not_applied(&why)),
                 Ok(busy::Update::Event(event)) => {
-                    is_delayed = true;
-                    self.changes.waiting_for(id, format!("{}, which is busy", event.path));
+                    if event.has_kind(EventKind::Deferred) {
+                        is_delayed = true;
+                        self.changes.waiting_for(id, format!("{}, which is busy", event.path));
+                    }
                     self.changes.notify(id, Update::Event(event));
                 }
                 Err(_) if is_delayed => {
                     let is_cancelled = self.changes.with_pending(id, |pending| {
                         let has_left = pending.follower.as_ref().is_some_and(|follower| follower.is_closed());
-                        *pending.abort.borrow() || (has_left && batch.terms().is_attended)
+                        *pending.abort.borrow() || (has_left && batch.terms().is_attached)
                     });
                     if is_cancelled {
                         return Err(not_applied("it was cancelled while it was waiting for a busy service"));

@@ -78,8 +78,10 @@ pub(crate) struct Terms {
     /// Whether only the restart limits judge the services that the change starts. Otherwise a service is
     /// parked at its first failed start, and is retried by the next apply.
     pub skips_trials: bool,
-    /// Whether a client waits for the outcome. If it leaves while the change waits for a busy service, that cancels the change.
-    pub is_attended: bool,
+    /// Whether the change is cancelled if its client leaves while it waits for a busy service.
+    pub is_attached: bool,
+    /// For a change that the previous daemon had deferred, the ID of its wait.
+    pub wait_id: Option<String>,
     /// For a change that the previous daemon had deferred, the identities that its configurations must still have.
     pub resumes: Option<Vec<String>>,
 }
@@ -188,6 +190,8 @@ struct Pending {
     /// The request in the form in which it can outlast this daemon.
     saved_request: Option<deferral::SavedRequest>,
     batch: Option<Batch>,
+    /// Keeps busy services drained and protected until the change has finished.
+    deferral: Option<super::busy::Deferral>,
     follower: Option<mpsc::UnboundedSender<Update>>,
     /// Becomes `true` when the preparation is to stop. It is dropped when the change has finished.
     abort: tokio::sync::watch::Sender<bool>,
@@ -210,6 +214,8 @@ pub(super) struct Changes {
     pending: Mutex<HashMap<u64, Pending>>,
     /// For each tree, what its latest change is waiting for.
     waits_for: Mutex<HashMap<String, String>>,
+    /// The changes that the previous daemon had deferred, by the ID of their wait, until a client follows them.
+    resumed: Mutex<HashMap<String, (Following, Terms)>>,
     store: Store,
 }
 

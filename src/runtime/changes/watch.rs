@@ -192,6 +192,7 @@ impl Handle {
         let mut announcer = Announcer::new();
         let mut needs_unfinished = includes_unfinished;
         let mut has_run = false;
+        let earlier_roll = self.cancelled_roll(tree);
         loop {
             if std::mem::take(&mut needs_unfinished) || judge.phase == Phase::Unanswered {
                 let Some(paths) = self.unfinished_paths(tree).await else {
@@ -203,6 +204,10 @@ impl Handle {
             let (verdict, mut wake) = self.assess(&mut judge, tree).await;
             if !self.changes.stored().awaits(tree, subject) {
                 return None;
+            }
+
+            if let Some((_, why)) = self.cancelled_roll(tree).filter(|it| Some(it) != earlier_roll.as_ref()) {
+                return interrupted(&why);
             }
 
             let root = self.root(tree);

@@ -93,7 +93,7 @@ impl Dispatcher {
     }
 
     /// Makes the time that `ending` may take begin after `delay`.
-    fn restart_stop_timer(&mut self, generation: Gen, ending: Ending, delay: Duration) {
+    pub(super) fn restart_stop_timer(&mut self, generation: Gen, ending: Ending, delay: Duration) {
         let time = match ending {
             Ending::Stop(None) => return,
             Ending::Stop(Some(within)) => within,

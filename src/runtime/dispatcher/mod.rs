@@ -114,6 +114,7 @@ pub(super) async fn start(
         faults: config.faults.clone(),
         groups: config.groups.clone(),
         directory: tokio::sync::watch::Sender::default(),
+        waits: tokio::sync::watch::Sender::default(),
         clock_offset: Arc::new(clock::ahead().into()),
     };
     let (end, ended) = oneshot::channel();
@@ -320,7 +321,7 @@ impl Dispatcher {
             ),
             last_published: Time::default(),
             monitor: HealthMonitor::default(),
-            busy: Default::default(),
+            busy: busy::BusyServices::new(handle.waits),
             jobs,
             timer: Timer::start(inbox.clone()),
             trees: Trees { end: Some(end), ..Trees::default() },

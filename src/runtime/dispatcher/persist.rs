@@ -16,6 +16,7 @@ use super::{Dispatcher, LiveGeneration};
 use crate::os::clock;
 use crate::os::notify::NotifyServer;
 use crate::record::fact::FactLine;
+use crate::runtime::busy::{SavedOperations, SavedWait};
 use crate::runtime::generations::GenerationBound;
 use crate::runtime::state_log::{
     LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog, StopSent,
@@ -69,7 +70,8 @@ impl Unsaved {
     }
 
     /// Replaces the operations that wait for busy services.
-    pub(super) fn set_deferred(&mut self, waits: Vec<crate::runtime::busy::SavedWait>) {
+    pub(super) fn set_deferred(&mut self, waits: Vec<SavedWait>, others: SavedOperations) {
+        self.record.operations = Some(others);
         self.record.deferred = Some(waits);
     }
 
@@ -259,7 +261,8 @@ impl Dispatcher {
                 .filter(|said| said.has_content())
                 .cloned()
                 .collect(),
-            deferred: Some(self.busy.saved.clone()).filter(|waits| !waits.is_empty()),
+            operations: Some(self.busy.saved.1.clone()).filter(|it| *it != SavedOperations::default()),
+            deferred: Some(self.busy.saved.0.clone()).filter(|waits| !waits.is_empty()),
             stops: Some(
                 self.live
                     .iter()

@@ -42,7 +42,8 @@ impl Dispatcher {
     /// Prepares the first turn: adopts the running services and starts the rest of each tree.
     pub(super) fn start_or_take_over(&mut self, mut remembered: RestoredState) {
         let stops = remembered.stops.take();
-        self.busy = super::busy::BusyServices::restoring(std::mem::take(&mut remembered.deferred));
+        self.busy
+            .restore(std::mem::take(&mut remembered.deferred), std::mem::take(&mut remembered.operations));
         self.engine.reserve_generations(self.persistence.generation_bound.bound());
         let mut saved = self.restore_state(remembered);
         // Tasks died with the previous program, which must not count as a crash.
@@ -62,8 +63,17 @@ impl Dispatcher {
 
     /// Restores the dispatcher's own part of the saved state, and returns the engine's part.
     fn restore_state(&mut self, remembered: RestoredState) -> adopt::Saved {
-        let RestoredState { generation, incident, paths, annotations, ends, notified, stops: _, deferred: _ } =
-            remembered;
+        let RestoredState {
+            generation,
+            incident,
+            paths,
+            annotations,
+            ends,
+            notified,
+            stops: _,
+            deferred: _,
+            operations: _,
+        } = remembered;
         self.persistence.restored_notifications = notified;
         annotations.into_values().for_each(|saved| self.annotations.restore(saved));
         self.trees.ends = ends.into_iter().map(|(tree, how)| (tree, how.into())).collect();

@@ -216,9 +216,10 @@ impl Dispatcher {
             WorkerEvent::HealthCheckResult(n, answer) => self.handle_check_result(generation, n, answer),
             WorkerEvent::Memory(bytes) => self.handle_memory_reading(generation, bytes),
             WorkerEvent::Device(event) => self.handle_device_event(generation, event),
-            WorkerEvent::BusyProbed { is_busy, probed_at } => {
-                self.busy.set_answer(generation, is_busy, probed_at)
+            WorkerEvent::BusyProbed { answer, probed_at } => {
+                self.handle_busy_answer(generation, answer, probed_at)
             }
+            WorkerEvent::BusyCommandFinished(result) => self.finish_busy_command(generation, result),
             WorkerEvent::BusyNotified(is_busy) => {
                 live.details_mut().notified.busy = is_busy;
                 self.notification_changed(generation);

@@ -66,9 +66,9 @@ async fn access_path<T: Send + 'static>(
     spawn_blocking(move || at(&turn.0)).await?
 }
 
-/// Returns whether a file is known to exist.
-pub(crate) async fn file_exists(path: &Path) -> bool {
-    access_path(path, |path| std::fs::metadata(path).map(drop)).await.is_ok()
+/// Returns whether a file exists, or why that is not known.
+pub(crate) async fn file_exists(path: &Path) -> io::Result<bool> {
+    access_path(path, Path::try_exists).await
 }
 
 /// The metadata of a file at one moment: device, inode, size, and mtime and ctime in nanoseconds. It is

@@ -24,6 +24,26 @@ const MAX_REDIRECTS: usize = 10;
 
 /// Succeeds if a GET of `url` returns 2xx or 3xx, or exactly `status` if that is given. Redirects to the same host are followed.
 pub(crate) async fn http(url: &str, status: Option<u16>, options: &HttpOptions) -> Result<(), NotReady> {
+    let (what, got) = final_status(url, status, options).await?;
+    if is_wanted(got, status) { Ok(()) } else { Err(NotReady::new(format!("{what}: status {got}"))) }
+}
+
+/// Like [`http`], but another status is a result, and only the lack of a response is an error.
+pub(crate) async fn has_status(url: &str, status: Option<u16>) -> Result<bool, NotReady> {
+    let (_, got) = final_status(url, status, &HttpOptions::default()).await?;
+    Ok(is_wanted(got, status))
+}
+
+fn is_wanted(got: u16, status: Option<u16>) -> bool {
+    status.map_or((200..400).contains(&got), |status| got == status)
+}
+
+/// Follows the redirects, and returns the description and the status of the last request.
+async fn final_status(
+    url: &str,
+    status: Option<u16>,
+    options: &HttpOptions,
+) -> Result<(String, u16), NotReady> {
     let Some(first) = Target::of(url) else {
         return Err(NotReady::new(format!("{url}: not an http:// or https:// URL")));
     };
@@ -46,8 +66,7 @@ pub(crate) async fn http(url: &str, status: Option<u16>, options: &HttpOptions) 
             target = next;
             continue;
         }
-        let wanted = status.map_or((200..400).contains(&got), |status| got == status);
-        return if wanted { Ok(()) } else { Err(NotReady::new(format!("{what}: status {got}"))) };
+        return Ok((what, got));
     }
     Err(NotReady::new(format!("{url}: more than {MAX_REDIRECTS} redirects")))
 }

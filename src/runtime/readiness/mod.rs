@@ -30,6 +30,7 @@ pub(crate) use file::file_exists;
 #[cfg(feature = "full")]
 pub(crate) use file::written_since;
 pub(crate) use file::{FileStamp, LastObservation, file, still_fresh};
+pub(crate) use http::has_status;
 use http::http;
 pub(crate) use net::{newline, published_port};
 use net::{tcp, unix};

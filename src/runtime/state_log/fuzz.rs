@@ -29,6 +29,7 @@ pub(crate) fn state_log(data: &[u8], lines: &[&[u8]]) {
         ends: direct.ends,
         notified: direct.notified.into_values().collect(),
         deferred: Some(direct.deferred),
+        operations: Some(direct.operations),
         stops: direct.stops.map(|stops| stops.into_iter().collect()),
     };
     assert_eq!(replay_records(&[compacted], &[]), state);

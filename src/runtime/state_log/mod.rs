@@ -128,6 +128,7 @@ pub(super) struct RestoredState {
     pub(super) stops: Option<BTreeMap<u64, StopSent>>,
     /// The operations that wait for busy services.
     pub(super) deferred: Vec<super::busy::SavedWait>,
+    pub(super) operations: super::busy::SavedOperations,
 }
 
 impl StateLog {
@@ -352,6 +353,9 @@ impl RestoredState {
         self.notified.extend(entry.notified.into_iter().map(|saved| (saved.path.clone(), saved)));
         if let Some(deferred) = entry.deferred {
             self.deferred = deferred;
+        }
+        if let Some(operations) = entry.operations {
+            self.operations = operations;
         }
         if let Some(stops) = entry.stops {
             self.stops.get_or_insert_default().extend(stops);

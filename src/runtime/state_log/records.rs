@@ -14,7 +14,8 @@ use woodward_engine::{Exit, Gen, Incident, Key, Reason, Time};
 
 use crate::record::Who;
 use crate::record::state::Cause;
-use crate::runtime::busy::SavedWait;
+use crate::runtime::busy::drain::SavedDrain;
+use crate::runtime::busy::{SavedOperations, SavedWait};
 
 /// One record of the state log: the changes since the previous record.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -47,6 +48,9 @@ pub(in crate::runtime) struct LogRecord {
     /// All operations that wait for busy services, if they have changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) deferred: Option<Vec<SavedWait>>,
+    /// The other planned operations. Earlier releases would carry them out again if they were in `deferred`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) operations: Option<SavedOperations>,
 }
 
 /// What a service has been sent to make it stop.
@@ -67,6 +71,7 @@ impl LogRecord {
             && self.notified.is_empty()
             && self.stops.is_none()
             && self.deferred.is_none()
+            && self.operations.is_none()
     }
 
     /// Moves the changes from `later` to the end of this record.
@@ -77,6 +82,7 @@ impl LogRecord {
         move_to(&mut self.ends, &mut later.ends);
         move_to(&mut self.notified, &mut later.notified);
         self.deferred = later.deferred.take().or(self.deferred.take());
+        self.operations = later.operations.take().or(self.operations.take());
         if let Some(stops) = later.stops.take() {
             self.stops.get_or_insert_default().extend(stops);
         }
@@ -91,6 +97,7 @@ impl LogRecord {
         clear(&mut self.notified);
         self.stops = None;
         self.deferred = None;
+        self.operations = None;
     }
 }
 
@@ -130,6 +137,9 @@ pub(in crate::runtime) struct NotifiedState {
     /// The value of `X_WOODWARD_BUSY=`.
     #[serde(skip_serializing_if = "is_default")]
     pub(in crate::runtime) busy: bool,
+    /// Set from the start of `busy.drain` until `busy.resume` has succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(in crate::runtime) drained: Option<Box<SavedDrain>>,
     /// The value of `WATCHDOG_USEC=`, or 0 if the service turned its watchdog off.
     #[serde(skip_serializing_if = "Option::is_none")]
     watchdog: Option<u64>,
@@ -193,6 +203,7 @@ impl NotifiedState {
     pub(in crate::runtime) fn has_content(&self) -> bool {
         let texts = [&self.status, &self.phase, &self.device, &self.reported_failure, &self.reported_memory];
         self.busy
+            || self.drained.is_some()
             || self.leftovers_signalled
             || texts.iter().any(|text| text.is_some())
             || self.watchdog.is_some()

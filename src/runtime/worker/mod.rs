@@ -48,7 +48,7 @@ use super::health::WatchdogMessage;
 use super::readiness::NotReady;
 use crate::os::SpawnError;
 pub(crate) use execution::{Execution, Streams};
-pub(super) use probing::{probe_busy, probe_once, run_reload_command};
+pub(super) use probing::{probe_busy, probe_once, run_busy_command, run_reload_command};
 pub(super) use state::{Adoption, Child, ProbeStart, WorkerContext, WorkerState};
 
 /// The message that tells a worker's actor that its state has changed. It is the unit type for the same
@@ -102,8 +102,10 @@ pub(super) enum WorkerEvent {
     Extended(Duration),
     /// The image of a container is still being pulled, so the readiness timeout starts again.
     Pulling,
-    /// The answer of the `busy` probe, and when that probe began.
-    BusyProbed { is_busy: bool, probed_at: Time },
+    /// The answer of the `busy` probe or why it gave none, and when that probe began.
+    BusyProbed { answer: Result<bool, String>, probed_at: Time },
+    /// The result of `busy.drain` or `busy.resume`.
+    BusyCommandFinished(Result<(), String>),
     /// The service has sent `X_WOODWARD_BUSY=`.
     BusyNotified(bool),
     /// A watchdog message from the service.

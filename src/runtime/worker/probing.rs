@@ -122,21 +122,57 @@ pub(in crate::runtime) async fn probe_once(
     }
 }
 
-/// Runs the `busy` probe once, and returns whether it has succeeded.
-pub(in crate::runtime) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Probe) -> bool {
+/// Runs the `busy` probe once, and returns whether the service is busy. The error says why there is no answer.
+pub(in crate::runtime) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Probe) -> Result<bool, String> {
     match probe {
-        Probe::File { path, .. } => readiness::file_exists(path).await,
-        // Unlike `run_probe`, this must not restart the timeout of a health check that is running meanwhile.
-        Probe::Exec(command) if !command.first().is_some_and(|name| name.starts_with(CHECK_PREFIX)) => {
-            let Ok((mut output, writer)) = ProbeOutput::new(None) else { return false };
-            let main = Vec::from_iter(worker.pid().map(|pid| ("MAINPID", pid.to_string())));
-            let result =
-                output.read_until(run(worker, worker.next_helper(), command, main, Some(writer))).await;
-            output.discard();
-            result.is_ok()
+        Probe::File { path, .. } => {
+            readiness::file_exists(path).await.map_err(|error| format!("{}: {error}", path.display()))
         }
-        _ => probe_once(worker, ProbeOptions::default().for_health(probe)).await.is_ok(),
+        Probe::Http { url, status } => {
+            readiness::has_status(url, *status).await.map_err(|failure| failure.why)
+        }
+        Probe::Exec(command) => Ok(answer_of(worker, command).await?.is_ok()),
+        _ => match probe_once(worker, ProbeOptions::default().for_health(probe)).await {
+            Err(failure) if failure.is_inconclusive => Err(failure.why),
+            result => Ok(result.is_ok()),
+        },
     }
+}
+
+/// Runs `busy.drain` or `busy.resume`.
+pub(in crate::runtime) async fn run_busy_command(
+    worker: &Arc<WorkerState>,
+    command: &[String],
+) -> Result<(), String> {
+    answer_of(worker, command).await?
+}
+
+/// Runs a command or closure of `busy`, and returns its own result. The outer error says why it has none.
+///
+/// Unlike [`run_probe`], this does not restart the timeout of a health check that is running meanwhile.
+async fn answer_of(worker: &Arc<WorkerState>, command: &[String]) -> Result<Result<(), String>, String> {
+    if let Some(name) = command.first().filter(|name| name.starts_with(CHECK_PREFIX)) {
+        return worker.context.tasks.try_check(&worker.child.path, name).await;
+    }
+
+    let (mut output, writer) =
+        ProbeOutput::new(None).map_err(|error| format!("cannot create a pipe: {error}"))?;
+    let running =
+        run_to_exit(worker, worker.next_helper(), command, worker.main_pid_variable(), Some(writer));
+    let exit = output.read_until(running).await.map_err(|failure| failure.why)?;
+
+    let line = output.last_line().map(|line| format!(": {line}")).unwrap_or_default();
+    let why = format!("{}: {}{line}", program_name(command), format::exit(exit));
+    match exit {
+        Exit::Code(0) => Ok(Ok(())),
+        // With the higher codes, shells and container runtimes report that a command did not run or was killed.
+        Exit::Code(1..125) => Ok(Err(why)),
+        _ => Err(why),
+    }
+}
+
+fn program_name(command: &[String]) -> &str {
+    container::inside(command).first().map_or("", String::as_str)
 }
 
 /// Runs a probe command once. If it fails, the last line of its output becomes part of the reason.
@@ -168,7 +204,7 @@ pub(in crate::runtime) async fn run_reload_command(
     if !worker.is_launched() {
         return Err(NotReady::new("the process has exited".to_owned()));
     }
-    let name = container::inside(command).first().map_or("", String::as_str);
+    let name = program_name(command);
     with_hook_timeout(name, run(worker, worker.next_helper(), command, additions, worker.log_pipe())).await
 }
 
@@ -191,10 +227,24 @@ async fn run(
     additions: ExtraVariables,
     output: Option<Arc<OwnedFd>>,
 ) -> Result<(), NotReady> {
+    match run_to_exit(worker, number, command, additions, output).await? {
+        Exit::Code(0) => Ok(()),
+        exit => Err(NotReady::new(format!("{}: {}", program_name(command), format::exit(exit)))),
+    }
+}
+
+/// Like [`run`], but any exit status is a result.
+async fn run_to_exit(
+    worker: &Arc<WorkerState>,
+    number: u32,
+    command: &[String],
+    additions: ExtraVariables,
+    output: Option<Arc<OwnedFd>>,
+) -> Result<Exit, NotReady> {
     let owner = worker.clone();
     let (report, reported) = oneshot::channel();
     let mut report = Some(report);
-    let name = container::inside(command).first().map_or("", String::as_str);
+    let name = program_name(command);
     worker.launch_helper(number, command, additions, output, move |event| {
         let outcome = match event {
             ProcessEvent::Started { .. } => return owner.helper_started(number),
@@ -210,12 +260,7 @@ async fn run(
         }
     });
     let _running = KillOnDrop { worker, number };
-    match reported.await {
-        Ok(Ok(Exit::Code(0))) => Ok(()),
-        Ok(Ok(exit)) => Err(NotReady::new(format!("{name}: {}", format::exit(exit)))),
-        Ok(Err(why)) => Err(why),
-        Err(_) => Err(NotReady::new(format!("{name}: exit status unknown"))),
-    }
+    reported.await.unwrap_or_else(|_| Err(NotReady::new(format!("{name}: exit status unknown"))))
 }
 
 /// Returns whether a process could not be started because the host ran out of a resource.

@@ -174,6 +174,7 @@ pub fn worker(
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
         check_host(report, programs, settings, plan);
+        check_busy(report, programs, settings, plan);
     }
 }
 
@@ -223,6 +224,35 @@ fn check_host(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     }
     if let Some(span) = settings.span("directories") {
         plan.directories.iter().for_each(|directory| check_directory_owner(report, span, plan, directory));
+    }
+}
+
+/// Reports what this host lacks for the probe and the commands of `busy`, which are needed only rarely.
+fn check_busy(report: &mut Report, programs: &mut Programs, settings: &DecodedTable, plan: &WorkerPlan) {
+    let (Some(table), Some(busy)) = (settings.table("busy"), &plan.busy) else { return };
+
+    for key in ["exec", "drain", "resume"].into_iter().filter(|_| plan.container.is_none()) {
+        let (Some(span), Some(command)) = (table.span(key), table.strings(key)) else { continue };
+        // A name with `@` is a closure of the embedding program.
+        let Some(program) = command.first().filter(|name| !name.starts_with('@')) else { continue };
+        if programs.is_missing(report, span, plan, program) {
+            let message = format!("program {program} of `busy.{key}` was not found on this host");
+            // Earlier releases run a tree whose probe is missing.
+            if key == "exec" {
+                report.warning(span, message);
+            } else {
+                report.host_problem(span, message);
+            }
+        }
+    }
+
+    if let (crate::plan::Probe::File { path, .. }, Some(span)) = (&busy.probe, table.span("file"))
+        && let Some(directory) = path.parent()
+        && !plan.directories.iter().any(|made| Path::new(made).starts_with(directory))
+        && lacks(report, span, directory, hang::is_directory)
+    {
+        report.warning(span, format!("directory {} of `busy.file` does not exist on this host", directory.display()))
+  .hint("the service counts as idle while the file is missing; correct the path, or add the directory to `directories`");
     }
 }
 

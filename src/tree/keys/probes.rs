@@ -276,6 +276,14 @@ pub const BUSY: &[Key] = &[
     .role(Role::NeedsProcess)
     .means(Apply::Restart, Unit::NoDescriptors, Container::Refused("use file, exec or http in `busy`"))
     .sample("true"),
+    key("drain", Kind::Command, "", "Tells the service to finish its work and begin no more.")
+        .means(Apply::Now, Unit::Allowed, Container::Inside)
+        .sample("'true'")
+        .beside("file = '/x'"),
+    key("resume", Kind::Command, "", "Tells a drained service that keeps running to accept work again.")
+        .means(Apply::Now, Unit::Allowed, Container::Inside)
+        .sample("'true'")
+        .beside("file = '/x', drain = 'true'"),
     key("max", Kind::Duration, "30m", "How long one operation waits for the service.")
         .sample("'7s'")
         .beside("file = '/x'"),

@@ -15,6 +15,8 @@ pub fn read(table: &DecodedTable, probe: Option<Probe>) -> Option<Box<Busy>> {
     let mut busy = Busy::new(probe?, table.duration("max").unwrap_or(DEFAULT_MAX));
     busy.every = table.duration("every").unwrap_or(busy.every);
     busy.timeout = table.duration("timeout").unwrap_or(busy.timeout);
+    busy.drain = table.strings("drain");
+    busy.resume = table.strings("resume");
     Some(Box::new(busy))
 }
 
@@ -29,6 +31,11 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
     }
     if let Some(span) = table.span("notify").filter(|_| settings.keyword("kind") == Some("task")) {
         vars.report.error(span, format!("{path}: `busy.notify` does not apply to a task"));
+    }
+    if let Some(span) = table.span("resume").filter(|_| has_probe && table.get("drain").is_none()) {
+        vars.report
+            .error(span, format!("{path}: `busy.resume` never runs without `busy.drain`"))
+            .hint("add a drain command, or remove resume".to_owned());
     }
     for key in ["max", "every", "timeout"] {
         if let (Some(Duration::ZERO), Some(span)) = (table.duration(key), table.span(key)) {

@@ -243,9 +243,15 @@ impl ProgressPrinter {
     }
 }
 
-/// Returns whether an event says that an operation waits for a busy service, or has stopped waiting.
+/// Returns whether an event is about a wait for a busy service, or about a fault in its protection.
 pub(crate) fn is_about_busy(fact: &FactLine) -> bool {
-    fact.kind == crate::runtime::busy::DEFERRED || fact.kind == "busy_expired"
+    use crate::record::kinds::EventKind::{
+        BusyDrainFailed, BusyExpired, BusyProbeFailed, BusyResumeFailed, DeferralOverridden, Deferred,
+    };
+    matches!(
+        fact.event_kind(),
+        Deferred | DeferralOverridden | BusyExpired | BusyProbeFailed | BusyDrainFailed | BusyResumeFailed
+    )
 }
 
 #[cfg(test)]

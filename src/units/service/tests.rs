@@ -21,6 +21,8 @@ const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "output.keep",
     "stderr.keep",
     "busy.status",
+    "busy.drain",
+    "busy.resume",
     "busy.max",
     "busy.every",
     "busy.timeout",

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use woodward_engine::Time;
+use woodward_engine::{Input, Time};
 
 use crate::play::{ScriptRunner, check};
 
@@ -171,4 +171,28 @@ fn the_next_engine_finds_at_least_half_of_a_paused_timeout() {
     (new.saved, new.now) = (old.engine.save(), old.now);
     let until = new.saved.paths.iter().find_map(|path| path.child.as_ref()?.until);
     assert_eq!(until.map(|until| until.since(new.now).as_millis()), Some(600));
+}
+
+#[test]
+fn the_deadlines_of_supervisors_count_from_a_delayed_signal() {
+    let mut runner = ScriptRunner::new(
+        "supervisor t
+         supervisor t/s shutdown=500
+         worker t/s/a shutdown=300
+         tree shutdown=1000",
+    );
+    runner.input("boot");
+    runner.input("t: stop_tree");
+    runner.take_output();
+    let generation = runner.engine.last_generation();
+
+    runner.feed_engine(Input::MoveStopDeadline { generation, to: Time(90_000), killed: false });
+    runner.feed_engine(Input::RenewStopDeadlines { generation, from: Time(60_000) });
+    runner.input("at 5000");
+    runner.feed_engine(Input::RenewStopDeadlines { generation, from: Time(5000) });
+
+    for (input, output) in [("at 5499", ""), ("at 5500", "kill s/a")] {
+        runner.input(input);
+        assert_eq!(runner.take_output(), output, "after {input}");
+    }
 }

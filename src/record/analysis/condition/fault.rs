@@ -17,6 +17,8 @@ use crate::record::view::{Kind, State};
 
 /// The kind of a fault that consists of frequent restarts.
 pub(crate) const CRASH_LOOP: &str = "restart";
+/// The kind of the fault of a service that runs but does no work, which is as bad as being down.
+const LEFT_DRAINED: &str = "busy_resume_failed";
 /// The kind of a fault that the general rule reports.
 pub(crate) const DOWN: &str = "down";
 /// The kind of a fault of a tree whose woodward has died or does not answer.
@@ -82,13 +84,16 @@ pub(super) struct Suspect<'a> {
 pub(super) type Rule = (&'static str, fn(&Suspect<'_>) -> bool);
 
 /// The rules for children that are failed or degraded. The first one that matches applies.
-pub(super) const SPECIFIC_RULES: [Rule; 8] = [
+pub(super) const SPECIFIC_RULES: [Rule; 11] = [
     ("job_failed", |it| it.child.job_failure().is_some()),
     ("job_missed", |it| it.child.job.as_ref().is_some_and(|job| job.missed.is_some() && !job.miss_planned)),
     ("job_skipped", |it| it.child.job_skip().is_some()),
     ("parked", |it| it.child.state == State::Parked && !it.child.is_temporary),
     ("tree_ended", |it| it.is_left_down() && parent(&it.child.path).is_none()),
     ("ended", |it| it.is_left_down() && parent(&it.child.path).is_some()),
+    (LEFT_DRAINED, |it| it.child.protection.as_ref().is_some_and(|it| it.resume_error.is_some())),
+    ("busy_probe_failed", |it| it.child.protection.as_ref().is_some_and(|it| it.probe_error.is_some())),
+    ("busy_drain_failed", |it| it.child.protection.as_ref().is_some_and(|it| it.drain_error.is_some())),
     ("sick", |it| it.is_unwell()),
     (CRASH_LOOP, |it| it.is_looping()),
 ];
@@ -177,7 +182,7 @@ impl Forest<'_> {
         let culprit_down = self.time_culprit_down(child).filter(|_| is_troubled);
         let down = down.max(culprit_down).unwrap_or_default();
 
-        let has_failed = specific.is_some() && verdict.condition == Failed;
+        let has_failed = specific.is_some() && verdict.condition == Failed || specific == Some(LEFT_DRAINED);
         let kind = match specific {
             Some(kind) if has_failed || down < CRITICAL_AFTER => kind,
             _ if down >= PROBLEM_AFTER => DOWN,
@@ -216,6 +221,7 @@ impl Forest<'_> {
 
         match child.state {
             State::Done => None,
+            State::Stopping if child.delayed.is_some() => None,
             State::Starting if child.cause() == Some(&Cause::ExternalStopped) => None,
             State::Up => failing.filter(|_| age < STEADY_AFTER && !is_supervisor),
             // Nothing explains these states, but a change of a neighbour shows that an operation makes progress.
@@ -249,6 +255,8 @@ fn next_step(child: &ChildState, condition: Condition, culprit: &str) -> String 
 
     if has_nothing_to_repair || child.job_miss().is_some() {
         format!("woodward start {}", child.path)
+    } else if child.protection.as_ref().is_some_and(|it| it.resume_error.is_some()) {
+        format!("woodward restart {}", child.path)
     } else if is_hanging || child.job_skip().is_some() {
         format!("woodward logs -n 20 {culprit}")
     } else {

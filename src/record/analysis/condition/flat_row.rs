@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Condition, Count, ExternalStatus, Verdict, plain_verdict};
 use crate::record::state::{Cause, ChildState, Delayed, JobState, RootCause, Wanted, older};
 use crate::record::view::{HealthRecord, Held, Kind, Limit, Row, State};
+use crate::record::waits::{OpenWait, Protection};
 
 /// A row as a daemon of any release sends it, and as it is written for `GET /v1/status?compact`.
 #[derive(Serialize, Deserialize)]
@@ -76,6 +77,10 @@ pub(super) struct FlatRow {
     busy: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     delayed: Option<Box<Delayed>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    protection: Option<Box<Protection>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    waits: Vec<OpenWait>,
     #[serde(default, skip_serializing_if = "is_default")]
     restart_pending: bool,
 }
@@ -88,8 +93,10 @@ impl FlatRow {
     pub(super) fn new(child: ChildState, verdict: &Verdict, extra: ExternalStatus) -> FlatRow {
         let row = child.row;
         let has_text = row.reason.is_some() || row.waits_for.is_some() || row.status_text.is_some();
-        let is_plain =
-            !has_text && child.cause.is_none() && child.wanted == Wanted::usual(row.kind, row.state);
+        let is_plain = !has_text
+            && child.protection.is_none()
+            && child.cause.is_none()
+            && child.wanted == Wanted::usual(row.kind, row.state);
 
         let condition_reason = (verdict != plain_verdict(row.state)).then(|| verdict.reason.to_string());
         FlatRow {
@@ -101,6 +108,8 @@ impl FlatRow {
             job: child.job,
             busy: child.is_busy,
             delayed: child.delayed,
+            protection: child.protection,
+            waits: extra.waits,
             restart_pending: child.is_outdated,
             services: verdict.services,
             path: row.path,
@@ -170,6 +179,7 @@ impl FlatRow {
             provider: self.provider,
             revision: self.revision,
             revision_digest: self.revision_digest,
+            waits: self.waits,
         };
 
         let child = match self.wanted {
@@ -179,6 +189,7 @@ impl FlatRow {
                 job: self.job,
                 is_busy: self.busy,
                 delayed: self.delayed,
+                protection: self.protection,
                 is_outdated: self.restart_pending,
                 ..ChildState::new(row)
             },

@@ -13,6 +13,7 @@ use crate::record::format::is_within;
 use crate::record::problems::OpenProblem;
 use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
 use crate::record::view::Row;
+use crate::record::waits::{OpenWait, Protection};
 
 /// A child with its verdict.
 #[derive(Clone, Copy)]
@@ -39,6 +40,8 @@ struct JsonRow<'a> {
     busy: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     delayed: Option<&'a Delayed>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    protection: Option<&'a Protection>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     restart_pending: bool,
     #[serde(flatten)]
@@ -58,6 +61,7 @@ impl<'a> Status<'a> {
             job: child.job.as_deref(),
             busy: child.is_busy,
             delayed: child.delayed.as_deref(),
+            protection: child.protection.as_deref(),
             restart_pending: child.is_outdated,
             external,
         }
@@ -87,6 +91,9 @@ pub(crate) struct ExternalStatus {
     pub revision: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub revision_digest: Option<String>,
+    /// The operations on this path that wait for busy services.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waits: Vec<OpenWait>,
 }
 
 /// The additional fields by path.
@@ -250,6 +257,13 @@ impl Report {
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Status<'_>> {
         self.rows.iter().map(|row| Status { row, verdict: self.conditions.get(row) })
+    }
+
+    /// Returns the operations that wait for busy services, oldest first.
+    pub(crate) fn waits(&self) -> Vec<&OpenWait> {
+        let mut waits: Vec<&OpenWait> = self.externals.values().flat_map(|fields| &fields.waits).collect();
+        waits.sort_by(|one, other| (&one.since, &one.id).cmp(&(&other.since, &other.id)));
+        waits
     }
 
     /// Returns the condition of the first row, which is the root of a tree or subtree.

@@ -152,6 +152,7 @@ impl<'a> Forest<'a> {
             && row.schedule().is_none()
             && failing_checks(&row).is_none()
             && lost_provider(&row).is_none()
+            && row.protection.is_none()
             && checks_wait_for(&row).is_none();
         if !is_plainly_healthy {
             self.by_path.insert(row.path.clone(), at);
@@ -180,12 +181,13 @@ impl<'a> Forest<'a> {
             }
             State::Done | State::Up if row.schedule().is_some() => match row.job_failure() {
                 Some(cause) => Verdict::new(Failed, format!("Its last run failed: {cause}.")),
-                None if row.state == State::Up => RUNNING.clone(),
+                None if row.state == State::Up => failing_protection(row).unwrap_or_else(|| RUNNING.clone()),
                 None if row.next.is_some() => Verdict::new(Healthy, "It is waiting for its next run."),
                 None => Verdict::new(Healthy, "Its schedule has no future runs."),
             },
             State::Done => COMPLETED.clone(),
-            State::Up => failing_checks(row)
+            State::Up => failing_protection(row)
+                .or_else(|| failing_checks(row))
                 .or_else(|| lost_provider(row))
                 .or_else(|| self.frequent_restarts(at))
                 .unwrap_or_else(|| RUNNING.clone()),
@@ -194,7 +196,9 @@ impl<'a> Forest<'a> {
                 Verdict::new(Stopped, sentence("An operator has stopped its provider", provider))
             }
             State::Starting => {
-                let trouble = missing_device(row).or_else(|| self.frequent_restarts(at));
+                let trouble = missing_device(row)
+                    .or_else(|| failing_protection(row))
+                    .or_else(|| self.frequent_restarts(at));
                 trouble.unwrap_or_else(|| match &row.waits_for {
                     Some(probe) => Verdict::new(Starting, format!("It is starting and waits for {probe}.")),
                     None => Verdict::new(Starting, "It is starting."),
@@ -480,6 +484,18 @@ fn lost_provider(row: &ChildState) -> Option<Verdict> {
         Degraded,
         sentence("The state of the remote service that it follows is unknown", detail),
     ))
+}
+
+/// Returns the verdict for a service whose `busy` probe or commands do not work.
+fn failing_protection(row: &ChildState) -> Option<Verdict> {
+    let protection = row.protection.as_ref()?;
+    let errors = [
+        ("It was drained and cannot be resumed", &protection.resume_error),
+        ("Its busy probe gives no answer", &protection.probe_error),
+        ("It cannot be drained", &protection.drain_error),
+    ];
+
+    errors.into_iter().find_map(|(what, why)| Some(Verdict::new(Degraded, sentence(what, why.as_ref()?))))
 }
 
 pub(super) fn failing_checks(row: &Row) -> Option<Verdict> {

@@ -531,6 +531,16 @@ impl WorkerState {
         )
     }
 
+    /// Returns whether the main process or task is ready or is a running one-shot, and has not been told to stop.
+    pub(in crate::runtime) fn is_at_work(&self) -> bool {
+        let is_running = self.pid().is_some() || self.is_task();
+        let progress = self.lock();
+
+        is_running
+            && progress.goal == Goal::Run
+            && (progress.step == Step::Serving || self.child.plan.oneshot)
+    }
+
     /// Returns the lock that a reload command must hold.
     pub(super) fn reload_lock(&self) -> &tokio::sync::Mutex<()> {
         self.reload_lock.get_or_init(Box::default)

@@ -21,6 +21,7 @@ impl World {
         let input = match self.random.below(19) {
             0..6 => return self.run_job(&job),
             6 | 7 => Input::CancelJobRun(job.into()),
+            8 if !flag => Input::CancelRoll(self.guarded.first().copied().unwrap_or(generation)),
             8 => Input::ContinueRoll(self.guarded.pop_first().unwrap_or(generation)),
             9 => return self.forget_and_add_tree(),
             10 => {
@@ -29,6 +30,7 @@ impl World {
             }
             11 => Input::EnterQueue { generation, since: self.now },
             12 => Input::LeaveQueue(generation),
+            13 if flag => Input::RenewStopDeadlines { generation, from: self.now + time },
             13 => Input::ExcuseQueue(time),
             14 => Input::RefundLaunchTime { generation, waited: time },
             15 => Input::MoveStopDeadline { generation, to: self.now + time, killed: !flag },

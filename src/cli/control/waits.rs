@@ -1,0 +1,86 @@
+//! `woodward waits`: lists and ends the waits for busy services.
+
+use std::process::ExitCode;
+
+use crate::control::client::{Client, encode};
+use crate::control::target::Target;
+use crate::record::format::printable;
+use crate::record::waits::OpenWait;
+use crate::runtime::busy::no_such_wait;
+use crate::ui::waits::describe;
+use crate::util::report::{self, Code, Failure};
+
+/// List, cancel or force operations that wait for busy services
+#[cfg_attr(feature = "full", derive(clap::Args))]
+pub struct Args {
+    /// Cancel this operation, and resume the services that it has drained
+    #[cfg_attr(feature = "full", arg(long, value_name = "ID", conflicts_with = "now"))]
+    pub(in crate::cli) cancel: Option<String>,
+    /// Let this operation go ahead now, which interrupts the busy services
+    #[cfg_attr(feature = "full", arg(long, value_name = "ID"))]
+    pub(in crate::cli) now: Option<String>,
+    /// The reason, shown in the event log
+    #[cfg_attr(feature = "full", arg(short, long, value_name = "TEXT"))]
+    pub(in crate::cli) message: Option<String>,
+    /// Print a JSON array with one object per operation
+    #[cfg_attr(feature = "full", arg(long))]
+    pub(in crate::cli) json: bool,
+    #[cfg_attr(feature = "full", command(flatten))]
+    pub(in crate::cli) target: Target,
+}
+
+/// Runs the command.
+pub fn run(args: &Args) -> ExitCode {
+    report::end(args.target.client().and_then(|client| match (&args.cancel, &args.now) {
+        (Some(id), _) => end(args, &client, id, "cancel", "was cancelled"),
+        (_, Some(id)) => end(args, &client, id, "now", "goes ahead now"),
+        (None, None) => list(args, &client),
+    }))
+}
+
+fn list(args: &Args, client: &Client) -> Result<Code, Failure> {
+    let mut waits = Vec::new();
+    let mut failure = client.silent().cloned().map(Failure::from);
+    for endpoint in client.endpoints() {
+        match client.get::<Vec<OpenWait>>(endpoint, "/v1/waits") {
+            Ok(found) => waits.extend(found),
+            Err(problem) if problem.code == Code::Usage.number() => {
+                let trees = endpoint.daemon.trees.join(", ");
+                let error = format!("cannot list the waits of {trees}: its daemon is an earlier release");
+                failure = Some(
+                    Failure::new(Code::Failed, error).hint("use woodward status, or run woodward upgrade"),
+                );
+            }
+            Err(problem) => failure = Some(problem.into()),
+        }
+    }
+
+    if args.json {
+        report::print(&format!("{:#}\n", serde_json::json!(waits)));
+    } else if waits.is_empty() && failure.is_none() {
+        report::print("no operation is waiting\n");
+    } else {
+        report::print(&waits.iter().map(|wait| describe(wait, "")).collect::<Vec<_>>().join("\n"));
+    }
+    failure.map_or(Ok(Code::Done), Err)
+}
+
+/// Sends `action` to the daemon that has the wait. `result` describes its success.
+fn end(args: &Args, client: &Client, id: &str, action: &str, result: &str) -> Result<Code, Failure> {
+    let mut uri = format!("/v1/waits/{action}?id={}", encode(id));
+    uri.extend(args.message.iter().map(|text| format!("&text={}", encode(text))));
+
+    let mut failure = client.silent().cloned().map_or_else(|| no_such_wait(id), Failure::from);
+    for endpoint in client.endpoints() {
+        match client.post::<OpenWait>(endpoint, &uri) {
+            Ok(wait) => {
+                let text = format!("{} {result}\n", printable(&wait.operation));
+                report::print(&if args.json { format!("{:#}\n", serde_json::json!([wait])) } else { text });
+                return Ok(Code::Done);
+            }
+            Err(problem) if problem.code == Code::Usage.number() => {}
+            Err(problem) => failure = problem.into(),
+        }
+    }
+    Err(failure)
+}

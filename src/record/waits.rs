@@ -1,0 +1,134 @@
+//! The typed list of the operations that wait for busy services.
+
+use serde::{Deserialize, Serialize};
+
+/// The field of an event that has the ID of its wait.
+pub(crate) const WAIT: &str = "wait";
+/// The field that marks an event about the wait of the client that receives it.
+pub(crate) const OWN: &str = "own";
+
+/// A planned operation that busy services delay, or have delayed.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct OpenWait {
+    /// It stays the same when the daemon is replaced.
+    pub id: String,
+    pub kind: WaitKind,
+    /// The path that the operation was requested for.
+    pub path: String,
+    /// Whether a restart leaves the siblings alone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub only: bool,
+    pub by: String,
+    /// A description such as `the restart of site/camera by ana`.
+    pub operation: String,
+    pub state: WaitState,
+    /// When the operation was requested, as an RFC 3339 timestamp.
+    pub since: String,
+    /// When the last of its services stops delaying it.
+    pub until: Option<String>,
+    pub services: Vec<AwaitedService>,
+    pub can_cancel: bool,
+    /// Why a cancelled operation did not take place.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+impl OpenWait {
+    /// Returns whether the operation is being delayed now.
+    pub(crate) fn is_delayed(&self) -> bool {
+        !self.services.is_empty()
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        matches!(self.state, WaitState::Done | WaitState::Cancelled)
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WaitKind {
+    Restart,
+    Stop,
+    Removal,
+    Apply,
+    RollingRestart,
+    Handover,
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WaitState {
+    /// The operation has begun. Each stop signal still waits until its service is idle.
+    Proceeding,
+    /// The operation is over. This does not say that its services have come up.
+    Done,
+    Cancelled,
+    /// The operation has not stopped anything yet.
+    #[default]
+    #[serde(other)]
+    Waiting,
+}
+
+/// A service that delays an operation.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct AwaitedService {
+    pub path: String,
+    /// The host of the service, unless it runs on this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub host: Option<String>,
+    pub reason: WaitReason,
+    /// When its `max` expires, as an RFC 3339 timestamp.
+    pub until: String,
+}
+
+impl AwaitedService {
+    /// Returns the path, followed by the host of a remote service.
+    pub(crate) fn name(&self) -> String {
+        self.host.as_ref().map_or_else(|| self.path.clone(), |host| format!("{} on {host}", self.path))
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum WaitReason {
+    /// Its `drain` command has not finished.
+    Draining,
+    /// Its probe gives no answer, and the last answer was not "idle".
+    NoAnswer,
+    /// It was idle, and a fresh answer is awaited.
+    Probing,
+    #[default]
+    #[serde(other)]
+    Busy,
+}
+
+impl WaitReason {
+    /// Returns the words that complete "the service is …".
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            WaitReason::Busy => "busy",
+            WaitReason::Draining => "being drained",
+            WaitReason::NoAnswer => "assumed busy because its probe gives no answer",
+            WaitReason::Probing => "being probed",
+        }
+    }
+}
+
+/// The state of a service's `busy` probe and of its `drain` and `resume` commands.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Protection {
+    /// Whether `drain` has been run, and `resume` has not succeeded since.
+    pub drained: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub probe_error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain_error: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resume_error: Option<String>,
+}

@@ -1,0 +1,167 @@
+//! Runs the `drain` and `resume` commands when [`Drain`] says so.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::task::spawn;
+use tokio::time::timeout;
+use woodward_engine::{Gen, Time};
+
+use super::BusyServices;
+use crate::os::clock;
+use crate::record::format::span;
+use crate::record::kinds::EventKind;
+use crate::runtime::busy::drain::{Command, Drain, SavedDrain};
+use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
+use crate::runtime::inbox::Input;
+use crate::runtime::worker::{WorkerEvent, run_busy_command};
+use crate::util::input::hang::Task;
+
+/// How long a command may take, unless the probe has a longer timeout.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A process that may not be accepting work.
+#[derive(Default)]
+pub(super) struct Drained {
+    pub state: Drain,
+    pub saved: SavedDrain,
+    pub drain_error: Option<String>,
+    /// Dropping the task kills its command.
+    task: Option<Task>,
+}
+
+impl BusyServices {
+    pub(super) fn restore_drain(&mut self, generation: Gen, saved: &SavedDrain) {
+        self.is_used = true;
+        self.drains.entry(generation).or_insert_with(|| Drained {
+            state: Drain::restored(saved.is_complete),
+            saved: saved.clone(),
+            ..Drained::default()
+        });
+    }
+}
+
+impl Dispatcher {
+    /// Drains the services that an operation protects, and resumes all others.
+    pub(super) fn advance_drains(&mut self, now: Time) {
+        // Work that began now would only be cut short.
+        if self.trees.shutdown != ShutdownState::NotRequested {
+            return;
+        }
+
+        let busy = &self.busy;
+        let protected = busy.operations.iter().flat_map(|planned| &planned.protected);
+        let has_drain = |it: &Gen| busy.services.get(it).is_some_and(|watched| watched.busy.drain.is_some());
+        let wanted: BTreeSet<Gen> = protected.copied().filter(has_drain).collect();
+        let concerned: BTreeSet<Gen> = wanted.iter().chain(busy.drains.keys()).copied().collect();
+
+        for generation in concerned {
+            if !self.is_at_work(generation) {
+                if self.busy.drains.remove(&generation).is_some() {
+                    self.save_drain(generation);
+                }
+                continue;
+            }
+
+            let state = &mut self.busy.drains.entry(generation).or_default().state;
+            if let Some(command) = state.step(now, wanted.contains(&generation)) {
+                self.start_busy_command(generation, command);
+            } else if let Drain::Failed { retry_at, .. } = *state {
+                self.busy.wake_at(retry_at);
+            }
+        }
+    }
+
+    /// Starts a command. Its task runs only after this turn, when the state log says that the process may be
+    /// drained.
+    fn start_busy_command(&mut self, generation: Gen, command: Command) {
+        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else { return };
+        let Some(drained) = self.busy.drains.get_mut(&generation) else { return };
+        let busy = self.busy.services.get(&generation).map(|watched| &watched.busy);
+
+        drained.saved.resume = busy.and_then(|busy| busy.resume.clone()).or(drained.saved.resume.take());
+        let arguments = match command {
+            Command::Drain => busy.and_then(|busy| busy.drain.clone()),
+            Command::Resume => drained.saved.resume.clone(),
+        };
+        let within = busy.map_or(COMMAND_TIMEOUT, |busy| busy.timeout.max(COMMAND_TIMEOUT));
+
+        let task = spawn(async move {
+            let result = match arguments {
+                Some(arguments) => timeout(within, run_busy_command(&worker, &arguments))
+                    .await
+                    .unwrap_or_else(|_| Err(format!("timed out after {}", span(within)))),
+                None => Err("`busy.resume` is not set".to_owned()),
+            };
+            let event = WorkerEvent::BusyCommandFinished(result);
+            worker.context.inbox.post(Input::WorkerEvent { generation, event });
+        });
+        drained.task = Some(Task(task.abort_handle()));
+        self.save_drain(generation);
+    }
+
+    pub(in crate::runtime::dispatcher) fn finish_busy_command(
+        &mut self,
+        generation: Gen,
+        result: Result<(), String>,
+    ) {
+        // The exit or stop of a service also ends its running command.
+        if !self.is_at_work(generation) {
+            self.busy.drains.remove(&generation);
+            return self.save_drain(generation);
+        }
+
+        let result = result.map_err(|why| self.without_secrets(generation, &why));
+        let Some(drained) = self.busy.drains.get_mut(&generation) else { return };
+        let Some(command) = drained.state.finish(clock::now(), result.is_ok()) else { return };
+        drop(drained.task.take());
+
+        // A command that keeps failing is recorded only once.
+        let event = match (command, result) {
+            (Command::Drain, Ok(())) => {
+                drained.drain_error = None;
+                Some((EventKind::BusyDrained, "drained: it finishes its work and begins no more".to_owned()))
+            }
+            (Command::Drain, Err(why)) => {
+                let text = format!("cannot drain it: {why}");
+                drained.drain_error.replace(why).is_none().then_some((EventKind::BusyDrainFailed, text))
+            }
+            (Command::Resume, Ok(())) => {
+                self.busy.drains.remove(&generation);
+                Some((EventKind::BusyResumed, "resumed: it accepts work again".to_owned()))
+            }
+            (Command::Resume, Err(why)) => {
+                let text = format!("cannot resume it, so it stays drained: {why}");
+                drained
+                    .saved
+                    .resume_error
+                    .replace(why)
+                    .is_none()
+                    .then_some((EventKind::BusyResumeFailed, text))
+            }
+        };
+        self.save_drain(generation);
+
+        let Some((kind, text)) = event else { return };
+        if let (EventKind::BusyDrainFailed, Some(watched)) = (kind, self.busy.services.get(&generation)) {
+            for planned in self.busy.operations.iter().filter(|it| it.protected.contains(&generation)) {
+                planned.report(&watched.path, generation.0, kind, text.clone());
+            }
+        }
+        self.record_about(generation, kind, text);
+    }
+
+    fn save_drain(&mut self, generation: Gen) {
+        let Some(live) = self.live.get_mut(&generation) else { return };
+        let saved = self.busy.drains.get(&generation).map(|drained| {
+            let is_complete = matches!(drained.state, Drain::Drained { .. });
+            Box::new(SavedDrain { is_complete, ..drained.saved.clone() })
+        });
+
+        if live.details_mut().notified.drained != saved {
+            live.details_mut().notified.drained = saved;
+            self.notification_changed(generation);
+        }
+        self.publisher.touch(self.engine.path_of(generation));
+    }
+}

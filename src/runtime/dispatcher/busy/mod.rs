@@ -1,0 +1,127 @@
+//! Protects the work of busy services from planned operations. See [`crate::runtime::busy`].
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`services`] | Keeps the answers of the probes, and shows them in the rows. |
+//! | [`drains`] | Runs the `drain` and `resume` commands. |
+//! | [`requests`] | Adds, supersedes, cancels and restores operations. |
+//! | [`operations`] | Takes each operation from its wait to its end. |
+//! | [`signals`] | Holds back each stop signal of an operation until the service is idle. |
+
+mod drains;
+mod operations;
+mod planned;
+mod requests;
+mod services;
+mod signals;
+
+use std::collections::BTreeMap;
+
+use tokio::sync::watch;
+use woodward_engine::{Gen, Time};
+
+use super::Dispatcher;
+use crate::os::clock;
+use crate::record::state::Delayed;
+use crate::record::waits::OpenWait;
+use crate::runtime::busy::{SavedOperations, SavedWait};
+use planned::Owner;
+pub(super) use planned::Planned;
+
+/// How many finished waits are kept for clients that reconnect.
+const KEPT_WAITS: usize = 16;
+
+/// The services that have `busy`, and the operations that wait for them.
+#[derive(Default)]
+pub(super) struct BusyServices {
+    services: BTreeMap<Gen, services::Watched>,
+    /// Whether any service has had `busy`. A service that is down now may be back before an operation stops it.
+    is_used: bool,
+    drains: BTreeMap<Gen, drains::Drained>,
+    pub(super) operations: Vec<Planned>,
+    held: BTreeMap<Gen, signals::HeldSignal>,
+    /// Whether a signal has been held back since the last turn.
+    has_new_holds: bool,
+    /// The first operation that each service delays.
+    delays: BTreeMap<Gen, Delayed>,
+    /// The generations whose routine restart was cancelled, and when it may be requested again.
+    spared: BTreeMap<Gen, Time>,
+    ended: Vec<OpenWait>,
+    /// Whether the operations may differ from what was saved and published.
+    has_changes: bool,
+    /// The waiting operations and the other ones, as the state log has them.
+    pub(super) saved: (Vec<SavedWait>, SavedOperations),
+    published: watch::Sender<Vec<OpenWait>>,
+    pub(super) deadline: Option<Time>,
+}
+
+impl BusyServices {
+    pub(super) fn new(published: watch::Sender<Vec<OpenWait>>) -> BusyServices {
+        BusyServices { published, ..BusyServices::default() }
+    }
+
+    fn wake_at(&mut self, at: Time) {
+        self.deadline = Some(self.deadline.map_or(at, |deadline| deadline.min(at)));
+    }
+
+    fn publish(&self) {
+        let open = self.operations.iter().filter(|planned| planned.was_delayed).map(Planned::describe);
+        let all: Vec<OpenWait> = open.chain(self.ended.iter().cloned()).collect();
+
+        if *self.published.borrow() != all {
+            self.published.send_replace(all);
+        }
+    }
+}
+
+impl Dispatcher {
+    /// Returns whether planned operations can go ahead without being tracked.
+    fn has_nothing_to_protect(&self) -> bool {
+        !self.busy.is_used
+    }
+
+    /// Advances the operations, their stop signals and the drains, and updates the rows. Any resulting effects
+    /// are only queued.
+    pub(super) fn run_deferred(&mut self) {
+        self.busy.deadline = None;
+        self.busy.has_changes |= !self.busy.operations.is_empty();
+        if !self.busy.is_used && !self.busy.has_changes {
+            return;
+        }
+
+        let now = clock::now();
+        let delays = std::mem::take(&mut self.busy.delays);
+        self.update_busy_services();
+        self.advance_operations(now);
+        self.advance_held_signals(now);
+        self.advance_drains(now);
+        self.show_busy(&delays);
+
+        if std::mem::take(&mut self.busy.has_changes) {
+            self.save_operations();
+            self.busy.publish();
+        }
+    }
+
+    fn save_operations(&mut self) {
+        let busy = &mut self.busy;
+        busy.ended.drain(..busy.ended.len().saturating_sub(KEPT_WAITS));
+
+        let mut waiting = Vec::new();
+        let mut others = SavedOperations { ended: busy.ended.clone(), under_way: Vec::new() };
+        for planned in &busy.operations {
+            if planned.proceeding.is_some() || matches!(planned.owner, Owner::Peer) {
+                others.under_way.push(planned.to_saved());
+            } else if planned.was_delayed {
+                // The client of any other operation has no ID to reconnect with, and reports a failure.
+                waiting.push(planned.to_saved());
+            }
+        }
+
+        let saved = (waiting, others);
+        if saved != busy.saved {
+            self.persistence.uncommitted.set_deferred(saved.0.clone(), saved.1.clone());
+            busy.saved = saved;
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! Takes each planned operation from its wait to its end.
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn;
+use woodward_engine::Input as EngineInput;
+use woodward_engine::view::{Row, State};
+use woodward_engine::{Event, Gen, Time, Verb};
+
+use super::{Owner, Planned};
+use crate::os::clock;
+use crate::record::format::{self, about, from_rfc3339, parent, rfc3339, span};
+use crate::record::kinds::EventKind;
+use crate::record::state::Delayed;
+use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
+use crate::runtime::busy::wait::{Service, Step};
+use crate::runtime::busy::{Interruption, Operation, Proceeding, STOPPING, Update, cancelled};
+use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
+
+/// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.
+const POOL_RECHECK: Duration = Duration::from_secs(1);
+/// How long the engine or the cluster may take to act on a permission, during which the services stay drained.
+const BEGIN_WITHIN: Duration = Duration::from_secs(5);
+/// An operation that has begun keeps a service drained for its `max`, but at least for this time.
+const MIN_DRAINED: Duration = Duration::from_secs(600);
+/// A `drain` that finishes within this time is not reported as a delay.
+const QUICK_DRAIN: Duration = Duration::from_secs(1);
+
+/// Returns `path` and the paths of all supervisors above it.
+pub(super) fn with_ancestors(path: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(Some(path), |path| parent(path))
+}
+
+impl Dispatcher {
+    pub(super) fn advance_operations(&mut self, now: Time) {
+        for mut planned in std::mem::take(&mut self.busy.operations) {
+            planned.awaited.clear();
+            planned.remote.clear();
+            if let Owner::Absent(until) | Owner::Left(until) = planned.owner
+                && now < until
+            {
+                self.busy.wake_at(until);
+            }
+
+            if planned.proceeding.is_some() {
+                if !self.continue_proceeding(&mut planned, now) {
+                    self.finish_operation(&planned);
+                    continue;
+                }
+            } else if let Some(why) = self.reason_to_cancel(&planned, now) {
+                self.cancel_operation(&planned, why);
+                // The rolling restart itself goes on without this step, so it must not be listed as cancelled.
+                if let Operation::Roll(_) = planned.interruption.operation {
+                    self.busy.ended.retain(|wait| wait.id != planned.id);
+                }
+                continue;
+            } else if self.may_proceed(&mut planned, now) {
+                self.proceed(&mut planned, now);
+            }
+            self.busy.operations.push(planned);
+        }
+    }
+
+    fn reason_to_cancel(&self, planned: &Planned, now: Time) -> Option<&'static str> {
+        match (&planned.owner, &planned.interruption.operation) {
+            (Owner::Peer, _) => None,
+            _ if self.trees.shutdown != ShutdownState::NotRequested => Some(STOPPING),
+            (Owner::Task(updates), _) => updates.is_closed().then_some("it was cancelled"),
+            (Owner::Absent(until), _) => {
+                (now >= *until).then_some("it was lost when the daemon was replaced")
+            }
+            (_, Operation::Roll(generation)) if !self.engine.is_roll_waiting(Gen(*generation)) => {
+                Some("the service or its configuration has been replaced")
+            }
+            (_, Operation::Recycle(generation)) if self.state_of(Gen(*generation)) != Some(State::Up) => {
+                Some("the service is no longer up")
+            }
+            _ => None,
+        }
+    }
+
+    /// Reports that an operation does not take place. The caller has removed it.
+    pub(super) fn cancel_operation(&mut self, planned: &Planned, why: &str) {
+        if planned.was_delayed {
+            self.record.fact(cancelled(&planned.id, &planned.interruption, why));
+        }
+        planned.send(Update::Over(Err(why.to_owned())));
+        self.remember(planned, Some(why));
+    }
+
+    fn finish_operation(&mut self, planned: &Planned) {
+        let is_refused = planned.interruption.operation.is_command() && !self.has_begun(planned);
+        self.remember(planned, is_refused.then_some("its supervisor did not carry it out after the wait"));
+    }
+
+    /// Keeps the end of an operation for a client that reconnects.
+    fn remember(&mut self, planned: &Planned, error: Option<&str>) {
+        self.busy.has_changes = true;
+        if planned.was_delayed {
+            self.busy.ended.push(OpenWait {
+                state: if error.is_some() { WaitState::Cancelled } else { WaitState::Done },
+                error: error.map(str::to_owned),
+                services: Vec::new(),
+                until: None,
+                can_cancel: false,
+                ..planned.describe()
+            });
+        }
+    }
+
+    /// Runs one step of a wait, and returns whether the operation may begin.
+    fn may_proceed(&mut self, planned: &mut Planned, now: Time) -> bool {
+        match planned.interruption.operation {
+            Operation::Recycle(generation) if self.engine.waits_for_pool(now, Gen(generation)) => {
+                planned.protected.clear();
+                self.busy.wake_at(now + POOL_RECHECK);
+                return false;
+            }
+            Operation::Roll(generation) => {
+                planned.is_hurried |= self.busy.services.get(&Gen(generation)).is_none_or(|it| it.rolls_now);
+            }
+            _ => {}
+        }
+
+        planned.stops = self.stopped_by(&planned.interruption);
+        planned.stops.retain(|path| self.is_in_state(path, &[State::Starting, State::Up, State::Stopping]));
+        planned.protected = self.interrupted_by(planned);
+        planned.is_assessed = true;
+
+        if planned.is_hurried {
+            // Nothing is drained for `--now`, but a drained service must not begin work right before its stop.
+            planned.protected.retain(|generation| self.busy.drains.contains_key(generation));
+        } else {
+            let services = self.services_of(planned);
+            let step = planned.wait.step(now, &services);
+            self.report_step(planned, &services, &step, now);
+
+            for service in planned.remote.clone().iter().filter(|it| it.reason != WaitReason::Probing) {
+                self.announce(planned, service, 0);
+            }
+        }
+
+        let is_owned_here = matches!(planned.owner, Owner::Task(_) | Owner::Dispatcher);
+        is_owned_here && planned.awaited.is_empty() && planned.remote.is_empty()
+    }
+
+    fn row_at(&self, path: &str) -> Option<Row> {
+        self.engine.row(self.engine.find(path)?)
+    }
+
+    fn is_in_state(&self, path: &str, states: &[State]) -> bool {
+        self.row_at(path).is_some_and(|row| states.contains(&row.state))
+    }
+
+    /// Returns the paths that an operation stops if they are running.
+    fn stopped_by(&self, interruption: &Interruption) -> Vec<String> {
+        let engine = &self.engine;
+
+        match &interruption.operation {
+            Operation::Start => Vec::new(),
+            Operation::Restart { only: false } | Operation::Recycle(_) | Operation::Provider => {
+                let group =
+                    engine.find(&interruption.path).into_iter().flat_map(|id| engine.restarted_with(id));
+                group.map(|id| engine.path(id)).collect()
+            }
+            Operation::Apply { stops, .. } => stops.clone(),
+            _ => vec![interruption.path.clone()],
+        }
+    }
+
+    /// Returns the generations with `busy` that an operation stops, or whose running dependencies it stops.
+    fn interrupted_by(&self, planned: &Planned) -> BTreeSet<Gen> {
+        // The other instances of a pool keep serving its dependents.
+        if let Operation::Roll(generation) = planned.interruption.operation {
+            return BTreeSet::from([Gen(generation)]);
+        }
+
+        let engine = &self.engine;
+        let stops: HashSet<&str> = planned.stops.iter().map(String::as_str).collect();
+        let impaired: HashSet<&str> = planned.stops.iter().flat_map(|path| with_ancestors(path)).collect();
+        let is_hit =
+            |path: String| impaired.contains(&*path) || with_ancestors(&path).any(|it| stops.contains(it));
+
+        let is_interrupted = |generation: &Gen| {
+            let Some(id) = engine.path_of(*generation).filter(|_| !stops.is_empty()) else { return false };
+            is_hit(engine.path(id)) || engine.relies_on(id).into_iter().any(|id| is_hit(engine.path(id)))
+        };
+        self.busy.generations().filter(is_interrupted).collect()
+    }
+
+    fn services_of(&self, planned: &Planned) -> Vec<Service> {
+        let stops: HashSet<&str> = planned.stops.iter().map(String::as_str).collect();
+        let describe = |generation: &Gen| {
+            let service = self.busy_service(*generation)?;
+            let can_take_turns = !matches!(planned.owner, Owner::Peer)
+                && with_ancestors(&service.path).any(|path| stops.contains(path));
+            Some(Service { can_take_turns, ..service })
+        };
+
+        planned.protected.iter().filter_map(describe).collect()
+    }
+
+    /// Requests the probes that a step needs, and reports the services that it waits for or has given up on.
+    pub(super) fn report_step(
+        &mut self,
+        planned: &mut Planned,
+        services: &[Service],
+        step: &Step,
+        now: Time,
+    ) {
+        let what = planned.interruption.to_string();
+
+        for service in step.expired.iter().map(|&at| &services[at]) {
+            let text =
+                format!("still busy after {} (`busy.max`); {what} interrupts its work", span(service.max));
+            self.record.fact(planned.report(&service.path, service.generation, EventKind::BusyExpired, text));
+        }
+
+        for service in step.awaited.iter().map(|&at| &services[at]) {
+            let generation = Gen(service.generation);
+            let reason = self.busy.reason(service);
+            let prober = self.busy.services.get(&generation).and_then(|watched| watched.prober.as_ref());
+            if let Some(prober) = prober.filter(|_| !step.is_blocked && reason != WaitReason::Draining) {
+                prober.probe_now();
+            }
+
+            let deadline = planned.wait.deadline(service.max);
+            let until = planned.requested.to_wall(deadline);
+            self.busy.wake_at(deadline);
+            self.busy.delays.entry(generation).or_insert_with(|| Delayed {
+                operation: what.clone(),
+                until: format::clock(until, clock::zone(until)),
+            });
+
+            let awaited =
+                AwaitedService { path: service.path.to_string(), host: None, reason, until: rfc3339(until) };
+            let slow_at = planned.wait.since() + QUICK_DRAIN;
+            if reason == WaitReason::Draining && now < slow_at {
+                self.busy.wake_at(slow_at);
+            } else if reason == WaitReason::Draining || step.is_blocked {
+                self.announce(planned, &awaited, service.generation);
+            }
+            planned.awaited.push(awaited);
+        }
+    }
+
+    /// Records that a service delays an operation, unless that has been recorded.
+    fn announce(&self, planned: &mut Planned, service: &AwaitedService, generation: u64) {
+        if !planned.announced.insert(service.name()) {
+            return;
+        }
+        planned.was_delayed = true;
+
+        let what = &planned.interruption;
+        let left = from_rfc3339(&service.until).unwrap_or_default().saturating_sub(clock::wall());
+        let left = about(Duration::from_millis(left));
+        let text = format!("{}; {what} waits for it, for at most {left}", service.reason.text());
+
+        self.record.fact(match service.host {
+            Some(_) => {
+                planned.report(&what.path, 0, EventKind::Deferred, format!("{} is {text}", service.name()))
+            }
+            None => planned.report(&service.path, generation, EventKind::Deferred, text),
+        });
+    }
+
+    /// Lets an operation begin.
+    fn proceed(&mut self, planned: &mut Planned, now: Time) {
+        for generation in &planned.protected {
+            let Some(watched) = self.busy.services.get(generation) else { continue };
+            if let Some(why) = &watched.error {
+                let text = format!("it may be busy, because its probe gives no answer: {why}");
+                planned.report(&watched.path, generation.0, EventKind::BusyProbeFailed, text);
+            }
+        }
+        planned.send(Update::Over(Ok(())));
+
+        let Interruption { operation, path, who } = planned.interruption.clone();
+        planned.announced.clear();
+        planned.proceeding = Some(Proceeding {
+            since: now.0,
+            stops: self.stopped_by(&planned.interruption).into_iter().collect(),
+            generation: self.row_at(&path).filter(|row| row.state == State::Up).map(|row| row.generation.0),
+        });
+        // The engine may already be waiting for the next instance, and a refused operation has to end.
+        self.busy.wake_at(now);
+
+        match operation {
+            Operation::Roll(generation) => self.feed_engine(EngineInput::ContinueRoll(Gen(generation))),
+            Operation::Recycle(_)
+                if !self.engine.find(&path).is_some_and(|id| self.engine.is_path_held(id)) =>
+            {
+                let (answer, reply) = oneshot::channel();
+                let id = self.requests.register(ReplyChannel::Plain(answer));
+                self.requests.requester = Some(who);
+                self.feed_engine(Event::Request {
+                    id,
+                    path: path.into(),
+                    verb: Verb::Restart { only: false },
+                });
+
+                // The request may be queued behind another one, so the operation lasts until its reply.
+                let (updates, receiver) = mpsc::unbounded_channel();
+                let inbox = self.inbox.clone();
+                planned.owner = Owner::Task(updates);
+                spawn(async move {
+                    let _ = reply.await;
+                    drop(receiver);
+                    inbox.request_turn();
+                });
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns whether an operation has begun to stop its services, or has nothing to stop.
+    pub(super) fn has_begun(&self, planned: &Planned) -> bool {
+        let Some(proceeding) = &planned.proceeding else { return false };
+        let is_untouched =
+            |row: Row| row.state == State::Up && Some(row.generation.0) == proceeding.generation;
+
+        !self.row_at(&planned.interruption.path).is_some_and(is_untouched)
+            || proceeding.stops.iter().any(|path| self.is_in_state(path, &[State::Stopping]))
+    }
+
+    /// Returns whether an operation that was permitted is still under way.
+    fn continue_proceeding(&mut self, planned: &mut Planned, now: Time) -> bool {
+        let Some(proceeding) = &planned.proceeding else { return false };
+
+        // An operation that hangs must not keep a service from its work for ever.
+        planned.protected.retain(|generation| {
+            let end = self
+                .busy
+                .services
+                .get(generation)
+                .map(|it| Time(proceeding.since) + it.busy.max.max(MIN_DRAINED));
+            let Some(end) = end else { return true };
+            if now < end {
+                self.busy.wake_at(end);
+            }
+            now < end
+        });
+
+        let until = match &planned.owner {
+            Owner::Task(updates) if !updates.is_closed() => return true,
+            Owner::Absent(until) if now < *until => return true,
+            Owner::Left(until) => *until,
+            _ if matches!(planned.interruption.operation, Operation::Handover | Operation::Roll(_)) => {
+                now + BEGIN_WITHIN
+            }
+            _ => now,
+        };
+        planned.owner = Owner::Left(until);
+        if now < until && !self.has_begun(planned) {
+            self.busy.wake_at(until);
+            return true;
+        }
+
+        // A drained dependent that keeps running must not begin work before its dependency is back.
+        let has_drained =
+            planned.protected.iter().any(|generation| self.busy.drains.contains_key(generation));
+        let states: &[State] =
+            if has_drained { &[State::Stopping, State::Starting] } else { &[State::Stopping] };
+        proceeding.stops.iter().any(|path| self.is_in_state(path, states))
+    }
+}

@@ -1,0 +1,269 @@
+//! Adds, supersedes, cancels and restores planned operations.
+
+use std::time::Duration;
+
+use woodward_engine::Gen;
+use woodward_engine::Input as EngineInput;
+
+use super::{BusyServices, Owner, Planned};
+use crate::os::clock;
+use crate::record::format::is_within;
+use crate::record::kinds::EventKind;
+use crate::record::waits::{AwaitedService, OpenWait};
+use crate::runtime::Who;
+use crate::runtime::busy::{
+    Decision, Interruption, Operation, Request, SavedOperations, SavedWait, Update, Updates, no_such_wait,
+};
+use crate::runtime::dispatcher::Dispatcher;
+use crate::util::report::{Code, Failure};
+
+/// How long a new daemon keeps an operation that has not been requested again.
+const RESUME_WITHIN: Duration = Duration::from_secs(60);
+/// How long a cancellation puts off a restart that woodward itself keeps requesting.
+const SPARED_FOR: Duration = Duration::from_secs(3600);
+
+/// Returns whether a `later` command makes an `earlier` one pointless or contradicts it.
+fn supersedes(later: &Interruption, earlier: &Interruption) -> bool {
+    use Operation::{Recycle, Remove, Restart, Start, Stop};
+    match (&later.operation, &earlier.operation) {
+        (Start | Restart { .. } | Stop { .. } | Remove, Restart { .. } | Stop { .. })
+            if later.path == earlier.path =>
+        {
+            true
+        }
+        (Restart { .. } | Stop { .. } | Remove, Restart { .. } | Recycle(_)) | (Start, Stop { .. }) => {
+            is_within(&earlier.path, &later.path)
+        }
+        _ => false,
+    }
+}
+
+/// Returns whether the engine or the cluster will request this operation of the previous daemon again. Neither
+/// knows its ID.
+fn is_about_to_be_repeated(planned: &Planned) -> bool {
+    matches!(planned.owner, Owner::Absent(_))
+        && matches!(planned.interruption.operation, Operation::Roll(_) | Operation::Handover)
+}
+
+impl BusyServices {
+    /// Takes over the operations of the previous daemon.
+    pub(in crate::runtime::dispatcher) fn restore(
+        &mut self,
+        waiting: Vec<SavedWait>,
+        others: SavedOperations,
+    ) {
+        self.saved = (waiting.clone(), others.clone());
+        self.ended = others.ended;
+
+        for saved in waiting.into_iter().chain(others.under_way) {
+            let owner = match saved.interruption.operation {
+                Operation::Provider => Owner::Peer,
+                Operation::Recycle(_) => Owner::Dispatcher,
+                Operation::Remove | Operation::Apply { change: None, .. } => Owner::Absent(clock::now()),
+                _ => Owner::Absent(clock::now() + RESUME_WITHIN),
+            };
+            self.operations.push(Planned::from_saved(saved, owner));
+        }
+        self.publish();
+    }
+
+    /// Adds an operation, or continues the one with this `id` or the same one of the previous daemon.
+    fn add(&mut self, interruption: Interruption, id: Option<&str>, owner: Owner) -> &mut Planned {
+        let is_same = |planned: &Planned| {
+            Some(&*planned.id) == id
+                || is_about_to_be_repeated(planned) && planned.interruption.repeats(&interruption)
+        };
+        let at = self.operations.iter().position(is_same).unwrap_or(self.operations.len());
+
+        match self.operations.get_mut(at) {
+            Some(planned) => planned.wait_again(interruption, owner),
+            None => self.operations.push(Planned::new(interruption, owner)),
+        }
+        self.has_changes = true;
+        &mut self.operations[at]
+    }
+
+    fn has(&self, operation: &Operation) -> bool {
+        self.operations
+            .iter()
+            .any(|it| it.interruption.operation == *operation && !is_about_to_be_repeated(it))
+    }
+
+    fn joined(&self, id: &str, path: &str) -> Option<&Planned> {
+        self.operations
+            .iter()
+            .find(|it| matches!(it.owner, Owner::Peer) && it.id == id && it.interruption.path == path)
+    }
+}
+
+impl Dispatcher {
+    pub(in crate::runtime::dispatcher) fn handle_busy_request(&mut self, request: Request) {
+        // Each requester may be gone.
+        match request {
+            Request::Defer { interruption, now, id, updates } => self.defer(interruption, now, id, updates),
+            Request::Restored(answer) => drop(answer.send(self.operations_to_resume())),
+            Request::End { id, decision, answer } => drop(answer.send(self.decide_wait(&id, decision))),
+        }
+    }
+
+    fn defer(&mut self, interruption: Interruption, now: bool, id: Option<String>, updates: Updates) {
+        let ended = self.busy.ended.iter().find(|wait| Some(&wait.id) == id.as_ref());
+        if let Some(why) = ended.and_then(|wait| wait.error.clone()) {
+            return drop(updates.send((Update::Over(Err(why)), None)));
+        }
+
+        let is_superseded = |planned: &mut Planned| {
+            id.is_none() && planned.can_cancel() && supersedes(&interruption, &planned.interruption)
+        };
+        let mut repeated = None;
+        for planned in self.busy.operations.extract_if(.., is_superseded).collect::<Vec<_>>() {
+            self.cancel_operation(&planned, &format!("it was superseded by {interruption}"));
+            if planned.interruption.repeats(&interruption) {
+                repeated = Some(planned);
+            }
+        }
+
+        if let Operation::Apply { trees, .. } = &interruption.operation {
+            let services = self.busy.services.values_mut();
+            let of_trees = services.filter(|it| trees.iter().any(|tree| is_within(&it.path, tree)));
+            of_trees.for_each(|watched| watched.rolls_now = now);
+        }
+
+        let is_untracked = self.has_nothing_to_protect() && self.busy.operations.is_empty();
+        if is_untracked || interruption.operation == Operation::Start {
+            return drop(updates.send((Update::Over(Ok(())), None)));
+        }
+
+        let planned = self.busy.add(interruption, id.as_deref(), Owner::Task(updates));
+        planned.is_hurried |= now;
+        // Repeating a command must not give the services another `max`.
+        if let Some(earlier) = repeated {
+            planned.wait = earlier.wait.continued();
+            planned.requested = earlier.requested;
+        }
+    }
+
+    /// Returns the operations of the previous daemon that have to be requested again.
+    fn operations_to_resume(&mut self) -> Vec<(String, Interruption)> {
+        let mut operations = std::mem::take(&mut self.busy.operations);
+        let mut resumed = Vec::new();
+
+        for planned in operations.iter_mut().filter(|it| matches!(it.owner, Owner::Absent(_))) {
+            // The daemon may have died between permitting a command and carrying it out.
+            if planned.was_delayed && planned.interruption.operation.is_command() && !self.has_begun(planned)
+            {
+                planned.proceeding = None;
+            }
+            match planned.proceeding {
+                Some(_) => planned.owner = Owner::Dispatcher,
+                None => resumed.push((planned.id.clone(), planned.interruption.clone())),
+            }
+        }
+
+        self.busy.operations = operations;
+        resumed
+    }
+
+    /// Cancels an operation or lets it go ahead, and returns what has become of it.
+    fn decide_wait(&mut self, id: &str, decision: Decision) -> Result<OpenWait, Failure> {
+        let at = self.busy.operations.iter().position(|it| it.id == id).ok_or_else(|| no_such_wait(id))?;
+        let planned = &self.busy.operations[at];
+        let refusal =
+            |code, why: &str| Failure::new(code, format!("cannot cancel {}: {why}", planned.interruption));
+
+        match decision {
+            Decision::GoAhead(who) => {
+                let text =
+                    format!("{} no longer waits: {} told it to go ahead now", planned.interruption, who.by);
+                let event =
+                    planned.report(&planned.interruption.path, 0, EventKind::DeferralOverridden, text);
+                self.record.fact(event.wanted_by(&who));
+                self.busy.operations.iter_mut().filter(|it| it.id == id).for_each(|it| it.is_hurried = true);
+            }
+            Decision::Cancel(_) if matches!(planned.owner, Owner::Peer) => {
+                return Err(refusal(Code::Failed, "it belongs to another host")
+                    .hint(format!("run woodward waits --cancel {id} on the host of the provider")));
+            }
+            Decision::Cancel(_) if !planned.can_cancel() => {
+                return Err(refusal(Code::Failed, "it has already begun")
+                    .hint(format!("let it finish, or interrupt the work with woodward waits --now {id}")));
+            }
+            Decision::Cancel(_) if is_about_to_be_repeated(planned) => {
+                return Err(refusal(Code::TryAgain, "the daemon has just been replaced")
+                    .hint("repeat the command in a few seconds"));
+            }
+            Decision::Cancel(why) => {
+                let planned = self.busy.operations.remove(at);
+                self.cancel_operation(&planned, &why);
+
+                match planned.interruption.operation {
+                    Operation::Roll(generation) => self.feed_engine(EngineInput::CancelRoll(Gen(generation))),
+                    Operation::Recycle(generation) => {
+                        self.busy.spared.insert(Gen(generation), clock::now() + SPARED_FOR);
+                    }
+                    _ => {}
+                }
+            }
+        }
+
+        self.run_deferred();
+        let found = self.busy.published.borrow().iter().find(|wait| wait.id == id).cloned();
+        found.ok_or_else(|| no_such_wait(id))
+    }
+
+    /// Restarts a service with its restart group once nothing that this interrupts is busy. The restart is not
+    /// counted. It is dropped if the generation exits first, or is held by then.
+    pub(in crate::runtime::dispatcher) fn restart_when_idle(&mut self, generation: Gen, who: Who) {
+        self.busy.spared.retain(|_, until| clock::now() < *until);
+
+        if !self.busy.spared.contains_key(&generation) {
+            self.add_own(generation, Operation::Recycle(generation.0), who);
+        }
+    }
+
+    /// Adds the step of a rolling restart that replaces this generation.
+    pub(super) fn add_roll(&mut self, generation: Gen) {
+        self.add_own(generation, Operation::Roll(generation.0), Who::default());
+    }
+
+    fn add_own(&mut self, generation: Gen, operation: Operation, who: Who) {
+        if let Some(id) = self.engine.path_of(generation).filter(|_| !self.busy.has(&operation)) {
+            self.busy.add(
+                Interruption { operation, path: self.engine.path(id), who },
+                None,
+                Owner::Dispatcher,
+            );
+        }
+    }
+
+    /// Drains and watches the services that an operation of another host would interrupt, until
+    /// [`Dispatcher::leave_waits`] ends that.
+    pub(in crate::runtime::dispatcher) fn join_wait(&mut self, id: &str, interruption: Interruption) {
+        if self.busy.joined(id, &interruption.path).is_none() {
+            id.clone_into(&mut self.busy.add(interruption, None, Owner::Peer).id);
+            self.busy.wake_at(clock::now());
+        }
+    }
+
+    /// Returns the services that delay an operation of another host, once they are known.
+    pub(in crate::runtime::dispatcher) fn awaited_by(
+        &self,
+        id: &str,
+        path: &str,
+    ) -> Option<&[AwaitedService]> {
+        self.busy.joined(id, path).filter(|planned| planned.is_assessed).map(|planned| &planned.awaited[..])
+    }
+
+    /// Ends the operations of other hosts, except those for whose ID and path `keeps` is true.
+    pub(in crate::runtime::dispatcher) fn leave_waits(&mut self, keeps: impl Fn(&str, &str) -> bool) {
+        let count = self.busy.operations.len();
+        self.busy
+            .operations
+            .retain(|it| !matches!(it.owner, Owner::Peer) || keeps(&it.id, &it.interruption.path));
+
+        if self.busy.operations.len() < count {
+            self.busy.has_changes = true;
+            self.busy.wake_at(clock::now());
+        }
+    }
+}

@@ -1,0 +1,256 @@
+//! Keeps the answers of the `busy` probes, and shows them in the rows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use woodward_engine::Input as EngineInput;
+use woodward_engine::view::State;
+use woodward_engine::{Gen, Time};
+
+use super::BusyServices;
+use crate::os::clock;
+use crate::plan::Busy;
+use crate::record::fact::FactLine;
+use crate::record::kinds::EventKind;
+use crate::record::state::Delayed;
+use crate::record::view;
+use crate::record::waits::{Protection, WaitReason};
+use crate::runtime::busy::probe::Prober;
+use crate::runtime::busy::wait::Service;
+use crate::runtime::compact_view::CompactRow;
+use crate::runtime::dispatcher::Dispatcher;
+use crate::runtime::dispatcher::reporting::secrets;
+use crate::util::secrets::hide;
+
+/// A generation that has `busy`.
+pub(super) struct Watched {
+    pub path: Arc<str>,
+    pub busy: Busy,
+    /// `None` for a service that uses sd_notify.
+    pub prober: Option<Prober>,
+    /// Whether the service was busy when its probe last answered.
+    answer: Option<bool>,
+    /// When the latest probe began, whether or not it gave an answer.
+    probed_at: Time,
+    /// Why the latest probe gave no answer.
+    pub error: Option<String>,
+    /// Whether an apply with `--now` has released it for a rolling restart.
+    pub rolls_now: bool,
+    /// Whether it is busy as published, or `None` while it cannot be busy.
+    shown: Option<bool>,
+}
+
+impl BusyServices {
+    pub(in crate::runtime::dispatcher) fn generations(&self) -> impl Iterator<Item = Gen> {
+        self.services.keys().copied()
+    }
+
+    /// Returns whether a generation was busy at the end of the last turn.
+    pub(in crate::runtime::dispatcher) fn is_busy(&self, generation: Gen) -> bool {
+        self.services.get(&generation).is_some_and(|watched| watched.shown == Some(true))
+    }
+
+    /// Returns why a service that has not been found idle delays an operation.
+    pub(super) fn reason(&self, service: &Service) -> WaitReason {
+        let generation = Gen(service.generation);
+        let has_error = self.services.get(&generation).is_some_and(|watched| watched.error.is_some());
+
+        if service.is_busy {
+            return if has_error { WaitReason::NoAnswer } else { WaitReason::Busy };
+        }
+        if self.settled_at(generation).is_none() { WaitReason::Draining } else { WaitReason::Probing }
+    }
+
+    /// Returns the time from which an idle answer counts, or `None` if the service has to be drained first.
+    fn settled_at(&self, generation: Gen) -> Option<Time> {
+        match self.services.get(&generation)?.busy.drain {
+            Some(_) => self.drains.get(&generation)?.state.settled_at(),
+            None => Some(Time(0)),
+        }
+    }
+
+    /// Adds to a row whether its service is busy or drained, and which operation it delays.
+    pub(in crate::runtime::dispatcher) fn annotate(&self, row: &mut CompactRow, generation: Gen) {
+        if !self.is_used {
+            return;
+        }
+
+        let drained = self.drains.get(&generation);
+        let protection = Protection {
+            drained: drained.is_some(),
+            probe_error: self.services.get(&generation).and_then(|watched| watched.error.clone()),
+            drain_error: drained.and_then(|it| it.drain_error.clone()),
+            resume_error: drained.and_then(|it| it.saved.resume_error.clone()),
+        };
+        let protection = Some(protection).filter(|it| *it != Protection::default());
+        let delayed = self.delays.get(&generation);
+        let is_busy = self.is_busy(generation);
+
+        if is_busy || delayed.is_some() || protection.is_some() {
+            row.change(|child| {
+                if matches!(child.state, view::State::Up | view::State::Starting | view::State::Stopping) {
+                    child.is_busy = is_busy;
+                    child.delayed = delayed.cloned().map(Box::new);
+                    child.protection = protection.map(Box::new);
+                }
+            });
+        }
+    }
+}
+
+impl Dispatcher {
+    /// Starts, changes or ends the probing of a generation, as its current plan specifies.
+    pub(in crate::runtime::dispatcher) fn watch_busy(&mut self, generation: Gen) {
+        let Some(live) = self.live.get(&generation) else { return };
+        if let Some(saved) = live.notified().and_then(|notified| notified.drained.as_deref()) {
+            self.busy.restore_drain(generation, saved);
+        }
+
+        let worker = live.worker.clone();
+        let plan = worker.plan();
+        if plan.busy.is_some() || self.busy.services.contains_key(&generation) {
+            self.step_engine(EngineInput::GuardRoll { generation, is_guarded: plan.busy.is_some() });
+        }
+        if plan.busy.as_deref() == self.busy.services.get(&generation).map(|watched| &watched.busy) {
+            return;
+        }
+
+        self.publisher.touch(self.engine.path_of(generation));
+        let rolls_now = self.busy.services.remove(&generation).is_some_and(|watched| watched.rolls_now);
+        let Some(busy) = plan.busy.as_deref().cloned() else { return };
+
+        let watched = Watched {
+            path: worker.child.path.clone(),
+            prober: (!busy.is_notified()).then(|| Prober::start(worker.clone(), busy.clone())),
+            busy,
+            answer: None,
+            probed_at: Time(0),
+            error: None,
+            rolls_now,
+            shown: None,
+        };
+        self.busy.is_used = true;
+        self.busy.services.insert(generation, watched);
+    }
+
+    /// Takes the result of a probe. A probe without an answer leaves the last answer in effect.
+    pub(in crate::runtime::dispatcher) fn handle_busy_answer(
+        &mut self,
+        generation: Gen,
+        answer: Result<bool, String>,
+        probed_at: Time,
+    ) {
+        // The exit or stop of a service also ends its running probe.
+        if !self.is_at_work(generation) {
+            return;
+        }
+        let answer = answer.map_err(|why| self.without_secrets(generation, &why));
+        let Some(watched) = self.busy.services.get_mut(&generation) else { return };
+
+        watched.probed_at = probed_at;
+        watched.answer = answer.as_ref().ok().copied().or(watched.answer);
+        let error = answer.err();
+        let earlier = std::mem::replace(&mut watched.error, error.clone());
+        if earlier != error {
+            self.publisher.touch(self.engine.path_of(generation));
+        }
+
+        let (kind, text) = match (earlier, error) {
+            (None, Some(why)) => {
+                (EventKind::BusyProbeFailed, format!("its busy probe gives no answer: {why}"))
+            }
+            (Some(_), None) => (EventKind::BusyProbeRestored, "its busy probe answers again".to_owned()),
+            _ => return,
+        };
+        self.record_about(generation, kind, text);
+    }
+
+    pub(super) fn without_secrets(&self, generation: Gen, text: &str) -> String {
+        let path = self.live.get(&generation).map_or("", |live| &*live.worker.child.path);
+        hide(secrets(&self.configuration.plans.load(), path), text)
+    }
+
+    pub(super) fn record_about(&self, generation: Gen, kind: EventKind, text: String) {
+        if let Some(live) = self.live.get(&generation) {
+            let path = &live.worker.child.path;
+            self.record.fact(FactLine::note(clock::wall(), 0, path, generation.0, kind.name(), text));
+        }
+    }
+
+    /// Forgets the services that are gone, and adds the waits of rolling restarts.
+    pub(super) fn update_busy_services(&mut self) {
+        for generation in self.busy.generations().collect::<Vec<_>>() {
+            if !self.live.contains_key(&generation) {
+                self.busy.services.remove(&generation);
+                self.step_engine(EngineInput::GuardRoll { generation, is_guarded: false });
+            } else if self.engine.is_roll_waiting(generation) {
+                self.add_roll(generation);
+            }
+        }
+    }
+
+    pub(super) fn state_of(&self, generation: Gen) -> Option<State> {
+        Some(self.engine.row(self.engine.path_of(generation)?)?.state)
+    }
+
+    pub(super) fn is_at_work(&self, generation: Gen) -> bool {
+        self.live.get(&generation).is_some_and(|live| live.worker.is_at_work())
+    }
+
+    /// Returns whether a generation is being stopped because it is hung.
+    pub(super) fn is_stopped_as_hung(&self, generation: Gen) -> bool {
+        let details = self.live.get(&generation).and_then(|live| live.details.as_ref());
+        let has_failed = details.is_some_and(|details| details.health_failure.is_some());
+
+        has_failed && self.state_of(generation) == Some(State::Stopping)
+            || self.engine.has_exceeded_runtime_max(generation)
+    }
+
+    /// Describes a generation for the state machine. A service is never busy before it is ready, without a
+    /// process, or while it fails a health check that would restart it.
+    pub(super) fn busy_service(&self, generation: Gen) -> Option<Service> {
+        let watched = self.busy.services.get(&generation)?;
+        let live = self.live.get(&generation)?;
+        let is_unhealthy = live.watched.as_ref().is_some_and(|health| health.is_unhealthy())
+            && !live.worker.plan().probing().reports_only;
+        if is_unhealthy || !live.worker.is_at_work() || self.is_stopped_as_hung(generation) {
+            return None;
+        }
+
+        let (is_busy, probed_at) = match watched.prober {
+            Some(_) => (watched.answer.unwrap_or(watched.error.is_some()), watched.probed_at),
+            None => (live.notified().is_some_and(|notified| notified.busy), Time(u64::MAX)),
+        };
+        // The service may have begun new work right before it was drained.
+        let counts = is_busy || self.busy.settled_at(generation).is_some_and(|at| probed_at > at);
+
+        Some(Service {
+            path: watched.path.clone(),
+            generation: generation.0,
+            max: watched.busy.max,
+            is_busy,
+            probed_at: Some(probed_at).filter(|_| counts),
+            can_take_turns: false,
+        })
+    }
+
+    /// Marks the rows that have changed. `before` has the delays of the previous turn.
+    pub(super) fn show_busy(&mut self, before: &BTreeMap<Gen, Delayed>) {
+        for generation in self.busy.generations().collect::<Vec<_>>() {
+            let shown = self.busy_service(generation).map(|service| service.is_busy);
+            let delayed = self.busy.delays.get(&generation);
+            let Some(watched) = self.busy.services.get_mut(&generation) else { continue };
+
+            if let Some(prober) = &watched.prober {
+                prober.set_awaited(delayed.is_some());
+                if watched.shown.is_none() && shown.is_some() {
+                    prober.probe_now();
+                }
+            }
+            if watched.shown != shown || before.get(&generation) != delayed {
+                watched.shown = shown;
+                self.publisher.touch(self.engine.path_of(generation));
+            }
+        }
+    }
+}

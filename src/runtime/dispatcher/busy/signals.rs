@@ -1,0 +1,216 @@
+//! Holds back each stop signal of a planned operation until a fresh probe finds the service idle.
+//!
+//! Stopping the dependents of a service may take long enough for its next work to begin. The engine has
+//! decided on the stop by then, so only the signal and the stop timeouts wait.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use woodward_engine::Input as EngineInput;
+use woodward_engine::{Gen, Time};
+
+use super::operations::with_ancestors;
+use super::{Owner, Planned};
+use crate::os::clock;
+use crate::runtime::busy::wait::{Service, Wait};
+use crate::runtime::dispatcher::evidence::Ending;
+use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
+
+/// The timeouts are postponed by this much more than the wait, so that a late turn cannot kill the service.
+const MARGIN: Duration = Duration::from_secs(60);
+
+pub(super) struct HeldSignal {
+    /// The ID and the path of the operation.
+    operation: (String, String),
+    ending: Ending,
+    /// The generations that must be idle: the service itself, and the services that depend on it.
+    guards: Vec<Gen>,
+    /// Its running dependencies. The recovery from their crash must not wait.
+    dependencies: Vec<Gen>,
+    wait: Wait,
+    until: Time,
+}
+
+impl Planned {
+    /// Returns whether the operation is expected to stop the service at `path` now.
+    fn is_stopping(&self, path: &str) -> bool {
+        let is_stopped = |path: &str| match &self.proceeding {
+            Some(proceeding) => proceeding.stops.contains(path),
+            None => matches!(self.owner, Owner::Peer) && self.stops.iter().any(|stop| stop == path),
+        };
+
+        !self.signalled.contains(path) && with_ancestors(path).any(is_stopped)
+    }
+}
+
+impl Dispatcher {
+    /// Asks a generation to stop, as soon as that interrupts no work.
+    pub(in crate::runtime::dispatcher) fn stop_when_idle(
+        &mut self,
+        generation: Gen,
+        within: Option<Duration>,
+    ) {
+        if !self.hold_signal(generation, Ending::Stop(within)) {
+            self.ask_to_stop(generation, self.engine.now());
+        }
+    }
+
+    /// Returns whether the signal for a generation has to wait, in which case it is sent later.
+    pub(in crate::runtime::dispatcher) fn hold_signal(&mut self, generation: Gen, ending: Ending) -> bool {
+        if self.busy.operations.is_empty() || self.cannot_wait(generation) {
+            return false;
+        }
+        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else { return false };
+        let path = &*worker.child.path;
+
+        // A restored engine asks again, with the time that is left of the postponed timeout.
+        let ending = match (ending, worker.child.shutdown) {
+            (Ending::Stop(Some(within)), Some(own)) => Ending::Stop(Some(within.min(own))),
+            _ => ending,
+        };
+        let earlier = self.busy.held.remove(&generation).map(|held| HeldSignal { ending, ..held });
+        let Some(held) = earlier.or_else(|| self.new_hold(generation, path, ending)) else { return false };
+
+        let now = clock::now();
+        self.restart_stop_timer(generation, ending, held.until.since(now) + MARGIN);
+        self.step_engine(EngineInput::RenewStopDeadlines { generation, from: held.until.max(now) + MARGIN });
+        self.busy.held.insert(generation, held);
+        self.busy.has_new_holds = true;
+        self.busy.wake_at(now);
+        true
+    }
+
+    fn cannot_wait(&self, generation: Gen) -> bool {
+        self.trees.shutdown != ShutdownState::NotRequested
+            || self.stop_means_kill(generation)
+            || self.is_stopped_as_hung(generation)
+    }
+
+    fn new_hold(&mut self, generation: Gen, path: &str, ending: Ending) -> Option<HeldSignal> {
+        let engine = &self.engine;
+        let at = self.busy.operations.iter().position(|planned| planned.is_stopping(path))?;
+        let planned = &mut self.busy.operations[at];
+        planned.signalled.insert(path.to_owned());
+        if planned.is_hurried {
+            return None;
+        }
+
+        let dependents = planned.dependents.get_or_insert_with(|| {
+            let mut dependents: HashMap<String, Vec<Gen>> = HashMap::new();
+            for &dependent in &planned.protected {
+                for id in engine.path_of(dependent).into_iter().flat_map(|id| engine.relies_on(id)) {
+                    dependents.entry(engine.path(id)).or_default().push(dependent);
+                }
+            }
+            dependents
+        });
+        let guards: Vec<Gen> = with_ancestors(path)
+            .filter_map(|it| dependents.get(it))
+            .flatten()
+            .copied()
+            .chain([generation])
+            .collect();
+        if self.busy.services.contains_key(&generation) {
+            planned.protected.insert(generation);
+        }
+
+        let planned = &self.busy.operations[at];
+        let services = self.guarding(&guards);
+        let until = services.iter().map(|service| planned.wait.deadline(service.max)).max()?;
+        let needed = engine.path_of(generation).into_iter().flat_map(|id| engine.relies_on(id));
+        // One-shots and jobs are expected to exit.
+        let is_service = |it: &Gen| {
+            self.live.get(it).is_some_and(|live| {
+                let plan = &live.worker.child.plan;
+                !plan.oneshot && plan.schedule.is_none()
+            })
+        };
+        let needed = needed.filter_map(|id| Some(engine.row(id)?.generation)).filter(is_service);
+
+        self.is_at_work(generation).then(|| HeldSignal {
+            operation: (planned.id.clone(), planned.interruption.path.clone()),
+            ending,
+            guards,
+            dependencies: needed.filter(|it| self.is_at_work(*it)).collect(),
+            wait: planned.wait.narrowed_to(&services),
+            until,
+        })
+    }
+
+    fn guarding(&self, guards: &[Gen]) -> Vec<Service> {
+        guards.iter().filter_map(|generation| self.busy_service(*generation)).collect()
+    }
+
+    /// Sends the signals that no longer have to wait.
+    pub(super) fn advance_held_signals(&mut self, now: Time) {
+        if self.busy.held.is_empty() {
+            return;
+        }
+        let mut operations = std::mem::take(&mut self.busy.operations);
+        let mut has_moved_deadlines = std::mem::take(&mut self.busy.has_new_holds);
+
+        for (generation, mut held) in std::mem::take(&mut self.busy.held) {
+            if self.keeps_waiting(generation, &mut held, &mut operations, now) {
+                self.busy.wake_at(held.until);
+                self.busy.held.insert(generation, held);
+            } else {
+                self.send_held_signal(generation, held.ending, now);
+                has_moved_deadlines = true;
+            }
+        }
+
+        // One service can guard several signals.
+        for planned in &mut operations {
+            planned.awaited.sort_by(|one, other| one.path.cmp(&other.path));
+            planned.awaited.dedup_by(|one, other| one.path == other.path);
+        }
+        self.busy.operations = operations;
+
+        // The services that still wait may share a supervisor with one whose wait is over or shorter.
+        if let Some(last) =
+            self.busy.held.values().map(|held| held.until).max().filter(|_| has_moved_deadlines)
+        {
+            for generation in self.busy.held.keys().copied().collect::<Vec<_>>() {
+                self.step_engine(EngineInput::RenewStopDeadlines { generation, from: last + MARGIN });
+            }
+        }
+        self.collect_effects();
+    }
+
+    fn keeps_waiting(
+        &mut self,
+        generation: Gen,
+        held: &mut HeldSignal,
+        operations: &mut [Planned],
+        now: Time,
+    ) -> bool {
+        let Some(live) = self.live.get(&generation).filter(|live| live.worker.is_at_work()) else {
+            return false;
+        };
+        let is_overtaken =
+            operations.iter().any(|it| it.is_hurried && it.is_stopping(&live.worker.child.path));
+        let has_crashed = |it: &Gen| !self.live.contains_key(it);
+        if is_overtaken || self.cannot_wait(generation) || held.dependencies.iter().any(has_crashed) {
+            return false;
+        }
+
+        let (id, path) = &held.operation;
+        let planned = operations.iter_mut().find(|it| it.id == *id && it.interruption.path == *path);
+        let Some(planned) = planned.filter(|planned| !planned.is_hurried) else { return false };
+
+        let services = self.guarding(&held.guards);
+        let step = held.wait.step(now, &services);
+        self.report_step(planned, &services, &step, now);
+        !step.awaited.is_empty() && now < held.until
+    }
+
+    fn send_held_signal(&mut self, generation: Gen, ending: Ending, now: Time) {
+        self.restart_stop_timer(generation, ending, Duration::ZERO);
+        self.step_engine(EngineInput::RenewStopDeadlines { generation, from: now });
+
+        match ending {
+            Ending::Stop(_) => self.ask_to_stop(generation, now),
+            Ending::Kill => self.kill_generation(generation),
+        }
+    }
+}

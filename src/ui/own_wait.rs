@@ -1,0 +1,143 @@
+//! Keeps a command attached to its own operation while that waits for a busy service.
+//!
+//! The wait does not depend on the connection. So the command reconnects when its daemon is replaced, and
+//! cancels the wait explicitly on Ctrl-C, SIGTERM and `--timeout`.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, Once};
+use std::time::Duration;
+
+use http::Method;
+use nix::sys::signal::{Signal, raise};
+
+use super::wait::{block_on, say};
+use crate::control::client::{self, Client, Endpoint, encode};
+use crate::control::message::{Problem, Step};
+use crate::control::target::invalid_response;
+use crate::os::clock;
+use crate::os::signal_pipe::SignalPipe;
+use crate::record::kinds::EventKind;
+use crate::record::waits::{OWN, OpenWait, WAIT};
+use crate::util::report::{Code, Failure};
+use crate::util::sync::Locked;
+
+/// How long a command waits for the next daemon.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(200);
+/// How many requests in a row may end without a line before the command gives up.
+const MAX_EMPTY_RESPONSES: u32 = 3;
+
+/// The socket and the ID of the wait that this process has caused.
+static OWN_WAIT: Mutex<Option<(PathBuf, String)>> = Mutex::new(None);
+
+/// Sends the request for an operation, and passes each line of the response to `on_step`, as text and parsed.
+pub(crate) fn stream(
+    client: &Client,
+    endpoint: &Endpoint,
+    mut uri: String,
+    mut on_step: impl FnMut(&str, Step),
+) -> Result<(), Problem> {
+    let mut own: Option<String> = None;
+    let mut empty_responses = 0;
+    let mut first_refusal = None;
+
+    let result = loop {
+        empty_responses += 1;
+        let result = client.stream(&Method::POST, vec![(endpoint, uri)], |text| {
+            let step: Step = serde_json::from_str(text).map_err(|error| invalid_response(&error))?;
+            empty_responses = 0;
+            first_refusal = None;
+
+            match &step {
+                Step::Fact(fact) if fact.has_kind(EventKind::Deferred) && fact.flag(OWN) => {
+                    own = fact.word(WAIT).map(str::to_owned);
+                    own.iter().for_each(|id| cancel_on_interrupt(&endpoint.socket, id));
+                }
+                // A change that has taken effect is followed through its revisions.
+                Step::Forecast(_) | Step::Outcome { .. } => {
+                    own = None;
+                    forget();
+                }
+                _ => {}
+            }
+            on_step(text, step);
+            Ok(())
+        });
+
+        let Some(id) = &own else { break result };
+        if empty_responses == 0 {
+            say("lost the connection to the daemon; reconnecting to the waiting operation", true);
+        } else {
+            first_refusal = first_refusal.or_else(|| result.clone().err());
+        }
+        if empty_responses >= MAX_EMPTY_RESPONSES || !is_known_to_next_daemon(client, endpoint, id) {
+            break first_refusal.map_or(result, Err);
+        }
+        uri = format!("/v1/waits/follow?id={}", encode(id));
+    };
+
+    forget();
+    result
+}
+
+fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bool {
+    let deadline = clock::now() + RECONNECT_TIMEOUT;
+
+    loop {
+        Client::pause(RECONNECT_INTERVAL);
+        match client.get::<Vec<OpenWait>>(endpoint, &format!("/v1/waits?id={}", encode(id))) {
+            Ok(_) => return true,
+            Err(problem) if problem.code == Code::Usage.number() || clock::now() >= deadline => return false,
+            Err(_) => {}
+        }
+    }
+}
+
+/// Makes Ctrl-C, SIGTERM and `--timeout` cancel this wait before they terminate the process.
+pub(crate) fn cancel_on_interrupt(socket: &Path, id: &str) {
+    static CATCHING: Once = Once::new();
+    *OWN_WAIT.locked() = Some((socket.to_owned(), id.to_owned()));
+
+    CATCHING.call_once(|| {
+        let caught = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM])
+            .and_then(|signals| std::thread::Builder::new().spawn(move || cancel_at_signal(signals)));
+        if let Err(error) = caught {
+            say(&format!("warning: Ctrl-C will not cancel this operation: {error}"), true);
+        }
+    });
+}
+
+/// Undoes [`cancel_on_interrupt`]. It blocks while an interrupt is being handled, which decides the exit status.
+pub(crate) fn forget() {
+    *OWN_WAIT.locked() = None;
+}
+
+fn cancel_at_signal(signals: SignalPipe) {
+    let Ok(number) = signals.receive() else { return };
+    // A second Ctrl-C terminates the process even if the daemon hangs.
+    drop(signals);
+
+    cancel(|result| {
+        match result {
+            Some(Ok(())) => say("the operation was cancelled", false),
+            Some(Err(failure)) => say(&failure.render(), false),
+            None => {}
+        }
+        // If the signal is ignored, the command goes on to report the outcome.
+        let _ = Signal::try_from(i32::from(number)).and_then(raise);
+    });
+}
+
+/// Cancels the wait of this process, and passes the result to `then`, or `None` if there is no such wait.
+pub(super) fn cancel(then: impl FnOnce(Option<Result<(), Failure>>)) {
+    let own = OWN_WAIT.locked();
+    let result = own.as_ref().and_then(|(socket, id)| {
+        let uri = format!("/v1/waits/cancel?id={}", encode(id));
+        let result = block_on(client::ask::<OpenWait>(Method::POST, socket, &uri))?;
+
+        let hint = "the operation is not cancelled; see woodward waits";
+        Some(result.map(drop).map_err(|problem| Failure::from(problem).hint(hint)))
+    });
+
+    then(result);
+}
