@@ -24,6 +24,7 @@ use tokio::sync::{RwLock, oneshot};
 use tokio::task::{JoinError, JoinSet};
 use woodward_engine::ReqId;
 use woodward_engine::Time;
+use woodward_engine::cluster::register::Why;
 use woodward_engine::cluster::{
     Cluster, Config, Effect, Epoch, Event, Fact, Name, Request, Saved, Sight, Term, Timing, View,
 };
@@ -50,8 +51,8 @@ use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
 use crate::runtime::changes::release::Releases;
-use crate::runtime::command;
 use crate::runtime::groups::{Happening, News};
+use crate::runtime::{command, directory};
 use crate::util::sync::Locked;
 
 /// The delay before a failed read of the cluster state is retried.
@@ -261,7 +262,6 @@ impl Task {
         // An earlier release may have accepted other addresses without using them.
         self.update_network();
         self.check_links();
-        self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
         self.mail.review(self.view.load_full(), Arc::default());
         self.handle_event(Event::Tick);
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
@@ -307,6 +307,7 @@ impl Task {
     /// Passes one input event to the engine and carries out the effects.
     fn handle_event(&mut self, event: Event) {
         let mut effects = std::mem::take(&mut self.effects);
+        self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
         self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
         self.propagate_timing();
         self.saved.set_failsafe(self.cluster.saved_failsafe());
@@ -331,7 +332,12 @@ impl Task {
             self.record.keep();
         }
         self.is_cut_off.store(self.cluster.is_cut_off(), Ordering::Relaxed);
-        self.view.store(Arc::new(self.cluster.informed_view()));
+
+        let view = Arc::new(self.cluster.informed_view());
+        let stopped = deferral::stopped_groups(&view);
+        if stopped != deferral::stopped_groups(&self.view.swap(view)) {
+            self.dispatcher.update_directory(directory::Update::GroupsStopped(stopped));
+        }
     }
 
     /// Returns the engine's configuration for the current trees, with their releases.
@@ -491,9 +497,23 @@ impl Task {
         let handles = (self.dispatcher.clone(), self.os.clone());
         let (sender, wanted) = oneshot::channel();
         self.handovers.insert(group.clone(), sender);
+        let stop = self.cluster.view().register.wish(&group).map(|wish| wish.order.clone());
+
+        // The engine withdraws a cancelled move or stop, but it cannot tell a cancelled drain from a failed one.
+        let drained = matches!(why, Some(Why::Drained(_))).then(|| self.node.clone());
+        let events = self.event_sender.clone();
+        let undrain = move || {
+            if let Some(node) = drained.clone() {
+                // The receiver is gone only when the daemon is exiting.
+                let _ = events.send(Event::Request { id: ReqId(0), request: Request::Undrain { node } });
+            }
+        };
+
         self.spawn_event(async move {
             let result = match why {
-                Some(why) => deferral::prepare(handles, group.to_string(), why, commands, wanted).await,
+                Some(why) => {
+                    deferral::prepare(handles, group.to_string(), why, stop, commands, wanted, undrain).await
+                }
                 None => Err("it is no longer needed".to_owned()),
             };
             Event::Prepared { group, epoch, result }
@@ -660,7 +680,6 @@ impl Task {
                 self.add_runners(&config);
                 self.cluster.configure(clock::lasting(), config);
                 self.failsafe.configure(&mut self.cluster, &self.dispatcher.plans());
-                self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
                 self.check_links();
                 self.watch.review(&self.cluster);
                 self.handle_event(Event::Tick);

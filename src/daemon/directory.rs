@@ -45,7 +45,7 @@ pub(super) struct Directory {
     etcd: Etcd,
     /// The start of all keys. It lies outside the cluster state, where earlier releases warn about unknown keys.
     root: String,
-    node: String,
+    pub(super) node: String,
     /// Whether it has been logged that etcd denies access, as a notice and as a warning.
     has_logged_denial: [AtomicBool; 2],
 }
@@ -118,7 +118,7 @@ pub(super) fn connect(
         dispatcher.update_directory(Update::Unavailable);
         return None;
     };
-    let wanted = dispatcher.join_directory(&directory.node);
+    let wanted = dispatcher.wanted_from_directory();
     let writer = Writer {
         directory: Arc::new(directory),
         dispatcher: dispatcher.clone(),

@@ -217,7 +217,11 @@ async fn supervise(
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
     trees_running.set(true);
     let has_no_tree = plans.is_empty();
-    let (handle, ended) = runtime::start_with_saved(kernel_config, plans, saved).await;
+    #[cfg(feature = "full")]
+    let node = directory.as_ref().map(|directory| directory.node.as_str());
+    #[cfg(not(feature = "full"))]
+    let node = None;
+    let (handle, ended) = runtime::start_with_saved(kernel_config, plans, saved, node).await;
     if !is_successor {
         handle.report_invalid_trees().await;
     }

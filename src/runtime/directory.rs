@@ -17,6 +17,7 @@ use tokio::sync::{oneshot, watch};
 use super::Handle;
 use super::inbox::Input;
 use crate::record::format::is_within;
+use crate::record::waits::AwaitedService;
 
 /// What a host reports about a service that it runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -35,6 +36,46 @@ pub(crate) struct Offer {
     /// Whether the service is stopping or down because an operator has stopped it or a supervisor above it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub planned: bool,
+    /// Whether an operator is shutting the host's woodward down, so that this offer is going to expire.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_last: bool,
+    /// The planned operations that stop the service.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub intents: Vec<Intent>,
+    /// A recent reading of the host's monotonic clock while there are intents, or 0.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub ping: u64,
+}
+
+/// A planned operation that stops a provider. See [`super::stop_order`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Intent {
+    /// The ID of the operation's wait.
+    pub id: String,
+    /// A description, such as `the restart of acs/manager by ana on gas01`.
+    pub operation: String,
+    /// The life of the provider that the operation ends.
+    pub life: String,
+    /// When the operation was requested, on the same clock as the offer's `ping`.
+    pub since: u64,
+    pub phase: Phase,
+}
+
+/// How far the operation of an [`Intent`] is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Phase {
+    Proceeding,
+    /// An operator has decided to interrupt the busy services.
+    Hurried,
+    #[default]
+    #[serde(other)]
+    Waiting,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// The state of a provider.
@@ -53,6 +94,18 @@ pub(crate) enum OfferState {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Claim {
+    /// Whether busy services may stop with the provider. Only such a claim answers intents.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub can_be_busy: bool,
+    /// The services that each intent has to wait for, by its ID.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub answers: BTreeMap<String, Vec<AwaitedService>>,
+    /// The ID of an intent and `PATH on NODE`, for each service that is still busy after its `max`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub expired: Vec<(String, String)>,
+    /// The `ping` of the offer that was last seen.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub ping: u64,
     /// The provider's node and life, while services that restart with that life are running.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uses: Option<(String, String)>,
@@ -101,6 +154,8 @@ pub(crate) struct Wanted {
     pub offers: BTreeMap<String, Offer>,
     /// The claims, by the provider's path and the external child's path.
     pub claims: BTreeMap<(String, String), Claim>,
+    /// The trees that may have busy dependents on other hosts.
+    pub protected: BTreeSet<String>,
 }
 
 /// An input to the dispatcher that concerns the directory. Keys do not include the prefix of their topic.
@@ -117,12 +172,22 @@ pub(crate) enum Update {
     Lost(Topic, String),
     /// A failover group is about to be stopped. The sender is dropped when its dependents have stopped.
     GroupLeaves(String, oneshot::Sender<()>),
+    /// These failover groups are stopped on all nodes, or an operator has requested that.
+    GroupsStopped(BTreeSet<String>),
+    /// An operator has requested a shutdown.
+    ShutdownRequested,
 }
 
 impl Handle {
-    /// Makes the dispatcher use the directory, and returns what it wants from it.
-    pub(crate) fn join_directory(&self, node: &str) -> watch::Receiver<Wanted> {
+    /// Makes the dispatcher use the directory.
+    pub(super) fn join_directory(&self, node: &str) {
+        let trees = self.plans.load().iter().map(|plan| plan.tree.id.to_string()).collect();
+
+        self.directory.send_modify(|wanted| wanted.protected = trees);
         self.update_directory(Update::Joined(node.to_owned()));
+    }
+
+    pub(crate) fn wanted_from_directory(&self) -> watch::Receiver<Wanted> {
         self.directory.subscribe()
     }
 

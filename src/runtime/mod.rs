@@ -69,6 +69,7 @@ pub(crate) mod saved;
 pub mod set;
 mod sockets;
 mod state_log;
+mod stop_order;
 mod supervisord;
 mod table;
 pub mod task;
@@ -229,18 +230,24 @@ pub type Ends = Vec<(String, TreeEnd)>;
 /// The receiver resolves when all trees have terminated and none of their processes is left. It fails if the
 /// dispatcher fails.
 pub async fn start(config: KernelConfig, plans: Vec<Plan>) -> (Handle, oneshot::Receiver<Ends>) {
-    start_with_saved(config, plans, saved::Saved::default()).await
+    start_with_saved(config, plans, saved::Saved::default(), None).await
 }
 
-/// Like [`start`], with the decisions that operators have saved.
+/// Like [`start`], with the decisions that operators have saved. `node` is this host's name in the service
+/// directory, if it uses one.
 pub(crate) async fn start_with_saved(
     mut config: KernelConfig,
     plans: Vec<Plan>,
     saved: saved::Saved,
+    node: Option<&str>,
 ) -> (Handle, oneshot::Receiver<Ends>) {
     let (changes, snapshots) =
         changes::Changes::open(&mut config.applied, config.run.clone(), saved.state_directory());
     let (handle, ended) = dispatcher::start(config, plans, Arc::new(saved), Arc::new(changes)).await;
+    // The operations that are resumed next must know that other hosts may depend on them.
+    if let Some(node) = node {
+        handle.join_directory(node);
+    }
     handle.resume_changes(snapshots);
     tokio::spawn(handle.clone().resume_deferred());
     tokio::spawn(handle.clone().tidy_saved());
@@ -402,6 +409,7 @@ impl Handle {
     /// Sends SIGTERM to the keeper, which shuts woodward down. If `who` is given, the trees begin to stop at
     /// once in that user's name.
     pub fn end(&self, who: Option<Who>) {
+        self.update_directory(directory::Update::ShutdownRequested);
         who.into_iter().for_each(|who| self.shut_down(who));
         self.own_stop_signals.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let keeper = nix::unistd::Pid::from_raw(self.os.keeper());

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use http::Method;
 use nix::sys::signal::{Signal, raise};
+use serde::{Deserialize, Serialize};
 
 use super::wait::{block_on, say};
 use crate::control::client::{self, Client, Endpoint, encode};
@@ -29,6 +30,13 @@ const MAX_EMPTY_RESPONSES: u32 = 3;
 
 /// The socket and the ID of the wait that this process has caused.
 static OWN_WAIT: Mutex<Option<(PathBuf, String)>> = Mutex::new(None);
+
+/// The line on standard error by which a command under `-H` names its wait to the bridge.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct OwnWait {
+    pub socket: PathBuf,
+    pub id: String,
+}
 
 /// Sends the request for an operation, and passes each line of the response to `on_step`, as text and parsed.
 pub(crate) fn stream(
@@ -97,6 +105,12 @@ fn is_known_to_next_daemon(client: &Client, endpoint: &Endpoint, id: &str) -> bo
 pub(crate) fn cancel_on_interrupt(socket: &Path, id: &str) {
     static CATCHING: Once = Once::new();
     *OWN_WAIT.locked() = Some((socket.to_owned(), id.to_owned()));
+
+    if std::env::var_os(client::REQUESTER_VARIABLE).is_some()
+        && let Ok(line) = serde_json::to_string(&OwnWait { socket: socket.to_owned(), id: id.to_owned() })
+    {
+        say(&line, false);
+    }
 
     CATCHING.call_once(|| {
         let caught = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM])

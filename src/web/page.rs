@@ -39,6 +39,7 @@ const ASSETS: &[(&str, &str)] = assets![
     "stream.js",
     "style.css",
     "usage.js",
+    "waits.js",
     "why.js",
     "widgets.js",
     "vendor/uPlot.LICENSE",

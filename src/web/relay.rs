@@ -92,6 +92,8 @@ const ROUTES: &[Route] = &[
     post("signal", &["path", "text", "signal", "no_wait"], Role::Operator),
     post("silence", &["path", "all", "for", "text"], Role::Operator),
     post("unsilence", &["path", "all", "text"], Role::Operator),
+    post("waits/cancel", &["id"], Role::Operator),
+    post("waits/now", &["id"], Role::Operator),
     post("set", SET_PARAMS, Role::Operator),
     post("cluster/move", &["group", "node", "text"], Role::Operator),
     post("cluster/drain", &["node", "text"], Role::Operator),

@@ -227,6 +227,18 @@ fn an_outage_is_planned_only_while_the_provider_reports_an_operators_stop() {
 }
 
 #[test]
+fn a_requested_shutdown_stays_planned_after_the_offer_has_expired() {
+    let etcd = Etcd::with_members(1);
+    let central = host(&etcd, "gas01", CENTRAL);
+    let antenna = host(&etcd, "dv01", ANTENNA);
+    new_containers(&antenna, 0);
+
+    central.client_ok(&["shutdown"]);
+    wait_for_text(&antenna, "waits_for", "no host provides it");
+    assert_eq!(antenna.row("dv/manager")["condition"], "stopped");
+}
+
+#[test]
 fn a_provider_whose_host_has_died_does_not_stay_ready() {
     let etcd = Etcd::with_members(1);
     let (mut central, antenna) = (host(&etcd, "gas01", CENTRAL), host(&etcd, "dv01", ANTENNA));

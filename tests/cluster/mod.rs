@@ -6,6 +6,7 @@ mod alerts;
 mod apply;
 mod array;
 mod bed;
+mod cameras;
 mod commands;
 mod container;
 mod diagnosis;

@@ -9,6 +9,7 @@ mod order;
 mod queries;
 mod rollouts;
 pub mod ssh;
+mod waits;
 
 /// A tree with one service that prints a line.
 const TREE: &str =

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 # Each successful start appends "PID RELEASE" to NAME.runs, and each failure appends a line to `failures`.
+# A service that can be busy appends "NAME PID UPTIME" to `cuts` if it is stopped while it is busy.
 PROGRAM = """name=$1 release=$2 kind=$3
 fail() { echo "$name" >>failures; echo "$name fails"; exit 1; }
 [ ! -e "$name.broken" ] || fail
@@ -14,12 +15,16 @@ case $kind:$release in
   service:fades) echo ready; sleep 1.2; fail ;;
   *:fails) fail ;;
 esac
-rm -f "$name.hung"
+rm -f "$name.hung" "$name.drained"
 echo "$$ $release" >>"$name.runs"
 [ "$kind" = service ] || exit "${STATUS:-0}"
+[ "$4" = busy ] || { echo ready; exec sleep 100000; }
+trap '[ ! -e "$name.busy" ] || { read -r now _ </proc/uptime; echo "$name $$ $now" >>cuts; }; kill $!; exit' TERM
+sleep 100000 &
 echo ready
-exec sleep 100000
+wait
 """
+BUSY_MAX = 1
 
 
 class Kind(enum.Enum):
@@ -130,8 +135,10 @@ def fill_service(rng: random.Random, child: Child) -> None:
         child.health_flag, action = rng.choice([("hung", "restart"), ("unhealthy", "report")])
         probe = f"test ! -e {child.name}.{child.health_flag}"
         child.keys["health"] = f'{{ exec = "{probe}", every = "500ms", timeout = "1m", misses = 1, action = "{action}" }}'
-    if rng.random() < 0.25:
-        child.keys["busy"] = f'{{ file = "{child.name}.busy", every = "500ms", max = "1s" }}'
+    if (draw := rng.random()) < 0.35:
+        agreement = f', drain = "touch {child.name}.drained", resume = "rm -f {child.name}.drained"' if draw < 0.15 else ""
+        child.keys["busy"] = f'{{ file = "{child.name}.busy", every = "500ms", max = "{BUSY_MAX}s"{agreement} }}'
+        child.keys["command"] = child.keys["command"].removesuffix('"') + ' busy"'
 
 
 def fill_oneshot(rng: random.Random, child: Child) -> None:

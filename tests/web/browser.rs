@@ -89,6 +89,14 @@ fn a_problem_is_silenced_and_its_failed_service_is_stopped() {
 }
 
 #[test]
+fn a_waiting_stop_outlives_the_page_and_is_cancelled_or_hurried_there() {
+    run_on_tree(
+        "waits",
+        "id = \"t\"\n[[child]]\nid = \"camera\"\ncommand = \"sleep 1000\"\nbusy.exec = \"true\"\n",
+    );
+}
+
+#[test]
 fn an_incident_leads_to_its_logs_and_axe_finds_nothing_on_the_way() {
     run_on_tree("incidents", NESTED);
 }

@@ -20,6 +20,7 @@ use tokio::net::unix::pipe;
 use tokio::sync::{RwLock, mpsc};
 use tokio::task::spawn_blocking;
 
+use super::own_waits::OwnWaits;
 use crate::control::client::REQUESTER_VARIABLE;
 use crate::control::hosts::Process;
 use crate::control::hosts::bundle::Bundle;
@@ -83,7 +84,7 @@ fn nonblocking(fd: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     fd.try_clone_to_owned()
 }
 
-/// Serves one request. A deploy holds a read lock on `deploying` until it has finished.
+/// Serves one request. A command holds a read lock on `deploying` until it has finished.
 async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>) -> io::Result<()> {
     let (sender, mut outputs) = mpsc::channel(64);
     let request = match protocol::read(&mut channel).await? {
@@ -98,6 +99,8 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
         }
         request => request,
     };
+    let mut own_waits = OwnWaits::of(&request);
+    let _unfinished = deploying.clone().read_owned().await;
     let work = async move {
         let code = match request {
             Request::Run(command) => execute(command, &sender).await,
@@ -112,17 +115,27 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
         let _ = sender.send(Output::Exit(code.unwrap_or_else(|problem| problem.code))).await;
     };
     let (mut reader, mut writer) = tokio::io::split(channel);
-    let forward = async move {
+    let forward = async {
         while let Some(output) = outputs.recv().await {
-            protocol::write(&mut writer, &output).await?;
+            if let Some(output) = own_waits.filter(output).await {
+                protocol::write(&mut writer, &output).await?;
+            }
         }
         io::Result::Ok(())
     };
+    let work = async {
+        work.await;
+        std::future::pending::<()>().await;
+    };
     tokio::select! {
-        ((), forwarded) = async { tokio::join!(work, forward) } => forwarded,
-        // The client has closed the channel. Dropping the work kills the command, as Ctrl-C would.
-        _ = reader.read_u8() => Ok(()),
+        () = work => {}
+        _ = forward => {}
+        // The client has closed the channel. Dropping the work kills the command, unless it is a deploy.
+        _ = reader.read_u8() => {}
     }
+
+    own_waits.cancel_if_abandoned(outputs).await;
+    Ok(())
 }
 
 /// Runs a woodward command and returns its exit code.

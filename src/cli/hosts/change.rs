@@ -139,7 +139,8 @@ impl<'a> Change<'a> {
         let command = if is_deploy { "revisions" } else { "status" };
         for (host, progress) in self.hosts.iter().zip(&mut self.progress).filter(|(_, one)| one.is_running) {
             let hint = format!("woodward {command} -H {}", host.name);
-            let error = "the command was interrupted, and the operation may continue on the host";
+            let error = "the command was interrupted, and the operation may continue on the host, \
+                         unless it was still waiting for a busy service";
             progress.problem = Some(Problem::with_code(Code::TryAgain, error).hint(hint));
         }
     }

@@ -12,6 +12,7 @@ mod identity;
 mod invocation;
 mod is_up;
 mod output;
+mod own_waits;
 mod plan;
 mod release;
 mod revisions;
@@ -20,6 +21,7 @@ mod rollout;
 mod site;
 mod status;
 mod survey;
+mod waits;
 
 use std::process::ExitCode;
 
@@ -32,8 +34,8 @@ use crate::util::values::quantities;
 use invocation::Invocation;
 use site::Site;
 
-/// The commands that only read.
-const QUERIES: [&str; 7] = ["status", "is-up", "logs", "events", "why", "incidents", "revisions"];
+/// The commands that ask all hosts at once. Only `waits` can also change something, on one of them.
+const QUERIES: [&str; 8] = ["status", "is-up", "logs", "events", "why", "incidents", "revisions", "waits"];
 /// The commands that change something, host by host.
 const CHANGES: [&str; 12] = [
     "start", "stop", "restart", "reload", "signal", "hold", "release", "apply", "rollback", "upgrade",
@@ -153,6 +155,7 @@ fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
             "why" => output::explain(&site).await,
             "incidents" => output::incidents(&site).await,
             "revisions" => revisions::list(&site).await,
+            "waits" => waits::run(&site).await,
             "apply" => apply::run(&site).await,
             "rollback" => rollback::run(&site).await,
             _ if name.starts_with(CLUSTER) => cluster::run(&site).await,

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use tokio::task::spawn;
 
 use super::site::{Site, Surveyed, exit_code, hint_for};
-use super::{drift, output};
+use super::{drift, output, waits};
 use crate::control::hosts::link::longer_delay;
 use crate::control::hosts::protocol::Query;
 use crate::record::condition::{Condition, Verdict};
@@ -92,6 +92,14 @@ fn revision(host: &Surveyed) -> String {
     printable(&text).into_owned()
 }
 
+fn busy_mark(host: &Surveyed) -> String {
+    match host.survey().map_or(&[][..], |survey| &survey.busy) {
+        [] => String::new(),
+        [only] => format!(" {only} is busy."),
+        several => format!(" {} services are busy.", several.len()),
+    }
+}
+
 fn table(site: &Site, hosts: &[Surveyed]) -> String {
     let rows = by_urgency(hosts);
     let style = Style::for_stdout();
@@ -107,7 +115,7 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
     let mut text = style.paint(Colour::Dim, &heading) + "\n";
     for (host, verdict) in &rows {
         let condition = style.paint(colour(verdict.condition), &format!("{:<9}", verdict.condition.name()));
-        let reason = style.for_locale(&printable(&verdict.reason.replace('\n', " ")));
+        let reason = style.for_locale(&printable(&(verdict.reason.replace('\n', " ") + &busy_mark(host))));
         let name = &host.name;
         let up = up(verdict);
         let revision = revision(host);
@@ -124,6 +132,7 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
             Layout { now: survey.now.unwrap_or_default(), columns: columns(), style, show_all: false };
         text.extend(problems::format(&survey.open_problems, Some(&host.name), layout));
     }
+    text += &waits::lines(hosts);
     text += &drift::lines(&drift::all(site, hosts));
     if let Some((host, _)) = rows.first().filter(|(_, verdict)| verdict.condition != Condition::Healthy) {
         let hint = host.answer.as_ref().err().and_then(|problem| hint_for(&host.name, problem));
@@ -146,6 +155,8 @@ fn as_json(site: &Site, hosts: &[Surveyed], query: &Query) -> Value {
         let open = host.survey().map(|survey| survey.open_problems.clone()).unwrap_or_default();
         json!({
             "open_problems": open.problems, "silences": open.silences,
+            "waits": host.survey().map(|survey| survey.waits.clone()).unwrap_or_default(),
+            "busy": host.survey().map(|survey| survey.busy.clone()).unwrap_or_default(),
             "revisions": revisions, "notes": drift::about(&notes, &host.name),
             "host": host.name, "condition": verdict.condition, "condition_reason": verdict.reason,
             "services": verdict.services, "rows": rows, "problem": host.problem(),

@@ -66,6 +66,8 @@ pub(super) fn survey(query: &Query) -> Survey {
         ProblemList::merge(absent.iter().map(LastKnown::problems).chain([take(&mut survey.open_problems)]));
     survey.open_problems = if query.paths.is_empty() { all } else { all.about(&survey.paths()) };
     survey.verdict = summarize(&survey, &report, query);
+    survey.waits = report.waits().into_iter().cloned().collect();
+    survey.busy = report.rows.iter().filter(|row| row.is_busy).map(|row| row.path.clone()).collect();
     if query.with_rows {
         survey.rows = rows;
     }

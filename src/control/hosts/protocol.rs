@@ -16,6 +16,7 @@ use super::bundle::Bundle;
 use crate::control::message::Problem;
 use crate::record::condition::Verdict;
 use crate::record::problems::ProblemList;
+use crate::record::waits::OpenWait;
 use crate::util::input::limits::TOTAL_FILE_SIZE;
 
 /// The line with which the bridge starts. Frames follow it.
@@ -144,6 +145,10 @@ pub(crate) struct Survey {
     pub verdict: Option<Verdict>,
     /// The open problems that concern the matches, or those of the whole host.
     pub open_problems: ProblemList,
+    /// The operations that wait for busy services.
+    pub waits: Vec<OpenWait>,
+    /// The paths of the busy services.
+    pub busy: Vec<String>,
     /// The status rows that the verdict is about.
     pub rows: Vec<Value>,
     /// Why the survey is incomplete: no daemon is running, one does not answer, or a path is ambiguous.

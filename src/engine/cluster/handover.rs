@@ -110,13 +110,13 @@ impl Cluster {
                 continue;
             };
             let group = &self.config.groups[i].name;
-            let Some(wish) = self.register.wish(group).filter(|wish| self.may_decide() && !wish.is_stop())
+            let Some(wish) = self.register.wish(group).filter(|wish| self.may_decide() || wish.is_stop())
             else {
                 self.local_groups[i].forget = None;
                 continue;
             };
             let revision = self.register.revision_of(&Key::Move(group.clone()));
-            if self.local_groups[i].forget == Some(revision) {
+            if wish.is_stop() || self.local_groups[i].forget == Some(revision) {
                 continue;
             }
             let placement = self.placement();

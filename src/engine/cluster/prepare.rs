@@ -140,7 +140,10 @@ impl Cluster {
             Ok(()) => PreparationState::Done(now),
             Err(_) => PreparationState::Failed((!by_person).then(|| now + RETRY_DELAY)),
         };
-        let wish = matches!(last.why, Why::Moved(_)).then_some(last.revision);
+        // A stop runs no command, so it fails here only if an operator has cancelled its wait.
+        let is_cancelled_stop =
+            matches!(last.why, Why::Stopped(_)) && last.is_wanted && self.leaving.is_none();
+        let wish = (is_cancelled_stop || matches!(last.why, Why::Moved(_))).then_some(last.revision);
         self.dirty = true;
         if let Err(words) = result {
             effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why: words }));

@@ -39,7 +39,9 @@ impl Cluster {
     /// so only the request to an owner that is gone can be withdrawn.
     pub(super) fn withdraw_stop_transaction(&self, group: Name, owner: &Name) -> Result<Transaction, String> {
         if self.register.member(owner).is_some_and(|member| member.fenced.is_none()) {
-            return Err(format!("{group} is still being stopped on {owner}"));
+            return Err(format!(
+                "{group} is still being stopped on {owner}; if it waits for a busy service, cancel that with `woodward waits` there"
+            ));
         }
         let keys = [Key::Owner(group.clone()), Key::Epoch(owner.clone())];
         let conditions = keys.map(|key| Condition::At(key.clone(), self.register.revision_of(&key)));

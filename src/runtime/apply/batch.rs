@@ -251,7 +251,7 @@ impl Handle {
             batch.removals.iter().map(|(tree, _)| (tree.clone(), vec![tree.clone()])).collect();
         for proposal in &batch.proposals {
             let Forecast { tree, mut paths, .. } = self.preview(proposal, &batch.terms.who).await?;
-            paths.retain(|it| matches!(it.what, What::Restart | What::Stop) && !it.supervisor && !it.in_turn);
+            paths.retain(|it| matches!(it.what, What::Restart | What::Stop) && !it.in_turn);
             trees.push((tree, paths.into_iter().map(|it| it.path).collect()));
         }
         Ok(trees)

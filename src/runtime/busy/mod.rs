@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use woodward_engine::Verb;
 
 use super::changes::SavedChange;
+use super::directory::Intent;
 use super::inbox::{Inbox, Input};
 use super::{Closed, Handle, Who};
 use crate::record::fact::FactLine;
@@ -57,7 +58,10 @@ pub(crate) enum Operation {
     /// A planned move, failback or stop of a failover group.
     Handover,
     /// An operation of another host that stops the provider of this external child.
-    Provider,
+    Provider {
+        node: String,
+        intent: Intent,
+    },
 }
 
 /// An operation, the path that it was requested for, and its requester.
@@ -92,7 +96,7 @@ impl Operation {
             Operation::Apply { .. } => WaitKind::Apply,
             Operation::Roll(_) => WaitKind::RollingRestart,
             Operation::Handover => WaitKind::Handover,
-            Operation::Start | Operation::Provider => WaitKind::Other,
+            Operation::Start | Operation::Provider { .. } => WaitKind::Other,
         }
     }
 }
@@ -109,7 +113,8 @@ impl fmt::Display for Interruption {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self.operation {
             Operation::Restart { .. } | Operation::Recycle(_) => "restart",
-            Operation::Stop { .. } | Operation::Provider => "stop",
+            Operation::Provider { ref intent, .. } => return f.write_str(&intent.operation),
+            Operation::Stop { .. } => "stop",
             Operation::Start => "start",
             Operation::Remove => "removal",
             Operation::Apply { .. } => "apply",
@@ -270,10 +275,14 @@ impl Handle {
         Deferral { updates: receiver, id: None, inbox: self.inbox.clone(), is_over: false }
     }
 
-    /// Returns the IDs of the trees that have a service with `busy`.
+    /// Returns the IDs of the trees that have a service with `busy`, or may have such a dependent on another host.
     pub(crate) fn trees_with_busy(&self) -> Vec<std::sync::Arc<str>> {
         let plans = self.plans.load();
-        let with_busy = plans.iter().filter(|plan| plan.workers.iter().any(|worker| worker.busy.is_some()));
+        let directory = self.directory.borrow();
+        let with_busy = plans.iter().filter(|plan| {
+            directory.protected.contains(&*plan.tree.id)
+                || plan.workers.iter().any(|worker| worker.busy.is_some())
+        });
         with_busy.map(|plan| plan.tree.id.as_ref().into()).collect()
     }
 

@@ -81,6 +81,11 @@ impl Wait {
         }
     }
 
+    /// Returns the paths of the services that were busy when their `max` had expired.
+    pub fn expired(&self) -> impl Iterator<Item = &String> {
+        self.expired.iter()
+    }
+
     pub fn since(&self) -> Time {
         Time(self.since)
     }

@@ -99,6 +99,10 @@ struct Follower {
     provider: String,
     lost_timeout: Option<Duration>,
     claim: Claim,
+    /// Whether its tree has a service with `busy`.
+    has_busy_services: bool,
+    /// Whether the latest offer said that an operator has shut down the provider's woodward.
+    is_provider_shut_down: bool,
     /// Since when the provider's state has been unknown while the child is up.
     lost_since: Option<Time>,
     /// Whether an operator has asked for a start while etcd did not answer.
@@ -174,7 +178,12 @@ impl Dispatcher {
         let Directory { node, is_unavailable, followers, providers, unconfirmed, providing, .. } =
             &mut self.directory;
         match update {
-            Update::Joined(name) => *node = Some(name),
+            Update::Joined(name) => {
+                let plans = self.configuration.plans.load();
+                providing.unread = plans.iter().map(|plan| plan.tree.id.to_string()).collect();
+                providing.joined_at = clock::now();
+                *node = Some(name);
+            }
             Update::Unavailable => *is_unavailable = true,
             Update::Listed(Topic::Providers(path), entries) => {
                 for follower in followers.values_mut().filter(|follower| follower.provider == path) {
@@ -203,10 +212,16 @@ impl Dispatcher {
                     *offers = Offers::Lost(why);
                 }
             }
-            Update::Listed(Topic::Dependents(tree), entries) => providing.replace_claims(&tree, entries),
+            Update::Listed(Topic::Dependents(tree), entries) => {
+                providing.replace_claims(&tree, entries);
+                // The waiting operations are examined next, and need to know which life is claimed.
+                self.refresh_offers();
+            }
             Update::Changed(Topic::Dependents(tree), key, value) => providing.set_claim(&tree, &key, value),
             Update::Lost(Topic::Dependents(tree), _) => providing.lose_claims(tree),
             Update::GroupLeaves(group, done) => self.announce_group_stop(group, done),
+            Update::GroupsStopped(groups) => providing.stopped_groups = groups,
+            Update::ShutdownRequested => providing.is_shutdown_requested = true,
         }
     }
 
@@ -221,7 +236,10 @@ impl Dispatcher {
         }
         self.directory.due = None;
         let mut followers = std::mem::take(&mut self.directory.followers);
-        followers.iter_mut().for_each(|(path, follower)| self.follow(path, follower));
+        for (path, follower) in &mut followers {
+            self.follow(path, follower);
+            self.protect_dependents(path, follower);
+        }
         self.directory.followers = followers;
         self.refresh_offers();
         self.resume_deferred_stops();
@@ -232,6 +250,7 @@ impl Dispatcher {
         let now = Wanted {
             topics: providers.keys().cloned().map(Topic::Providers).chain(trees).collect(),
             offers: providing.offers(),
+            protected: providing.protected_trees().map(str::to_owned).collect(),
             claims: claims
                 .map(|(path, one)| ((one.provider.clone(), path.to_string()), one.claim.clone()))
                 .collect(),
@@ -245,6 +264,9 @@ impl Dispatcher {
         let directory = &mut self.directory;
         let mut followers = std::mem::take(&mut directory.followers);
         let mut providers = std::mem::take(&mut directory.providers);
+        let with_busy = plans.iter().filter(|plan| plan.workers.iter().any(|worker| worker.busy.is_some()));
+        let with_busy: Vec<&str> = with_busy.map(|plan| &*plan.tree.id).collect();
+
         for worker in plans.iter().flat_map(|plan| &plan.workers) {
             let Some(external) = worker.external() else { continue };
             let Some(provider) = external.provider.clone() else { continue };
@@ -253,12 +275,37 @@ impl Dispatcher {
                 .providers
                 .entry(provider.clone())
                 .or_insert_with(|| providers.remove(&provider).unwrap_or_default());
-            let follower =
-                Follower { provider, lost_timeout: external.lost_timeout, ..known.unwrap_or_default() };
+            let follower = Follower {
+                provider,
+                lost_timeout: external.lost_timeout,
+                has_busy_services: with_busy.contains(&root(&worker.path)),
+                ..known.unwrap_or_default()
+            };
             directory.followers.insert(worker.path.clone(), follower);
         }
         directory.unconfirmed.retain(|path, _| directory.providers.contains_key(path));
         directory.plans = Some(plans);
+
+        let paths: Vec<Arc<str>> = directory.followers.keys().cloned().collect();
+        self.leave_waits(|_, path| paths.iter().any(|known| **known == *path));
+    }
+
+    /// Takes part in the planned operations on the provider of an external child, and completes its claim.
+    fn protect_dependents(&mut self, path: &str, follower: &mut Follower) {
+        let claim = &mut follower.claim;
+        claim.can_be_busy = follower.has_busy_services
+            || self.directory.providing.protected_trees().any(|tree| tree == root(path));
+
+        match self.directory.providers.get(&follower.provider) {
+            Some(Offers::Known(offers)) => {
+                let offers = offers.clone();
+                self.follow_intents(path, claim, &offers);
+            }
+            // A new daemon keeps the services drained until etcd answers or fails.
+            Some(Offers::Pending) if !self.directory.is_unavailable => {}
+            _ => self.follow_intents(path, claim, &BTreeMap::new()),
+        }
+        self.answer_intents(path, claim);
     }
 
     /// Advances the current generation of an external child, and works out its claim.
@@ -275,8 +322,9 @@ impl Dispatcher {
             // The engine starts the next generation only when the siblings that restart with it have stopped.
             let restarts =
                 row.is_some_and(|row| matches!(row.state, State::Waiting | State::Stopping | State::Backoff));
-            let uses = follower.claim.uses.take().filter(|_| restarts);
-            (follower.claim, follower.lost_since) = (Claim { stopping: uses.is_some(), uses }, None);
+            let uses = follower.claim.uses.take().or_else(|| self.joined_life(path)).filter(|_| restarts);
+            (follower.claim, follower.lost_since) =
+                (Claim { stopping: uses.is_some(), uses, ..Claim::default() }, None);
             return;
         };
         let worker = live.worker.clone();
@@ -292,7 +340,7 @@ impl Dispatcher {
         let strategy = parent(path).and_then(|above| self.table.supervisor_budget(above)?.strategy);
         let used = self.live.get(&generation).and_then(|live| live.notified()?.provider.clone());
         let uses = used.filter(|_| strategy != Some(Strategy::OneForOne)).map(|used| (used.node, used.life));
-        follower.claim = Claim { stopping: uses.is_some() && is_over(follower), uses };
+        follower.claim = Claim { stopping: uses.is_some() && is_over(follower), uses, ..Claim::default() };
     }
 
     /// Lets the external children that an operator's start or restart of `path` needs go ahead without etcd.
@@ -346,15 +394,17 @@ impl Dispatcher {
     }
 
     /// Notes whether an offer currently says that an operator has stopped the provider of a waiting child.
-    fn follow_planned_stop(&mut self, worker: &WorkerState, follower: &Follower) {
+    fn follow_planned_stop(&mut self, worker: &WorkerState, follower: &mut Follower) {
         let stop = match self.directory.providers.get(&follower.provider) {
             _ if self.directory.is_unavailable => None,
+            Some(Offers::Known(offers)) if offers.is_empty() && follower.is_provider_shut_down => return,
             Some(Offers::Known(offers)) => newest(offers).filter(|(_, offer)| offer.planned),
             // A new daemon keeps what its predecessor knew until etcd answers or fails.
             Some(Offers::Pending) => return,
             Some(Offers::Lost(_)) | None => None,
         };
         let is_stopped = stop.is_some();
+        follower.is_provider_shut_down = stop.is_some_and(|(_, offer)| offer.is_last);
 
         let Some(live) = self.live.get_mut(&worker.generation) else { return };
         if std::mem::replace(&mut live.details_mut().notified.provider_stopped, is_stopped) == is_stopped {

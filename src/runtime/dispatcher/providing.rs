@@ -1,7 +1,7 @@
 //! The provider side of the service directory: offers for the paths that other hosts have claimed.
 //!
-//! When the engine asks a provider to stop, its offer changes first. The stop signal is deferred until the dependents that
-//! restart with the provider have stopped, so that the order across hosts is the same as within one supervisor.
+//! [`Provider`] decides the order of stops across hosts. This file feeds it, publishes its intents, and defers
+//! the stop signals that it holds back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,11 +18,8 @@ use crate::record::format::{is_within, parent, span};
 use crate::record::state::Cause;
 use crate::runtime::directory::{Claim, Offer, OfferState, split_claim_key};
 use crate::runtime::groups::root;
+use crate::runtime::stop_order::{Outcome, Provider};
 
-/// A host that has not confirmed the stop of a provider within this time is silent, and is not waited for.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest time that a provider waits for its dependents to stop.
-const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The step by which the provider's own stop timeout is postponed while it waits.
 const EXTENSION: Duration = Duration::from_millis(500);
 /// The most hosts that the text of an event names. Its fields name all of them.
@@ -32,9 +29,13 @@ const MAX_NAMES: usize = 10;
 #[derive(Default)]
 pub(super) struct Providing {
     /// The claimed paths.
-    paths: BTreeMap<String, Provided>,
-    /// The trees whose claims cannot be watched at present.
-    lost: BTreeSet<String>,
+    pub(super) paths: BTreeMap<String, Provided>,
+    /// The trees whose claims a new daemon has not read yet, and when it began to read them.
+    pub(super) unread: BTreeSet<String>,
+    pub(super) joined_at: Time,
+    /// The failover groups that are stopped on all nodes, or are about to be.
+    pub(super) stopped_groups: BTreeSet<String>,
+    pub(super) is_shutdown_requested: bool,
     /// The generations whose stop is deferred.
     deferred: Vec<DeferredStop>,
     /// The failover groups that wait for their dependents. Dropping the sender lets a group stop.
@@ -44,23 +45,14 @@ pub(super) struct Providing {
 }
 
 #[derive(Default)]
-struct Provided {
-    /// The claims by `NODE/CHILD`.
-    claims: BTreeMap<String, Claim>,
+pub(super) struct Provided {
+    pub(super) order: Provider,
     /// The offer, unless the path has never existed on this host.
     offer: Option<Offer>,
     /// The generation that the offer is about.
     generation: Gen,
-    wait: Option<Wait>,
-}
-
-/// The wait of a stopping provider for its dependents.
-struct Wait {
-    since: Time,
-    until: Time,
+    /// The incident of its latest stop.
     incident: u64,
-    /// The provider's node and life, as the claims name them.
-    life: (String, String),
 }
 
 struct DeferredStop {
@@ -72,22 +64,43 @@ struct DeferredStop {
 
 impl Providing {
     pub(super) fn replace_claims(&mut self, tree: &str, entries: Vec<(String, Vec<u8>)>) {
-        self.lost.remove(tree);
-        self.paths.iter_mut().filter(|(path, _)| root(path) == tree).for_each(|(_, it)| it.claims.clear());
-        entries.into_iter().for_each(|(key, value)| self.set_claim(tree, &key, Some(value)));
+        let known = self.paths.keys().filter(|path| root(path) == tree);
+        let mut claims: BTreeMap<_, _> = known.map(|path| (path.clone(), BTreeMap::new())).collect();
+        for (key, value) in entries {
+            if let Some((path, dependent)) = split_claim_key(tree, &key) {
+                claims.entry(path).or_default().insert(dependent, read_claim(&value));
+            }
+        }
+
+        self.unread.remove(tree);
+        for (path, claims) in claims {
+            self.paths.entry(path).or_default().order.replace_claims(clock::now(), claims);
+        }
     }
 
     pub(super) fn set_claim(&mut self, tree: &str, key: &str, value: Option<Vec<u8>>) {
         let Some((path, dependent)) = split_claim_key(tree, key) else { return };
-        let claims = &mut self.paths.entry(path).or_default().claims;
-        match value {
-            Some(value) => claims.insert(dependent, serde_json::from_slice(&value).unwrap_or_default()),
-            None => claims.remove(&dependent),
-        };
+        let claim = value.as_deref().map(read_claim);
+
+        self.paths.entry(path).or_default().order.set_claim(clock::now(), dependent, claim);
     }
 
     pub(super) fn lose_claims(&mut self, tree: String) {
-        self.lost.insert(tree);
+        self.unread.remove(&tree);
+        for (_, provided) in self.paths.iter_mut().filter(|(path, _)| root(path) == tree) {
+            provided.order.lose_claims();
+        }
+    }
+
+    /// Returns the trees that may have busy dependents on other hosts. A tree can appear several times.
+    pub(super) fn protected_trees(&self) -> impl Iterator<Item = &str> {
+        let protected = self.paths.iter().filter(|(_, provided)| provided.order.can_be_delayed());
+        protected.map(|(path, _)| root(path)).chain(self.unread.iter().map(String::as_str))
+    }
+
+    /// Returns whether `path` is a failover group that waits for its dependents to stop.
+    pub(super) fn is_leaving(&self, path: &str) -> bool {
+        self.leaving.iter().any(|(group, _)| group == path)
     }
 
     pub(super) fn offers(&self) -> BTreeMap<String, Offer> {
@@ -96,23 +109,16 @@ impl Providing {
 
     /// Returns whether a provider for which `concerns` is true is waiting for its dependents.
     fn waits(&self, concerns: impl Fn(&str) -> bool) -> bool {
-        self.paths.iter().any(|(path, provided)| provided.wait.is_some() && concerns(path))
+        self.paths.iter().any(|(path, provided)| provided.order.is_stopping() && concerns(path))
     }
 }
 
-impl Provided {
-    /// Returns the hosts that run dependents of this life, and have or have not confirmed that they are stopping.
-    fn hosts(&self, life: &(String, String), stopping: bool) -> BTreeSet<String> {
-        let claims = self
-            .claims
-            .iter()
-            .filter(|(_, claim)| claim.uses.as_ref() == Some(life) && claim.stopping == stopping);
-        claims.map(|(dependent, _)| printable(root(dependent))).collect()
-    }
+fn read_claim(value: &[u8]) -> Claim {
+    serde_json::from_slice(value).unwrap_or_default()
 }
 
 fn list_hosts(hosts: &BTreeSet<String>) -> String {
-    let named = hosts.iter().take(MAX_NAMES).cloned().collect::<Vec<_>>().join(", ");
+    let named = hosts.iter().take(MAX_NAMES).map(|host| printable(host)).collect::<Vec<_>>().join(", ");
     match hosts.len().saturating_sub(MAX_NAMES) {
         0 => named,
         more => format!("{named} and {more} more"),
@@ -125,12 +131,16 @@ impl Dispatcher {
         let mut paths = std::mem::take(&mut self.directory.providing.paths);
         for (path, provided) in &mut paths {
             self.refresh_offer(path, provided);
+            self.step_order(path, provided);
+
             if let Some(offer) = &mut provided.offer {
                 offer.planned = offer.state != OfferState::Ready && self.is_stop_planned(path);
+                offer.is_last = self.directory.providing.is_shutdown_requested;
+                offer.intents = provided.order.intents();
+                offer.ping = provided.order.ping();
             }
-            self.check_wait(path, provided);
         }
-        paths.retain(|_, provided| !provided.claims.is_empty());
+        paths.retain(|_, provided| provided.order.is_claimed());
         self.directory.providing.paths = paths;
     }
 
@@ -159,7 +169,7 @@ impl Dispatcher {
                 if before.state == OfferState::Ready {
                     let incident =
                         id.and_then(|id| self.engine.saved(id)?.child).map_or(0, |child| child.incident.0);
-                    self.begin_wait(path, provided, &before.life, incident);
+                    self.begin_wait(path, provided, incident);
                 }
                 Offer { state: OfferState::Stopping, ..before }
             }
@@ -167,9 +177,13 @@ impl Dispatcher {
         });
     }
 
-    /// Returns whether an operator has stopped `path` or a supervisor above it. A node cannot tell that for a
-    /// failover group that it does not run.
+    /// Returns whether an operator has stopped `path`, a supervisor above it, its failover group or woodward.
     fn is_stop_planned(&self, path: &str) -> bool {
+        let providing = &self.directory.providing;
+        if providing.is_shutdown_requested || providing.stopped_groups.contains(root(path)) {
+            return true;
+        }
+
         let is_stopped = std::iter::successors(Some(path), |path| parent(path)).any(|path| {
             let Some(row) = self.engine.find(path).and_then(|id| self.engine.row(id)) else { return false };
             let is_down = matches!(row.state, State::Stopping | State::Stopped | State::Parked);
@@ -196,19 +210,16 @@ impl Dispatcher {
             || top().is_some_and(|top| top.state == State::Up)
     }
 
-    fn begin_wait(&mut self, path: &str, provided: &mut Provided, life: &str, incident: u64) {
-        let life = (self.directory.node.clone().unwrap_or_default(), life.to_owned());
-        let hosts = provided.hosts(&life, false);
-        if hosts.is_empty() {
-            return;
-        }
+    fn begin_wait(&mut self, path: &str, provided: &mut Provided, incident: u64) {
         // A supervisor's deadline cannot be postponed, so half of it is left for the provider itself.
         let now = clock::now();
         let above = std::iter::successors(Some(path), |path| parent(path));
         let rows = above.filter_map(|path| self.engine.row(self.engine.find(path)?));
         let deadlines =
             rows.filter(|row| row.key.is_none() && row.state == State::Stopping).filter_map(|row| row.next);
-        let time = deadlines.map(|end| end.since(now) / 2).fold(STOP_TIMEOUT, Duration::min);
+        let limit = deadlines.map(|end| end.since(now) / 2).min();
+        let Some((hosts, time)) = provided.order.begin_stop(now, limit) else { return };
+
         let text = format!(
             "waiting up to {} for its dependents to stop (hosts: {})",
             span(time),
@@ -217,24 +228,37 @@ impl Dispatcher {
         let event =
             FactLine::note(clock::wall(), incident, path, provided.generation.0, "dependents_stopping", text);
         self.record.fact(event.with("hosts", Vec::from_iter(hosts)));
-        provided.wait = Some(Wait { since: now, until: now + time, incident, life });
+        provided.incident = incident;
     }
 
-    /// Ends a wait if every host has stopped its dependents, is silent, or has run out of time.
-    fn check_wait(&mut self, path: &str, provided: &mut Provided) {
-        let Some(wait) = &provided.wait else { return };
-        let silent = provided.hosts(&wait.life, false);
-        let late = provided.hosts(&wait.life, true);
-        let is_stopping = provided.offer.as_ref().is_some_and(|offer| offer.state == OfferState::Stopping);
-        let end = match (late.is_empty(), silent.is_empty()) {
-            _ if !is_stopping || self.directory.providing.lost.contains(root(path)) => wait.since,
-            (false, _) => wait.until,
-            (true, false) => wait.until.min(wait.since + CONFIRM_TIMEOUT),
-            (true, true) => wait.since,
-        };
-        if clock::now() < end {
-            return self.directory.wake_at(end);
+    /// Runs the state machine of one path, and records what it decides.
+    fn step_order(&mut self, path: &str, provided: &mut Provided) {
+        let now = clock::now();
+        let in_state = |state| provided.offer.as_ref().filter(|offer| offer.state == state);
+        let is_gone = in_state(OfferState::Stopping).is_none();
+        let life = in_state(OfferState::Ready).map(|offer| offer.life.clone());
+        let intents = if provided.order.can_be_delayed() { self.intents_for(path) } else { Vec::new() };
+
+        provided.order.set_ready(self.directory.node.clone().zip(life));
+        provided.order.set_operations(now, intents);
+
+        let silent = provided.order.skip_silent_hosts(now);
+        if !silent.is_empty() {
+            let text = format!("does not wait for busy services on {}: no answer", list_hosts(&silent));
+            let event =
+                FactLine::note(clock::wall(), 0, path, provided.generation.0, "dependents_skipped", text);
+            self.report_silent_hosts(&provided.order.intents(), event.with("silent", Vec::from_iter(silent)));
         }
+
+        if let Some(outcome) = provided.order.step_stop(now, is_gone) {
+            self.record_outcome(path, provided, outcome);
+        }
+        if let Some(deadline) = provided.order.deadline() {
+            self.directory.wake_at(deadline);
+        }
+    }
+
+    fn record_outcome(&self, path: &str, provided: &Provided, Outcome { silent, late }: Outcome) {
         let missing = [("no answer from", &silent), ("still stopping on", &late)];
         let missing = missing.iter().filter(|(_, hosts)| !hosts.is_empty());
         let missing: Vec<String> =
@@ -244,9 +268,8 @@ impl Dispatcher {
         } else {
             ("dependents_skipped", format!("stops before some of its dependents: {}", missing.join("; ")))
         };
-        let event = FactLine::note(clock::wall(), wait.incident, path, provided.generation.0, kind, text);
+        let event = FactLine::note(clock::wall(), provided.incident, path, provided.generation.0, kind, text);
         self.record.fact(event.with("silent", Vec::from_iter(silent)).with("late", Vec::from_iter(late)));
-        provided.wait = None;
     }
 
     /// Notifies the dependents of a failover group while the group still has its virtual IP addresses.
@@ -256,7 +279,7 @@ impl Dispatcher {
             let Some(offer) = provided.offer.take_if(|offer| offer.state == OfferState::Ready) else {
                 continue;
             };
-            self.begin_wait(path, provided, &offer.life, 0);
+            self.begin_wait(path, provided, 0);
             let cause = Some(format!("with its failover group {group}"));
             provided.offer = Some(Offer { state: OfferState::Stopping, cause, ..offer });
         }
@@ -292,7 +315,7 @@ impl Dispatcher {
         for mut stop in std::mem::take(&mut self.directory.providing.deferred) {
             let generation = stop.generation;
             if !self.waits_for_dependents(generation) {
-                self.live.get(&generation).inspect(|live| live.worker.request_stop());
+                self.stop_when_idle(generation, stop.within);
                 continue;
             }
             if let Some(within) = stop.within {

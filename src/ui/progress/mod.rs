@@ -248,10 +248,16 @@ pub(crate) fn is_about_busy(fact: &FactLine) -> bool {
     use crate::record::kinds::EventKind::{
         BusyDrainFailed, BusyExpired, BusyProbeFailed, BusyResumeFailed, DeferralOverridden, Deferred,
     };
-    matches!(
-        fact.event_kind(),
-        Deferred | DeferralOverridden | BusyExpired | BusyProbeFailed | BusyDrainFailed | BusyResumeFailed
-    )
+    fact.has_kind(crate::record::kinds::EventKind::DependentsSkipped)
+        || matches!(
+            fact.event_kind(),
+            Deferred
+                | DeferralOverridden
+                | BusyExpired
+                | BusyProbeFailed
+                | BusyDrainFailed
+                | BusyResumeFailed
+        )
 }
 
 #[cfg(test)]

@@ -12,7 +12,9 @@ import { readLines, SilenceError } from "./stream.js";
  *   next: string | null, exit: string | null, strategy: string | null, order?: string, limit: Budget | null,
  *   waits_for: string | null, dropped_lines: number, status_text: string | null, manual?: boolean,
  *   condition: Condition, condition_reason: string, services?: { up: number, total: number },
- *   health: Health | null, runbook?: string, job?: object }} Row
+ *   health: Health | null, runbook?: string, job?: object, busy?: boolean, protection?: { drained?: boolean }, waits?: Wait[] }} Row
+ * @typedef {{ id: string, path: string, operation: string, since: string, can_cancel: boolean,
+ *   services: { path: string, host?: string | null, reason: string, until?: string | null }[] }} Wait
  * @typedef {{ seq: number, at: number, incident: number, path: string, generation: number, kind: string,
  *   text: string, fields?: Record<string, unknown> }} TreeEvent
  * @typedef {{ seq: number, at: number, path: string, generation: number, text: string,
@@ -183,8 +185,8 @@ export async function command(name, query, onStep = () => {}) {
   };
   /** @type {Problem | null} */
   let problem = null;
-  // Cluster commands, silences and previews need not end with an outcome.
-  let isComplete = name.startsWith("cluster/") || ["silence", "unsilence"].includes(name) || Boolean(query.dry_run);
+  // Cluster commands, waits, silences and previews need not end with an outcome.
+  let isComplete = /^(cluster|waits)\//.test(name) || ["silence", "unsilence"].includes(name) || Boolean(query.dry_run);
   try {
     await readLines(open, poll, (line) => {
       const step = /** @type {Step | null} */ (JSON.parse(line.trim() || "null"));

@@ -4,6 +4,7 @@ import { command, get, hasRole, toProblem } from "./api.js";
 import { confirm, inform } from "./dialog.js";
 import { el, poll, put, redraw } from "./dom.js";
 import { dateTime, duration } from "./format.js";
+import { waitList } from "./waits.js";
 import { problemText } from "./widgets.js";
 
 /** @typedef {{ by: string, text: string | null }} OperatorNote */
@@ -29,7 +30,7 @@ export function clusterView(signal) {
   let drawn = "";
   const name = el("span");
   const body = el("div", { class: "card padded" });
-  const element = el("div", { class: "cluster" }, el("h1", {}, "Cluster ", name), body);
+  const element = el("div", { class: "cluster" }, el("h1", {}, "Cluster ", name), waitList(signal, () => true), body);
 
   /**
    * Opens the confirmation dialog for a cluster command.

@@ -8,7 +8,7 @@ import { button, outputLines, problemText } from "./widgets.js";
  * A command that needs confirmation. `run` gets the values of the fields, and the reason as `text`. A text
  * field is included only if it was changed.
  *
- * @typedef {{ title: string, button: string, isDestructive?: boolean, details?: import("./dom.js").Child[],
+ * @typedef {{ title: string, button: string, dismiss?: string, isDestructive?: boolean, details?: import("./dom.js").Child[],
  *   fields?: { label: string, field: HTMLInputElement | HTMLSelectElement }[], reason?: boolean,
  *   run: (values: import("./api.js").Query, onStep: (step: import("./api.js").Step) => void) =>
  *     Promise<import("./api.js").Problem | null> }} Confirmation
@@ -40,19 +40,22 @@ export function inform(title, ...body) {
  *
  * @param {Confirmation} confirmation
  */
-export function confirm({ title, button: label, isDestructive, details = [], fields = [], reason = true, run }) {
+export function confirm({ title, button: label, dismiss = "Cancel", isDestructive, details = [], fields = [], reason = true, run }) {
   const reasonField = el("input", { name: "text", autocomplete: "off", maxlength: 500, placeholder: "Optional; recorded in the event log" });
   const labelled = reason ? [...fields, { label: "Reason", field: reasonField }] : fields;
   const steps = el("div", { class: "steps", role: "log", tabindex: 0, "aria-label": "Progress", hidden: true });
   const error = el("div");
   const submit = el("button", { class: isDestructive ? "danger" : "primary" }, label);
-  const cancel = button("Cancel", () => dialog.close());
+  const cancel = button(dismiss, () => dialog.close());
 
   /** @param {import("./api.js").Step} step */
   function showStep(step) {
     if (step.what === "fact") steps.append(el("div", {}, el("time", {}, time(step.at)), ` ${basename(step.path)}: ${step.text}`));
     else if (step.what === "outcome" && step.problem && step.lines.length > 0) steps.append(outputLines(step.lines));
     else return;
+    if (step.what === "fact" && step.kind === "deferred") {
+      put(error, el("p", { class: "muted" }, "The operation keeps waiting if you close this dialog or the page. The overview lists it, with buttons to cancel it or to go ahead now."));
+    }
     steps.hidden = false;
     steps.scrollTop = steps.scrollHeight;
   }

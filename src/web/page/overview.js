@@ -13,6 +13,7 @@ import { COLUMNS, createRow } from "./overview-row.js";
 import { problemList } from "./problems.js";
 import { countedRows, isStale, isSupervisor, on, PROBLEMS, status } from "./status.js";
 import { watchUsage } from "./usage.js";
+import { waitList } from "./waits.js";
 import { treesThatGaveUp } from "./why.js";
 import { button } from "./widgets.js";
 
@@ -171,7 +172,7 @@ export function overviewView(signal, parameters) {
   const legend = [["up", "up"], ["down", "down"], ["planned", "stopped on purpose"], ["absent", "no data"]]
     .map(([colour, text]) => el("span", {}, styled(el("i"), { background: `var(--${colour})` }), text));
   const isOfHost = (/** @type {{ tree: string }} */ { tree }) => !host || hostOf(tree) === host;
-  const aboveTable = el("div", { class: "above-table" }, problemList(signal, isOfHost));
+  const aboveTable = el("div", { class: "above-table" }, problemList(signal, isOfHost), waitList(signal, (tree) => isOfHost({ tree })));
   holdStillWhilePointing(aboveTable, body);
   const element = el("div", { class: "overview" },
     host && el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/" }, "All hosts"), " / ", host),

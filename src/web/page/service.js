@@ -9,6 +9,7 @@ import { availability, basename, dateTime, DAY, duration, HOUR, isWithin, localT
 import { logPanel } from "./log-panel.js";
 import { problemList, silenceButton } from "./problems.js";
 import { describe, now, on, status } from "./status.js";
+import { waitList } from "./waits.js";
 import { askWhy, howToStart } from "./why.js";
 import { budgetGauge, button, conditionPill, healthLabel, outputLines, problemText, runbookLink, segmented, serviceLink } from "./widgets.js";
 
@@ -70,6 +71,7 @@ export function serviceView(signal, path) {
   const element = el("article", { class: "service", "aria-label": path },
     el("nav", { class: "crumbs", "aria-label": "Breadcrumb" }, el("a", { href: "#/" }, "Overview"), crumbs),
     el("div", { class: "heading" }, el("h1", {}, basename(path)), state, buttons), description, problemList(signal, concernsPath),
+    waitList(signal, (other) => isWithin(other, path) || isWithin(path, other)),
     el("div", { class: "columns" },
       el("div", {},
         el("section", { class: "card padded why" },

@@ -162,6 +162,26 @@ const scenarios = {
     assert.match(woodward("events", "--json", "t/chain/a"), /"reloaded"[^]*"signalled"/);
   },
 
+  /** Stops the busy service `t/camera` twice, and ends the wait in both ways after a reload. */
+  async waits(page) {
+    await row(page, "t/camera").getByText("busy").waitFor();
+    await row(page, "t/camera").getByRole("link").click();
+    const wait = page.locator("[data-wait]");
+
+    for (const ending of ["Cancel operation", "Go ahead now"]) {
+      await button(page, "Stop").click();
+      await button(dialog(page), "Stop").click();
+      await dialog(page).getByText("keeps waiting").waitFor();
+      await page.reload();
+
+      await wait.getByText("at the latest").waitFor();
+      await button(wait, ending).click();
+      await button(dialog(page), ending).click();
+      await wait.waitFor({ state: "hidden" });
+    }
+    await button(page, "Start").waitFor();
+  },
+
   /** Acknowledges a problem with a silence, ends the silence, and stops the failed service. The tree is `NESTED`. */
   async silence(page) {
     await row(page, "t/fragile").waitFor();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
+use super::handover::follow_handover;
 use super::{Connection, as_json};
 use crate::control::client::Client;
 use crate::control::cluster::condition::why_nowhere_to_go;
@@ -21,7 +22,7 @@ use crate::util::report::{self, Code, Failure};
 use crate::util::values::quantities;
 
 /// The interval between two polls of the cluster status.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// If a request has not appeared in the status after this time, it came and went between two polls. A current
 /// daemon responds only when it has seen the request, but one of the first release sees it a moment later.
@@ -169,7 +170,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     // carried out or refused.
     let asked = clock::now();
     let mut wished = false;
-    let after = poll_until(&mut member, args.wait.timeout, |sheet| {
+    let after = follow_handover(&mut member, std::slice::from_ref(&group), args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         progress.update(part);
         watch.waiting_for(describe_next_step(part));
@@ -225,8 +226,14 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     }
     let mut progresses: BTreeMap<String, Progress> = BTreeMap::new();
     let quiet = args.request.output.json;
-    let done = poll_until(&mut member, args.wait.timeout, |sheet| {
+    let mut was_drained = false;
+    let done = follow_handover(&mut member, &moved, args.wait.timeout, |sheet| {
         let mut all = sheet.node(&node)?.drained.is_some();
+        if was_drained && !all {
+            return Some(sheet.clone());
+        }
+        was_drained = all;
+
         for name in &moved {
             let part = sheet.group(name)?;
             progresses
@@ -242,6 +249,10 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         all.then(|| sheet.clone())
     })?;
     let Some(sheet) = done else { return timed_out(&node, "drain", args.wait.timeout) };
+    if sheet.node(&node).is_some_and(|node| node.drained.is_none()) {
+        return Err(Failure::new(Code::Failed, format!("cannot drain {node}: the drain was cancelled"))
+            .hint("woodward cluster status"));
+    }
     let stays = |part: &&Part| part.node.as_deref() == Some(&node);
     if let Some(part) = sheet.groups.iter().filter(|part| moved.contains(&part.group)).find(stays) {
         let group = &part.group;

@@ -7,6 +7,7 @@
 mod act;
 mod admin;
 mod audit;
+mod handover;
 mod outage;
 mod standby;
 mod start_stop;

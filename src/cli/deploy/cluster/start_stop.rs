@@ -8,6 +8,7 @@ use super::act::{
     OutputArgs, PROPAGATION_TIME, Progress, RequestArgs, WaitArgs, describe_next_step, poll_until,
     print_result, refuse_while_unfenced, submit, timed_out,
 };
+use super::handover::follow_handover;
 use crate::cli::control::act as local;
 use crate::cli::control::selection::Selection;
 use crate::control::cluster::condition::{ClusterReport, is_retained, is_stopped, why_nowhere_to_go};
@@ -65,7 +66,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     if args.wait.no_wait {
         return print_result(&mut member, output, &format!("{group}: stop requested; not waiting for it"));
     }
-    let part = poll_until(&mut member, args.wait.timeout, |sheet| {
+    let part = follow_handover(&mut member, std::slice::from_ref(&group), args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         let node = part.node.as_deref().unwrap_or("its node");
         watch.waiting_for(match part.waits {
@@ -90,7 +91,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     };
     let message = format!("cannot stop {group}: the stop request was dropped, and the group is on {node}");
     Err(Failure::new(Code::Failed, message).hint(format!(
-        "either another operator started the group again, or {node} runs an older woodward; run `woodward stop {group}` on {node}"
+        "either an operator cancelled the stop or started the group again, or {node} runs an older woodward; run `woodward stop {group}` on {node}"
     )))
 }
 

@@ -6,16 +6,18 @@
 //! | [`drains`] | Runs the `drain` and `resume` commands. |
 //! | [`requests`] | Adds, supersedes, cancels and restores operations. |
 //! | [`operations`] | Takes each operation from its wait to its end. |
+//! | [`peers`] | Connects the operations with those of other hosts. |
 //! | [`signals`] | Holds back each stop signal of an operation until the service is idle. |
 
 mod drains;
 mod operations;
+mod peers;
 mod planned;
 mod requests;
 mod services;
 mod signals;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::sync::watch;
 use woodward_engine::{Gen, Time};
@@ -46,6 +48,10 @@ pub(super) struct BusyServices {
     delays: BTreeMap<Gen, Delayed>,
     /// The generations whose routine restart was cancelled, and when it may be requested again.
     spared: BTreeMap<Gen, Time>,
+    /// The providers that a rolling restart must not replace without permission.
+    guarded_providers: BTreeSet<Gen>,
+    /// The trees whose latest apply had `--now`.
+    hurried_trees: BTreeSet<String>,
     ended: Vec<OpenWait>,
     /// Whether the operations may differ from what was saved and published.
     has_changes: bool,
@@ -77,13 +83,14 @@ impl BusyServices {
 impl Dispatcher {
     /// Returns whether planned operations can go ahead without being tracked.
     fn has_nothing_to_protect(&self) -> bool {
-        !self.busy.is_used
+        !self.busy.is_used && self.directory.providing.protected_trees().next().is_none()
     }
 
     /// Advances the operations, their stop signals and the drains, and updates the rows. Any resulting effects
     /// are only queued.
     pub(super) fn run_deferred(&mut self) {
         self.busy.deadline = None;
+        self.guard_rolling_providers();
         self.busy.has_changes |= !self.busy.operations.is_empty();
         if !self.busy.is_used && !self.busy.has_changes {
             return;

@@ -18,6 +18,7 @@ use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
 use crate::runtime::busy::wait::{Service, Step};
 use crate::runtime::busy::{Interruption, Operation, Proceeding, STOPPING, Update, cancelled};
 use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
+use crate::runtime::groups::root;
 
 /// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.
 const POOL_RECHECK: Duration = Duration::from_secs(1);
@@ -48,6 +49,9 @@ impl Dispatcher {
                 if !self.continue_proceeding(&mut planned, now) {
                     self.finish_operation(&planned);
                     continue;
+                }
+                if !planned.is_hurried {
+                    self.await_other_hosts(&mut planned, now);
                 }
             } else if let Some(why) = self.reason_to_cancel(&planned, now) {
                 self.cancel_operation(&planned, why);
@@ -119,7 +123,10 @@ impl Dispatcher {
                 return false;
             }
             Operation::Roll(generation) => {
-                planned.is_hurried |= self.busy.services.get(&Gen(generation)).is_none_or(|it| it.rolls_now);
+                planned.is_hurried |= match self.busy.services.get(&Gen(generation)) {
+                    Some(watched) => watched.rolls_now,
+                    None => self.busy.hurried_trees.contains(root(&planned.interruption.path)),
+                };
             }
             _ => {}
         }
@@ -136,10 +143,7 @@ impl Dispatcher {
             let services = self.services_of(planned);
             let step = planned.wait.step(now, &services);
             self.report_step(planned, &services, &step, now);
-
-            for service in planned.remote.clone().iter().filter(|it| it.reason != WaitReason::Probing) {
-                self.announce(planned, service, 0);
-            }
+            self.await_other_hosts(planned, now);
         }
 
         let is_owned_here = matches!(planned.owner, Owner::Task(_) | Owner::Dispatcher);
@@ -155,12 +159,12 @@ impl Dispatcher {
     }
 
     /// Returns the paths that an operation stops if they are running.
-    fn stopped_by(&self, interruption: &Interruption) -> Vec<String> {
+    pub(super) fn stopped_by(&self, interruption: &Interruption) -> Vec<String> {
         let engine = &self.engine;
 
         match &interruption.operation {
             Operation::Start => Vec::new(),
-            Operation::Restart { only: false } | Operation::Recycle(_) | Operation::Provider => {
+            Operation::Restart { only: false } | Operation::Recycle(_) | Operation::Provider { .. } => {
                 let group =
                     engine.find(&interruption.path).into_iter().flat_map(|id| engine.restarted_with(id));
                 group.map(|id| engine.path(id)).collect()
@@ -194,8 +198,7 @@ impl Dispatcher {
         let stops: HashSet<&str> = planned.stops.iter().map(String::as_str).collect();
         let describe = |generation: &Gen| {
             let service = self.busy_service(*generation)?;
-            let can_take_turns = !matches!(planned.owner, Owner::Peer)
-                && with_ancestors(&service.path).any(|path| stops.contains(path));
+            let can_take_turns = with_ancestors(&service.path).any(|path| stops.contains(path));
             Some(Service { can_take_turns, ..service })
         };
 
@@ -247,7 +250,7 @@ impl Dispatcher {
     }
 
     /// Records that a service delays an operation, unless that has been recorded.
-    fn announce(&self, planned: &mut Planned, service: &AwaitedService, generation: u64) {
+    pub(super) fn announce(&self, planned: &mut Planned, service: &AwaitedService, generation: u64) {
         if !planned.announced.insert(service.name()) {
             return;
         }
@@ -346,6 +349,8 @@ impl Dispatcher {
         let until = match &planned.owner {
             Owner::Task(updates) if !updates.is_closed() => return true,
             Owner::Absent(until) if now < *until => return true,
+            // A failover group is still up while its dependents on other hosts stop.
+            _ if self.directory.providing.is_leaving(&planned.interruption.path) => now + BEGIN_WITHIN,
             Owner::Left(until) => *until,
             _ if matches!(planned.interruption.operation, Operation::Handover | Operation::Roll(_)) => {
                 now + BEGIN_WITHIN

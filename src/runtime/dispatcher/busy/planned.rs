@@ -30,6 +30,8 @@ pub(in crate::runtime::dispatcher) struct Planned {
     pub awaited: Vec<AwaitedService>,
     /// The services of other hosts that delay it.
     pub remote: Vec<AwaitedService>,
+    /// The services of other hosts whose `max` has expired, each with its host.
+    pub(super) expired_elsewhere: BTreeSet<String>,
     /// Whether `awaited` has been computed.
     pub is_assessed: bool,
     /// Whether an event has given its ID. Only such an operation is listed.
@@ -77,6 +79,7 @@ impl Planned {
             protected: BTreeSet::new(),
             awaited: Vec::new(),
             remote: Vec::new(),
+            expired_elsewhere: BTreeSet::new(),
             is_assessed: false,
             was_delayed: false,
             is_hurried: false,

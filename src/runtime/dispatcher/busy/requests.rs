@@ -9,7 +9,7 @@ use super::{BusyServices, Owner, Planned};
 use crate::os::clock;
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
-use crate::record::waits::{AwaitedService, OpenWait};
+use crate::record::waits::OpenWait;
 use crate::runtime::Who;
 use crate::runtime::busy::{
     Decision, Interruption, Operation, Request, SavedOperations, SavedWait, Update, Updates, no_such_wait,
@@ -57,7 +57,7 @@ impl BusyServices {
 
         for saved in waiting.into_iter().chain(others.under_way) {
             let owner = match saved.interruption.operation {
-                Operation::Provider => Owner::Peer,
+                Operation::Provider { .. } => Owner::Peer,
                 Operation::Recycle(_) => Owner::Dispatcher,
                 Operation::Remove | Operation::Apply { change: None, .. } => Owner::Absent(clock::now()),
                 _ => Owner::Absent(clock::now() + RESUME_WITHIN),
@@ -87,12 +87,6 @@ impl BusyServices {
         self.operations
             .iter()
             .any(|it| it.interruption.operation == *operation && !is_about_to_be_repeated(it))
-    }
-
-    fn joined(&self, id: &str, path: &str) -> Option<&Planned> {
-        self.operations
-            .iter()
-            .find(|it| matches!(it.owner, Owner::Peer) && it.id == id && it.interruption.path == path)
     }
 }
 
@@ -127,6 +121,8 @@ impl Dispatcher {
             let services = self.busy.services.values_mut();
             let of_trees = services.filter(|it| trees.iter().any(|tree| is_within(&it.path, tree)));
             of_trees.for_each(|watched| watched.rolls_now = now);
+            self.busy.hurried_trees.retain(|tree| !trees.contains(tree));
+            self.busy.hurried_trees.extend(trees.iter().filter(|_| now).cloned());
         }
 
         let is_untracked = self.has_nothing_to_protect() && self.busy.operations.is_empty();
@@ -234,24 +230,6 @@ impl Dispatcher {
                 Owner::Dispatcher,
             );
         }
-    }
-
-    /// Drains and watches the services that an operation of another host would interrupt, until
-    /// [`Dispatcher::leave_waits`] ends that.
-    pub(in crate::runtime::dispatcher) fn join_wait(&mut self, id: &str, interruption: Interruption) {
-        if self.busy.joined(id, &interruption.path).is_none() {
-            id.clone_into(&mut self.busy.add(interruption, None, Owner::Peer).id);
-            self.busy.wake_at(clock::now());
-        }
-    }
-
-    /// Returns the services that delay an operation of another host, once they are known.
-    pub(in crate::runtime::dispatcher) fn awaited_by(
-        &self,
-        id: &str,
-        path: &str,
-    ) -> Option<&[AwaitedService]> {
-        self.busy.joined(id, path).filter(|planned| planned.is_assessed).map(|planned| &planned.awaited[..])
     }
 
     /// Ends the operations of other hosts, except those for whose ID and path `keeps` is true.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use woodward_engine::Input as EngineInput;
 use woodward_engine::{Gen, Time};
 
+use super::Planned;
 use super::operations::with_ancestors;
-use super::{Owner, Planned};
 use crate::os::clock;
 use crate::runtime::busy::wait::{Service, Wait};
 use crate::runtime::dispatcher::evidence::Ending;
@@ -36,7 +36,7 @@ impl Planned {
     fn is_stopping(&self, path: &str) -> bool {
         let is_stopped = |path: &str| match &self.proceeding {
             Some(proceeding) => proceeding.stops.contains(path),
-            None => matches!(self.owner, Owner::Peer) && self.stops.iter().any(|stop| stop == path),
+            None => self.proceeds_elsewhere() && self.stops.iter().any(|stop| stop == path),
         };
 
         !self.signalled.contains(path) && with_ancestors(path).any(is_stopped)

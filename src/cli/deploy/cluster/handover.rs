@@ -1,0 +1,101 @@
+//! Follows a move, drain or stop of failover groups, which may wait a long time for busy services.
+
+use std::time::Duration;
+
+use super::act::POLL_INTERVAL;
+use super::{Backend, Connection};
+use crate::control::client::Client;
+use crate::control::cluster::sheet::Sheet;
+use crate::os::clock;
+use crate::record::format::{from_rfc3339, printable};
+use crate::record::waits::{OpenWait, WaitKind, WaitReason};
+use crate::ui::{own_wait, waits};
+use crate::util::report::{Failure, print_stderr};
+
+/// How long the command waits for the next daemon. The request is in etcd, so that daemon continues it.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+/// A group that another node has not begun to stop after this time is probably delayed there.
+const REMOTE_HINT_DELAY: Duration = Duration::from_secs(5);
+
+/// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover of `groups`.
+/// Returns `None` if `within` passes first.
+pub(super) fn follow_handover<T>(
+    member: &mut Connection,
+    groups: &[String],
+    within: Duration,
+    mut done: impl FnMut(&Sheet) -> Option<T>,
+) -> Result<Option<T>, Failure> {
+    let began = clock::now();
+    let is_woodward = matches!(member.backend, Backend::Woodward { .. });
+    let mut answered_at = began;
+    let mut known = None;
+    let mut hint_at = is_woodward.then(|| began + REMOTE_HINT_DELAY);
+
+    loop {
+        match member.refresh() {
+            Ok(sheet) if is_woodward && sheet.is_unread() => {}
+            Ok(sheet) => {
+                answered_at = clock::now();
+                if let Some(result) = done(sheet) {
+                    own_wait::forget();
+                    report_expired(known.as_ref(), None);
+                    return Ok(Some(result));
+                }
+                if hint_at.take_if(|at| *at <= answered_at).is_some() {
+                    point_to_owner(sheet, groups);
+                }
+                follow_wait(member, groups, &mut known);
+            }
+            Err(_) if is_woodward && clock::now() < answered_at + RECONNECT_TIMEOUT => {}
+            Err(failure) => return Err(failure),
+        }
+
+        if clock::now() >= began + within {
+            return Ok(None);
+        }
+        Client::pause(POLL_INTERVAL);
+    }
+}
+
+/// Reports how the wait of a handover differs from the `known` one.
+fn follow_wait(member: &Connection, groups: &[String], known: &mut Option<OpenWait>) {
+    let Backend::Woodward { client, endpoint } = &member.backend else { return };
+    // An older daemon has no such list.
+    let Ok(waits) = client.get::<Vec<OpenWait>>(endpoint, "/v1/waits") else { return };
+    let own = waits.into_iter().find(|wait| wait.kind == WaitKind::Handover && groups.contains(&wait.path));
+
+    if let Some(wait) = own.as_ref().filter(|wait| known.as_ref().is_none_or(|known| known.id != wait.id)) {
+        own_wait::cancel_on_interrupt(&endpoint.socket, &wait.id);
+        print_stderr(waits::describe(wait, "").trim_end());
+    }
+    report_expired(known.as_ref(), own.as_ref());
+    *known = own;
+}
+
+/// Warns of the services that have left a wait because their time was up.
+fn report_expired(before: Option<&OpenWait>, now: Option<&OpenWait>) {
+    for service in before.iter().flat_map(|wait| &wait.services) {
+        let is_due = from_rfc3339(&service.until).is_some_and(|until| until <= clock::wall());
+        let is_awaited = now.is_some_and(|wait| wait.services.contains(service));
+
+        if is_due && !is_awaited && service.reason != WaitReason::Probing {
+            print_stderr(format_args!(
+                "warning: {} is still busy after its `busy.max`, and its work is interrupted",
+                printable(&service.name())
+            ));
+        }
+    }
+}
+
+/// Names the other node on which a group is still active, because only that node knows of its wait.
+fn point_to_owner(sheet: &Sheet, groups: &[String]) {
+    let parts = groups.iter().filter_map(|group| sheet.group(group));
+    let mut owners = parts.filter(|part| part.phase.as_deref() == Some("active")).flat_map(|part| &part.node);
+
+    if let Some(owner) = owners.find(|owner| **owner != sheet.node) {
+        print_stderr(format_args!(
+            "note: {owner} may be waiting for a busy service, which Ctrl-C on this node does not cancel; \
+             see woodward waits -H {owner}"
+        ));
+    }
+}

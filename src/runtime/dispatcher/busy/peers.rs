@@ -1,0 +1,249 @@
+//! Connects planned operations with other hosts. [`crate::runtime::stop_order`] describes the protocol.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use woodward_engine::Input as EngineInput;
+use woodward_engine::view::State;
+use woodward_engine::{Gen, Time};
+
+use super::{Owner, Planned};
+use crate::os::clock;
+use crate::record::fact::FactLine;
+use crate::record::format::{is_within, rfc3339};
+use crate::record::kinds::EventKind;
+use crate::record::state::Moment;
+use crate::record::waits::{AwaitedService, WaitReason};
+use crate::runtime::Who;
+use crate::runtime::busy::wait::Wait;
+use crate::runtime::busy::{Interruption, Operation, Update};
+use crate::runtime::directory::{Claim, Intent, Offer, Phase};
+use crate::runtime::dispatcher::Dispatcher;
+use crate::runtime::dispatcher::external::printable;
+use crate::runtime::groups::root;
+use crate::runtime::stop_order::{CONFIRM_TIMEOUT, Dependent, SILENCE_TIMEOUT};
+
+/// The most services that a claim names for one operation, which bounds the size of its key in etcd.
+const MAX_NAMED: usize = 32;
+
+impl Planned {
+    /// Returns the provider's node and its intent, if the external child at `path` has joined this operation.
+    fn joined_by(&self, path: &str) -> Option<(&String, &Intent)> {
+        match &self.interruption.operation {
+            Operation::Provider { node, intent } if self.interruption.path == path => Some((node, intent)),
+            _ => None,
+        }
+    }
+
+    /// Returns whether this is an operation of another host that has begun there.
+    pub(super) fn proceeds_elsewhere(&self) -> bool {
+        self.joined_by(&self.interruption.path).is_some_and(|(_, intent)| intent.phase != Phase::Waiting)
+    }
+
+    fn to_intent(&self, node: &str) -> Intent {
+        let described = || format!("{} on {node}", self.interruption);
+        let (operation, phase) = match &self.interruption.operation {
+            Operation::Provider { intent, .. } => (intent.operation.clone(), intent.phase),
+            _ if self.proceeding.is_some() => (described(), Phase::Proceeding),
+            _ => (described(), Phase::Waiting),
+        };
+        let phase = if self.is_hurried { Phase::Hurried } else { phase };
+
+        Intent { id: self.id.clone(), operation, life: String::new(), since: self.wait.since().0, phase }
+    }
+}
+
+/// The provider's side.
+impl Dispatcher {
+    /// Returns the operations that stop the provider at `path`.
+    pub(in crate::runtime::dispatcher) fn intents_for(&self, path: &str) -> Vec<Intent> {
+        let node = self.directory.node.as_deref().unwrap_or_default();
+        let stopping = self.busy.operations.iter().filter(|planned| self.stops_provider(planned, path));
+
+        stopping.map(|planned| planned.to_intent(node)).collect()
+    }
+
+    fn stops_provider(&self, planned: &Planned, path: &str) -> bool {
+        // `stops` lacks completed one-shots, whose dependents restart when they run again.
+        (planned.is_assessed || planned.proceeding.is_some())
+            && self.stopped_by(&planned.interruption).iter().any(|stop| is_within(path, stop))
+    }
+
+    /// Finds the services on other hosts that delay an operation, and reports the work that it cuts there.
+    pub(super) fn await_other_hosts(&mut self, planned: &mut Planned, now: Time) {
+        let providing = &self.directory.providing;
+        let unanswered = |path: &str, host: &str, until: u64| AwaitedService {
+            path: printable(path),
+            host: Some(printable(host)),
+            reason: WaitReason::Probing,
+            until: rfc3339(until),
+        };
+
+        // An operation of the previous daemon is known to have had a reason to wait.
+        let unread_until =
+            providing.joined_at + if planned.was_delayed { SILENCE_TIMEOUT } else { CONFIRM_TIMEOUT };
+        if now < unread_until && planned.stops.iter().any(|path| providing.unread.contains(root(path))) {
+            planned.remote.push(unanswered(
+                "any service",
+                "another host",
+                planned.requested.to_wall(unread_until),
+            ));
+            self.busy.wake_at(unread_until);
+        }
+
+        for (path, provided) in providing.paths.iter().filter(|(_, it)| it.order.can_be_delayed()) {
+            if !self.stops_provider(planned, path) {
+                continue;
+            }
+
+            for (dependent, answer) in provided.order.awaited(&planned.id) {
+                let (host, child) = dependent.split_once('/').unwrap_or((dependent, path));
+                let Some(services) = answer else {
+                    let until = planned.requested.to_wall(planned.wait.since() + CONFIRM_TIMEOUT);
+                    planned
+                        .remote
+                        .extend(planned.proceeding.is_none().then(|| unanswered(child, host, until)));
+                    continue;
+                };
+                planned.remote.extend(services.iter().map(|service| AwaitedService {
+                    path: printable(&service.path),
+                    host: Some(printable(service.host.as_deref().unwrap_or(host))),
+                    reason: service.reason,
+                    until: printable(&service.until),
+                }));
+            }
+
+            // The dependent's host records and announces the loss, so only the client is told here.
+            for name in provided.order.expired(&planned.id).map(|name| printable(name)) {
+                if planned.expired_elsewhere.insert(name.clone()) {
+                    let text = format!(
+                        "{name} is still busy after its `busy.max`; {} interrupts its work",
+                        planned.interruption
+                    );
+                    planned.report(path, 0, EventKind::BusyExpired, text);
+                }
+            }
+        }
+
+        for service in planned.remote.clone().iter().filter(|it| it.reason != WaitReason::Probing) {
+            self.announce(planned, service, 0);
+        }
+    }
+
+    /// Records that operations no longer wait for silent hosts, tells their clients, and lets them continue.
+    pub(in crate::runtime::dispatcher) fn report_silent_hosts(
+        &mut self,
+        intents: &[Intent],
+        event: FactLine,
+    ) {
+        for planned in
+            self.busy.operations.iter().filter(|it| intents.iter().any(|intent| intent.id == it.id))
+        {
+            planned.send(Update::Event(event.clone()));
+        }
+        self.record.fact(event);
+        self.busy.wake_at(clock::now());
+    }
+
+    /// Makes a rolling restart wait before it replaces a provider that has no `busy` of its own.
+    pub(super) fn guard_rolling_providers(&mut self) {
+        let protected = self.directory.providing.paths.iter().filter(|(_, it)| it.order.can_be_delayed());
+        let providers: BTreeSet<Gen> = protected
+            .filter_map(|(path, _)| self.engine.row(self.engine.find(path)?))
+            .filter(|row| row.state == State::Up)
+            .map(|row| row.generation)
+            .collect();
+        let earlier = std::mem::take(&mut self.busy.guarded_providers);
+
+        for &generation in earlier.symmetric_difference(&providers) {
+            if !self.busy.services.contains_key(&generation) {
+                self.feed_engine(EngineInput::GuardRoll {
+                    generation,
+                    is_guarded: providers.contains(&generation),
+                });
+            }
+        }
+        for &generation in &providers {
+            if self.engine.is_roll_waiting(generation) {
+                self.add_roll(generation);
+            }
+        }
+        self.busy.guarded_providers = providers;
+    }
+}
+
+/// The dependent's side.
+impl Dispatcher {
+    /// Returns the provider's node and life for which the external child at `path` has joined an operation.
+    pub(in crate::runtime::dispatcher) fn joined_life(&self, path: &str) -> Option<(String, String)> {
+        let (node, intent) = self.busy.operations.iter().find_map(|planned| planned.joined_by(path))?;
+        Some((node.clone(), intent.life.clone()))
+    }
+
+    /// Makes the external child at `path` join and leave the operations of its provider's host.
+    pub(in crate::runtime::dispatcher) fn follow_intents(
+        &mut self,
+        path: &str,
+        claim: &mut Claim,
+        offers: &BTreeMap<String, Offer>,
+    ) {
+        let joined = self.busy.operations.iter().filter_map(|planned| planned.joined_by(path));
+        let mut dependent =
+            Dependent { intents: joined.map(|(_, intent)| intent.clone()).collect(), ping: 0 };
+        dependent.step(claim, offers);
+        claim.ping = dependent.ping;
+
+        self.leave_waits(|id, child| child != path || dependent.intents.iter().any(|intent| intent.id == id));
+        let Some((node, _)) = &claim.uses else { return };
+        for intent in dependent.intents {
+            self.join_wait(path, node, intent, claim.ping);
+        }
+    }
+
+    /// Drains and watches the services that an operation of another host would interrupt.
+    fn join_wait(&mut self, path: &str, node: &str, intent: Intent, ping: u64) {
+        let id = intent.id.clone();
+        let is_hurried = intent.phase == Phase::Hurried;
+        let age = ping.saturating_sub(intent.since);
+        let intent = Intent { operation: printable(&intent.operation), ..intent };
+        let operation = Operation::Provider { node: node.to_owned(), intent };
+        let now = Moment::now();
+
+        match self.busy.operations.iter_mut().find(|it| it.id == id && it.joined_by(path).is_some()) {
+            Some(planned) if planned.interruption.operation == operation => return,
+            Some(planned) => {
+                planned.interruption.operation = operation;
+                planned.is_hurried |= is_hurried;
+            }
+            None => {
+                let interruption = Interruption { operation, path: path.to_owned(), who: Who::default() };
+                // Each `max` counts from the request, even if this host joins late or for the second time.
+                let monotonic = Time(now.monotonic.0.saturating_sub(age));
+                let planned = Planned {
+                    id,
+                    wait: Wait::new(monotonic),
+                    requested: Moment { monotonic, wall: now.to_wall(monotonic) },
+                    stops: self.stopped_by(&interruption),
+                    is_hurried,
+                    ..Planned::new(interruption, Owner::Peer)
+                };
+                self.busy.operations.push(planned);
+            }
+        }
+        self.busy.wake_at(now.monotonic);
+    }
+
+    /// Writes into a claim what the operations that its external child has joined are waiting for.
+    pub(in crate::runtime::dispatcher) fn answer_intents(&self, path: &str, claim: &mut Claim) {
+        let node = self.directory.node.as_deref().unwrap_or_default();
+
+        for planned in self.busy.operations.iter().filter(|it| it.is_assessed && it.joined_by(path).is_some())
+        {
+            let awaited = planned.awaited.iter().chain(&planned.remote).take(MAX_NAMED);
+            claim.answers.insert(planned.id.clone(), awaited.cloned().collect());
+
+            let expired = planned.wait.expired().map(|path| format!("{path} on {node}"));
+            let expired = expired.chain(planned.expired_elsewhere.iter().cloned()).take(MAX_NAMED);
+            claim.expired.extend(expired.map(|name| (planned.id.clone(), name)));
+        }
+    }
+}
