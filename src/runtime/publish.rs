@@ -60,6 +60,8 @@ pub(super) struct Publisher {
     /// The new offset after a clock jump, until the rows have been published again.
     pending_offset: Option<i64>,
     changed: Vec<PathId>,
+    /// Whether the order of the rows may have changed although their paths have not.
+    is_reordered: bool,
     /// How many invalid trees the view has. They follow the rows of the engine, and only become fewer.
     invalid_trees: usize,
     /// The engine's changes that [`Publisher::take_engine_changes`] has not returned yet.
@@ -91,6 +93,7 @@ impl Publisher {
             clock_offset,
             pending_offset: None,
             changed: Vec::new(),
+            is_reordered: false,
             invalid_trees: 0,
             uncollected: Vec::new(),
             collected: Vec::new(),
@@ -129,6 +132,11 @@ impl Publisher {
     /// Marks a row as changed by something outside the engine.
     pub(super) fn touch(&mut self, path: Option<PathId>) {
         self.changed.extend(path);
+    }
+
+    /// Makes the next view follow the engine's order, because a path may now belong to another child.
+    pub(super) fn reorder(&mut self) {
+        self.is_reordered = true;
     }
 
     /// Marks rows as changed by the engine.
@@ -173,6 +181,7 @@ impl Publisher {
         }
         self.take_engine_changes(engine);
         let mut moved = std::mem::replace(&mut self.invalid_trees, invalid.len()) != invalid.len();
+        moved |= std::mem::take(&mut self.is_reordered);
         if self.changed.is_empty() && !moved {
             return;
         }

@@ -120,6 +120,7 @@ impl Dispatcher {
         if let Prepared::Branch(mut definition) = prepared {
             definition.paths().for_each(|path| self.annotations.forget(path));
             definition.install(&mut self.table, &self.tasks);
+            self.publisher.reorder();
             self.dynamic.definitions.insert(path.clone(), definition);
         }
 
@@ -138,6 +139,7 @@ impl Dispatcher {
             Some(definition) => {
                 definition.paths().rev().for_each(|path| self.retire(path));
                 definition.uninstall(&mut self.table, &self.tasks);
+                self.publisher.reorder();
             }
             None => self.retire(path),
         }
