@@ -9,6 +9,7 @@ mod first_day;
 mod guarantees;
 mod help;
 mod init;
+mod instances;
 mod logs;
 mod options;
 mod projects;
