@@ -8,10 +8,12 @@
 #![allow(clippy::expect_used, reason = "a test")]
 
 mod actors;
+mod dynamic;
 mod ending;
 mod harness;
 #[path = "../support/inherited.rs"]
 mod inherited;
+mod otp;
 mod reporting;
 #[path = "../../examples/telescope.rs"]
 mod telescope;
@@ -67,8 +69,14 @@ fn main() -> Outcome {
         ("the_program_can_still_wait_for_its_own_children", the_program_can_still_wait_for_its_own_children),
     ];
     let filter = args.get(1).filter(|arg| !arg.starts_with('-'));
-    let tests =
-        tests.iter().chain(actors::TESTS).chain(reporting::TESTS).chain(threads::TESTS).chain(ending::TESTS);
+    let tests = tests
+        .iter()
+        .chain(actors::TESTS)
+        .chain(dynamic::TESTS)
+        .chain(otp::TESTS)
+        .chain(reporting::TESTS)
+        .chain(threads::TESTS)
+        .chain(ending::TESTS);
     for (name, test) in tests.filter(|(name, _)| filter.is_none_or(|filter| name.contains(filter))) {
         println!("test {name} ...");
         test();
