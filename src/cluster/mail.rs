@@ -11,6 +11,7 @@ pub use crate::alert::Settings;
 use crate::alert::monitor::finding::Survey;
 use crate::alert::monitor::{Monitor, Options};
 use crate::os::Os;
+use crate::runtime::applied::Source;
 use crate::util::sync::Locked;
 
 /// Reports the problems of the cluster. Cheap to clone.
@@ -64,6 +65,11 @@ impl Mail {
         if let Some((monitor, event)) = self.0.monitor.get().zip(change.alert(failover)) {
             monitor.announce(event);
         }
+    }
+
+    /// Sets the files and variables of the trees, for the command that updates another node.
+    pub(super) fn set_sources(&self, sources: Vec<Source>) {
+        self.0.problems.locked().0.sources = sources;
     }
 
     /// Compares what should run with this node's latest view.

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use woodward_engine::cluster::{Epoch, Name};
 
+use super::runner::RunnerContext;
 use crate::os::clock;
 use crate::record::Record;
 use crate::record::fact::FactLine;
@@ -16,30 +17,45 @@ use crate::util::input::{self, hang};
 
 type Stops = BTreeMap<Name, Epoch>;
 
-/// The file of the stops. It is written in the background, because a disk must not delay a heartbeat.
-pub(super) struct StopsFile(watch::Sender<Stops>);
+/// The file of the stops. A disk must not delay a heartbeat, so the file is written in the background, and a
+/// daemon that continues a lease reads a copy in the run state.
+pub(super) struct StopsFile {
+    stops: watch::Sender<Stops>,
+    copy: PathBuf,
+}
 
 impl StopsFile {
-    /// Reads the file of `node` in `directory`, and starts its writer.
-    pub(super) fn open(directory: &Path, node: &str, record: &Record, jobs: &mut JoinSet<()>) -> StopsFile {
-        let file = directory.join(format!("{node}.cluster-stops.json"));
-        let stops = read(&file).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read the stopped failover groups from {}", file.display());
+    /// Reads the stops, and starts the writer.
+    pub(super) fn open(context: &RunnerContext, has_lease: bool, jobs: &mut JoinSet<()>) -> StopsFile {
+        let RunnerContext { dispatcher, node, run, .. } = context;
+        let copy = run.join("cluster-stops.json");
+        let file = dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-stops.json")));
+
+        let source = file.as_ref().filter(|_| !has_lease).unwrap_or(&copy);
+        let known = read(source).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the stopped failover groups from {}", source.display());
             Stops::new()
         });
 
-        let (sender, changes) = watch::channel(stops);
-        jobs.spawn(write_changes(file, changes, record.clone()));
-        StopsFile(sender)
+        let (stops, changes) = watch::channel(known);
+        if let Some(file) = file {
+            jobs.spawn(write_changes(file, changes, dispatcher.record().clone()));
+        }
+        StopsFile { stops, copy }
     }
 
     pub(super) fn get(&self) -> Stops {
-        self.0.borrow().clone()
+        self.stops.borrow().clone()
     }
 
     pub(super) fn set(&self, stops: &Stops) {
-        if *self.0.borrow() != *stops {
-            self.0.send_replace(stops.clone());
+        if *self.stops.borrow() == *stops {
+            return;
+        }
+
+        self.stops.send_replace(stops.clone());
+        if let Err(error) = atomic_file::replace_unsynced(&self.copy, encode(stops), atomic_file::ORDINARY) {
+            tracing::warn!(%error, "cannot copy the stopped failover groups to the run state");
         }
     }
 }
@@ -58,8 +74,12 @@ fn write(file: &Path, stops: &Stops) -> io::Result<()> {
         return atomic_file::remove(file);
     }
 
+    atomic_file::replace(file, encode(stops), atomic_file::ORDINARY)
+}
+
+fn encode(stops: &Stops) -> String {
     let epochs: BTreeMap<&str, u64> = stops.iter().map(|(group, epoch)| (&**group, epoch.0)).collect();
-    atomic_file::replace(file, serde_json::to_vec(&epochs)?, atomic_file::ORDINARY)
+    serde_json::json!(epochs).to_string()
 }
 
 async fn write_changes(file: PathBuf, mut changes: watch::Receiver<Stops>, record: Record) {

@@ -180,8 +180,7 @@ impl Task {
         cluster.resume_failsafe(file.failsafe());
         failsafe.configure(&mut cluster, &prepared.plans);
 
-        let directory = dispatcher.durable_directory().unwrap_or(&runner_context.run);
-        let stops = StopsFile::open(directory, &node, &record, &mut jobs);
+        let stops = StopsFile::open(&runner_context, cluster.saved().is_some(), &mut jobs);
         cluster.resume_stops(stops.get());
 
         let mut runners = HashMap::new();
@@ -355,6 +354,7 @@ impl Task {
     fn publish_releases(&mut self) {
         let versions = self.current_config().versions;
         self.cluster.set_versions(versions);
+        self.mail.set_sources(self.dispatcher.sources_of(None));
     }
 
     fn report_lasting_silences(&mut self) {

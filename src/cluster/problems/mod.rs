@@ -19,6 +19,7 @@ use super::messages;
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::record::condition::Condition;
 use crate::record::kinds::EventKind;
+use crate::runtime::applied::Source;
 pub(super) use release::ReleaseChange;
 
 /// How long a fault must last, in milliseconds, if waiting does not help.
@@ -39,6 +40,7 @@ pub(super) struct ClusterProblems {
     view: Option<Arc<View>>,
     failsafe: Arc<Vec<(Name, Status)>>,
     has_had_lease: bool,
+    pub(super) sources: Vec<Source>,
     is_store_away: bool,
     is_leaving: bool,
     /// Why this node cannot join, if it needs an operator for that.
@@ -212,7 +214,7 @@ impl ClusterProblems {
             survey.conditions.insert(key_of(kind.name(), name), condition);
         }
 
-        release::survey(view, group, survey);
+        release::survey(view, group, self.sources.iter().find(|source| source.id == **name), survey);
 
         let is_here =
             view.register.owner(name).is_some_and(|(_, owner)| owner.node.as_ref() == Some(&self.me));

@@ -9,6 +9,8 @@ use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::record::condition::Condition;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
+use crate::runtime::applied::Source;
+use crate::util::secrets::hide_value;
 
 /// The time for an operator who deploys on one node after another to reach the standby.
 const NEXT_NODE: u64 = 15_000;
@@ -58,7 +60,8 @@ impl ReleaseChange {
         let mut alert = failover.unwrap_or_else(|| texts::failover(group, Some(from), to, why));
         alert.headline = Some(format!("{}, which has {}", alert.summary(), self.release()));
         if let Some(advice) = alert.advice.as_mut().filter(|_| self.comparison != Comparison::Newer) {
-            advice.text = format!("{} {}", texts::how_to_update(group, to), advice.text);
+            advice.text =
+                format!("{} {}", texts::how_to_update(&update_command(None, false, to)), advice.text);
         }
 
         Some(alert)
@@ -66,7 +69,7 @@ impl ReleaseChange {
 }
 
 /// Adds the fault of a group whose nodes have different releases. Its owner announces it.
-pub(super) fn survey(view: &View, group: &Group, survey: &mut Survey) {
+pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey: &mut Survey) {
     let name = &group.name;
     let key = key_of(EventKind::NodeOutdated.name(), name);
     let assignment = view.register.owner(name).filter(|_| view.register.revision > 0);
@@ -84,13 +87,33 @@ pub(super) fn survey(view: &View, group: &Group, survey: &mut Survey) {
         differing.iter().filter(|node| is_alive(view, node)).map(|node| &***node).collect();
     let mut finding = match differing.iter().find(|node| compare(node) == Comparison::Newer) {
         // A rollout reaches the owner last, and may have to wait there.
-        Some(newer) => after(GENERAL, texts::outdated_owner(name, owner, newer)),
+        Some(newer) => {
+            let command = update_command(source, **newer == view.me, owner);
+            after(GENERAL, texts::outdated_owner(name, owner, newer, command))
+        }
         None if standbys.is_empty() => return,
-        None => after(NEXT_NODE, texts::outdated_standbys(name, &standbys.join(","), owner)),
+        None => {
+            let standbys = standbys.join(",");
+            let command = update_command(source, compare(&view.me) == Comparison::Same, &standbys);
+            after(NEXT_NODE, texts::outdated_standbys(name, &standbys, owner, command))
+        }
     };
 
     if let Some(details) = &mut finding.cluster {
         details.is_delegated = *owner != view.me && is_alive(view, owner);
     }
     survey.faults.push(finding);
+}
+
+/// Returns the command that updates `nodes`. Only a node that `is_current` knows the right variables.
+fn update_command(source: Option<&Source>, is_current: bool, nodes: &str) -> String {
+    let quote = |word: &str| shlex::try_quote(word).unwrap_or_default().into_owned();
+    let file = source.and_then(|source| source.file.file_name()?.to_str()).unwrap_or("FILE");
+
+    let mut command = format!("woodward apply {}", quote(file));
+    for (name, value) in source.filter(|_| is_current).into_iter().flat_map(|source| &source.vars) {
+        command += &format!(" --var {name}={}", quote(&hide_value(name, value)));
+    }
+
+    format!("{command} -H {nodes}")
 }

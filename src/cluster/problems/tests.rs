@@ -95,6 +95,12 @@ fn a_group_without_a_node_is_a_fault_unless_operators_have_decided_it() {
             without_etcd(view(Some("a"), Why::First, ALIVE)),
             "group_broken 10, store_away 5",
         ),
+        ("drained, and then without etcd", without_etcd(drained(broken(Sight::Absent))), "store_away 5"),
+        (
+            "hears the owner",
+            without_etcd(view(Some("b"), Why::First, Sight::Fresh { at: Time(1) })),
+            "store_away 5",
+        ),
         (
             "standby without etcd",
             without_etcd(view(Some("b"), Why::First, ALIVE)),

@@ -217,40 +217,36 @@ pub(super) fn no_failsafe(group: &str, why: &str) -> Finding {
     text.until(EventKind::ProblemClosed, format!("failsafe mode is no longer a problem for {group}"))
 }
 
-fn update_command(group: &str, nodes: &str) -> String {
-    format!("woodward apply {group}.toml -H {nodes}")
+pub(super) fn how_to_update(command: &str) -> String {
+    format!("Run `{command}` with the files and the `--var` options of the current release.")
 }
 
-pub(super) fn how_to_update(group: &str, nodes: &str) -> String {
-    format!("Run `{}` with the current tree file and its `--var` options.", update_command(group, nodes))
-}
-
-pub(super) fn outdated_standbys(group: &str, standbys: &str, owner: &str) -> Finding {
+pub(super) fn outdated_standbys(group: &str, standbys: &str, owner: &str, command: String) -> Finding {
     let cause = format!(
         "The files or variables on {standbys} differ from those on {owner}. A failover would change the \
          release, and the group does not fail back there."
     );
-    outdated(group, standbys, cause)
+    outdated(group, standbys, cause, command)
 }
 
-pub(super) fn outdated_owner(group: &str, owner: &str, newer: &str) -> Finding {
-    outdated(group, owner, format!("Its node {owner} has an older release than {newer}."))
+pub(super) fn outdated_owner(group: &str, owner: &str, newer: &str, command: String) -> Finding {
+    outdated(group, owner, format!("Its node {owner} has an older release than {newer}."), command)
 }
 
-fn outdated(group: &str, nodes: &str, cause: String) -> Finding {
+fn outdated(group: &str, nodes: &str, cause: String, command: String) -> Finding {
     let text = Text {
         kind: EventKind::NodeOutdated,
         severity: Warning,
         group,
         headline: format!("{group} is outdated on {nodes}"),
         cause,
-        advice: how_to_update(group, nodes),
+        advice: how_to_update(&command),
     };
 
     let mut finding =
         text.until(EventKind::ProblemClosed, format!("all nodes have the same release of {group}"));
     if let Some(advice) = &mut finding.advice {
-        advice.command = update_command(group, nodes);
+        advice.command = command;
     }
     finding
 }

@@ -168,7 +168,7 @@ impl Handle {
     }
 
     /// Returns the source of the tree that was read from `file`, or the sources of all trees.
-    fn sources_of(&self, file: Option<&Path>) -> Vec<Source> {
+    pub(crate) fn sources_of(&self, file: Option<&Path>) -> Vec<Source> {
         let applied = self.applied.load();
         applied
             .sources()

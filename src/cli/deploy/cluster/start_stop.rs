@@ -48,6 +48,9 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("stop {}", args.group));
     let mut member = Connection::find_for_waiting(&output.target, &args.wait)?;
     let group = member.resolve_group(&args.group)?;
+    if member.status.engine.is_none() && member.status.group(&group).is_some_and(is_retained) {
+        return print_result(&mut member, output, &format!("{group} is stopped already"));
+    }
     if member
         .get::<ClusterReport>("/v1/cluster")?
         .is_some_and(|report| runs_here_without_etcd(&report, &group))
