@@ -40,7 +40,7 @@ help:
 	@echo "  make fuzz            fuzz the parsers (FOR=10m of CPU time each, ONLY=calendar; needs cargo-fuzz)"
 	@echo "  make engine-proof    simulate random faults in clusters, in virtual time (SEED=1 COUNT=2000)"
 	@echo "  make failover-proof  random faults on three hosts, checked for split brain (SEED=1 FOR=1h; root)"
-	@echo "  make site-proof      faults, updates and upgrades on a site of ten hosts (SEED=1 FROM=older program; root)"
+	@echo "  make site-proof      fixed and random faults, rollouts and upgrades on a site (SEED=1 ROUNDS=20 FROM=older program; root)"
 	@echo "  make sites           the example sites at full size, with measurements (root, 30 minutes)"
 	@echo "  make units-proof     compare random trees under woodward and as units (SEED=1 TREES=1000; root)"
 	@echo "  make units-packages  import and compare the services of 50 Debian packages (root, network)"
@@ -225,7 +225,7 @@ failover-demo: quick
 # All scenarios of examples/site. FROM names the program that the rolling upgrade starts with.
 site-proof: quick
 	examples/site/install
-	examples/site/run $(QUICK) --seed $(SEED) $(if $(FROM),--from $(FROM))
+	examples/site/run $(QUICK) --seed $(SEED) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(FROM),--from $(FROM))
 
 # Injects seeded random faults into three hosts, while an independent witness checks for split brain. ONLY selects faults from
 # tests/cluster/fault.rs. A second set of hosts runs in failsafe mode at the same time.

@@ -84,6 +84,8 @@ def run(*command: str | pathlib.Path) -> str:
 class Site:
     """The files and hosts of one site. All hosts see the directory `work`."""
 
+    hosts = tuple(MACHINES)
+
     def __init__(self, work: pathlib.Path, program: pathlib.Path, old_program: pathlib.Path | None) -> None:
         self.work, self.trees = work, work / "trees"
         self.name = f"site{os.getpid()}"
@@ -91,7 +93,7 @@ class Site:
         self.program = pathlib.Path(shutil.copy(program, work / "woodward-new"))
         self.first_program = pathlib.Path(shutil.copy(old_program, work / "woodward-old")) if old_program else self.program
         shutil.copytree(ROOT / "examples/mini-acs", work / "mini-acs", ignore=shutil.ignore_patterns("tmp"))
-        for script in ("boot", "witness"):
+        for script in ("boot", "marker", "witness"):
             shutil.copy(HERE / script, work)
 
     def bed(self, *arguments: str | pathlib.Path) -> str:
@@ -100,19 +102,25 @@ class Site:
     def install(self) -> None:
         """Creates the hosts with their files, and leaves them switched off."""
         work = self.work
-        run(work / "mini-acs/as-acs", "--install", work)
-        self.write_database()
-        self.import_trees(self.first_program)
+        self.write_trees()
         self.write_ssh_files()
         write(work / "hosts", "".join(f"{ip} {name}\n" for name, (_, ip) in MACHINES.items()) + f"{VIRTUAL_IP} central\n")
         (work / "logs").mkdir()
-        for host in MACHINES:
+        for host in self.hosts:
             self.write_disk(host)
-        self.bed("up", "--hosts", "3", "--clients", str(len(ANTENNAS)), "--share", work)
-        for host, (machine, _) in MACHINES.items():
-            self.bed("spawn", machine, "boot", "--enable", "--", work / "boot", host, work)
-        self.power("kill", *MACHINES)
+        self.bed("up", "--hosts", "3", "--clients", str(len(self.hosts) - 3), "--share", work)
+        for host in self.hosts:
+            self.bed("spawn", MACHINES[host][0], "boot", "--enable", "--", work / "boot", host, work)
+        self.power("kill", *self.hosts)
         write(work / "installed", "")
+
+    def write_trees(self) -> None:
+        run(self.work / "mini-acs/as-acs", "--install", self.work)
+        self.write_database()
+        self.import_trees(self.first_program)
+
+    def extra_settings(self, host: str) -> str:
+        return ""
 
     def write_database(self) -> None:
         maci = self.work / "CDB/MACI"
@@ -167,7 +175,7 @@ class Site:
             address = VIRTUAL_IP if host in CENTRAL else MACHINES[host][1]
             profile = f"PATH={self.work}/bin:/usr/bin:/bin\nACS_HOST={address}\nACS_CDB={self.work}\nACSROOT={self.work}\n"
             write(etc / "acs/acs.env", f"{profile}ACS_NAME_SERVICE=corbaloc::{VIRTUAL_IP}:3001/NameService\n")
-        write(etc / "woodward/woodward.toml", settings)
+        write(etc / "woodward/woodward.toml", self.extra_settings(host) + settings)
         self.install_program(host, self.program if host == CONSOLE else self.first_program)
 
     def install_program(self, host: str, program: pathlib.Path) -> None:
@@ -184,17 +192,21 @@ class Site:
 
     def woodward(self, *arguments: str, host: str = CONSOLE, succeeds: bool | None = True, show: bool = True) -> str:
         """Runs a command and returns its output as one line. If `succeeds` is None, any exit code is accepted."""
+        done = self.execute(*arguments, host=host, show=show)
+        line = f"{host}$ woodward {shlex.join(arguments)}"
+        expect(succeeds in (None, done.returncode == 0), f"another exit code than {done.returncode}: {line}\n{done.stdout}")
+        return " ".join(done.stdout.split())
+
+    def execute(self, *arguments: str, host: str = CONSOLE, show: bool = True) -> subprocess.CompletedProcess[str]:
         command = [str(BED), "exec", MACHINES[host][0], "--", "env", "-C", str(self.work), "/usr/local/bin/woodward", *arguments]
         environment = {"PATH": os.environ["PATH"], "HOME": str(self.work), "USER": "root", "CLUSTER_BED": self.name}
         done = subprocess.run(
             command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
             text=True, timeout=4 * TIMEOUT, check=False,
         )
-        line = f"{host}$ woodward {shlex.join(arguments)}"
         if show:
-            print(f"{line}\n{done.stdout}", end="", flush=True)
-        expect(succeeds in (None, done.returncode == 0), f"another exit code than {done.returncode}: {line}\n{done.stdout}")
-        return " ".join(done.stdout.split())
+            print(f"{host}$ woodward {shlex.join(arguments)}\n{done.stdout}", end="", flush=True)
+        return done
 
     def network(self, host: str) -> str:
         return f"/run/netns/cb-{self.name}-{MACHINES[host][0]}"
@@ -267,4 +279,7 @@ class Site:
         for log in sorted(self.work.glob("logs/*")):
             if "-" not in log.name:
                 print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n", file=sys.stderr)
+        self.print_services()
+
+    def print_services(self) -> None:
         print(f"--- starts\n{self.start_counts()}\n--- processes\n{self.services()}\n--- logins\n{self.logins()}", file=sys.stderr)
