@@ -2,5 +2,4 @@
   hosts: all
   become: true
   gather_facts: false
-  any_errors_fatal: true
   roles: [woodward]

@@ -11,9 +11,15 @@ fn a_site_starts_survives_a_crash_and_a_power_loss_and_stops_in_order() {
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&[out.stdout, out.stderr].concat()));
 }
 
-#[test]
-fn the_ansible_role_brings_up_a_site_and_a_second_run_changes_nothing() {
-    let out = Command::new(repository("tests/sites/ansible")).arg(program()).output();
+fn ansible(arguments: &[&str]) {
+    let out = Command::new(repository("tests/sites/ansible")).arg(program()).args(arguments).output();
     let out = out.expect("the script can be started");
     assert!(out.status.success(), "{}", String::from_utf8_lossy(&[out.stdout, out.stderr].concat()));
+}
+
+/// The two runs share a test, because they must not install packages at the same time.
+#[test]
+fn the_ansible_role_covers_the_life_of_a_site_with_the_oldest_and_the_current_ansible() {
+    ansible(&["oldest"]);
+    ansible(&["current", "4"]);
 }

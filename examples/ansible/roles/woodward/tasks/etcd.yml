@@ -13,14 +13,28 @@
     directory_mode: "0750"
   loop: [ca.pem, "{{ inventory_hostname }}.pem", "{{ inventory_hostname }}.key"]
   diff: false
-  register: woodward_etcd_certificates
 
 - name: Configure etcd
   ansible.builtin.template:
     src: etcd.j2
     dest: /etc/default/etcd
     mode: "0644"
-  register: woodward_etcd_settings
+
+- name: Look for etcd's data
+  ansible.builtin.stat:
+    path: /var/lib/etcd/{{ woodward_cluster }}/member/wal
+  register: woodward_etcd_data
+
+# Empty members must not create a second cluster while a member that cannot be reached may have the site's data.
+- name: Add new and replaced members to the running cluster
+  ansible.builtin.script: etcd-member join {{ '--may-create' if are_all_empty | bool or woodward_etcd_marker is not file else '' }}
+  vars:
+    are_all_empty: >-
+      {{ groups.woodward_etcd | map('extract', hostvars) | selectattr('woodward_etcd_data.stat', 'defined')
+         | rejectattr('woodward_etcd_data.stat.exists') | list | length == groups.woodward_etcd | length }}
+  throttle: 1
+  register: woodward_etcd_join
+  changed_when: "'changed' in woodward_etcd_join.stdout_lines | default([])"
 
 # The start of a member completes only when there is a quorum.
 - name: Start etcd
@@ -29,16 +43,12 @@
     state: started
     enabled: true
     no_block: true
-  register: woodward_etcd_unit
 
-- name: Restart running members one at a time
-  ansible.builtin.systemd:
-    name: etcd
-    state: restarted
+- name: Restart members with changed settings, one at a time
+  ansible.builtin.script: etcd-member restart
   throttle: 1
-  when:
-    - woodward_etcd_certificates is changed or woodward_etcd_settings is changed
-    - woodward_etcd_unit.status.ActiveState == "active"
+  register: woodward_etcd_restart
+  changed_when: "'changed' in woodward_etcd_restart.stdout_lines | default([])"
 
 - name: Wait for a quorum
   ansible.builtin.command:
@@ -53,3 +63,12 @@
   retries: 30
   delay: 2
   changed_when: false
+
+- name: Record on the control node that the cluster exists
+  ansible.builtin.copy:
+    content: "The etcd cluster of this site has been created.\n"
+    dest: "{{ woodward_etcd_marker }}"
+    mode: "0600"
+  delegate_to: localhost
+  become: false
+  when: woodward_etcd_marker is not file

@@ -17,7 +17,6 @@
     directory_mode: "0700"
   loop: "{{ ['ca.pem', 'woodward.pem', 'woodward.key'] + (['failsafe.key'] if woodward_failsafe | bool else []) }}"
   diff: false
-  register: woodward_keys
 
 - name: Write the settings
   ansible.builtin.template:
@@ -25,7 +24,6 @@
     dest: /etc/woodward/woodward.toml
     mode: "0644"
     validate: env WOODWARD_SETTINGS=%s woodward settings
-  register: woodward_settings_file
 
 - name: Run the trees of this host
   when: woodward_own_trees is directory
@@ -52,12 +50,20 @@
         no_block: true
       register: woodward_unit
 
+    # The host stores the checksum, so the next run catches up if this one loses the host after it has written the files.
     - name: Make running daemons read the new settings, one at a time
-      ansible.builtin.command: woodward upgrade
+      ansible.builtin.shell:
+        cmd: |
+          set -e
+          checksum=$(cat woodward.toml secrets/* | sha256sum)
+          if grep -qsxF "$checksum" secrets/.loaded; then exit; fi
+          case {{ woodward_unit.status.ActiveState | default("inactive") }} in active | activating) woodward upgrade ;; esac
+          echo "$checksum" >secrets/.loaded
+          echo changed
+        chdir: /etc/woodward
       throttle: 1
-      when:
-        - woodward_settings_file is changed or woodward_keys is changed
-        - woodward_unit.status.ActiveState in ["active", "activating"]
+      register: woodward_reread
+      changed_when: "'changed' in woodward_reread.stdout_lines | default([])"
 
     - name: Wait for the daemon
       ansible.builtin.command: woodward status
