@@ -100,6 +100,18 @@ fn a_first_start_fails_until_its_cause_is_removed() {
 }
 
 #[test]
+fn a_tree_that_its_essential_service_has_ended_is_started_again() {
+    let tree = TREE.replace("each.n = 2", "each.n = 1");
+    let host = Host::with(&format!("{tree}essential = true\nrestart = 'temporary'"));
+    host.exits(0, "touch /run/bad-1");
+    host.units(1, "install t.toml --now --mode native");
+    host.0.wait("[ $(systemctl is-active t) = inactive ] || systemctl is-failed t");
+
+    host.units(0, "apply t.toml --var release=2");
+    host.pid("2000 2");
+}
+
+#[test]
 fn a_service_whose_dependency_is_stopped_keeps_running() {
     let host = Host::with(TREE);
     host.units(0, "install t.toml --now");

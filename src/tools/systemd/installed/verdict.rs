@@ -93,7 +93,7 @@ impl Installed {
     }
 
     /// Returns whether the exit of a child can stop this supervisor.
-    fn can_finish(&self, node: &Node) -> bool {
+    pub(crate) fn can_finish(&self, node: &Node) -> bool {
         let mut below = self.units_below(&node.path).into_iter().filter_map(|name| self.model.unit(name));
         node.role == Role::Supervised
             || below.any(|unit| arguments(unit, "ExecStopPost").iter().any(|word| word == "ended"))

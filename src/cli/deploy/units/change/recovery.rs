@@ -53,6 +53,7 @@ impl Change<'_> {
             let starts = match state {
                 _ if node.is_root() && !self.active.contains(entry) && extent > Extent::Running => true,
                 _ if self.progress.unstarted.contains(entry) && !self.active.contains(entry) => true,
+                State::Stopped if self.was_ended_by_release(node) => true,
                 State::Stopped => {
                     extent == Extent::StoppedServices && child.is_some_and(ChildState::is_stopped_by_operator)
                 }
@@ -87,6 +88,19 @@ impl Change<'_> {
 
         self.add_waiters(&mut recovery);
         recovery
+    }
+
+    /// Returns whether a supervisor is down because an essential or significant service did not come up after
+    /// an earlier change. systemd shows such a supervisor like one that an operator has stopped.
+    fn was_ended_by_release(&self, supervisor: &Node) -> bool {
+        let has_failed = |node: &Node| {
+            is_within(&node.path, &supervisor.path)
+                && self.progress.unproven.contains(&node.unit)
+                && self.state_before(&node.path) == Some(State::Parked)
+        };
+        supervisor.role == Role::Anchor
+            && self.new.nodes.iter().any(has_failed)
+            && self.new.can_finish(supervisor)
     }
 
     fn has_changed(&self, node: &Node) -> bool {
