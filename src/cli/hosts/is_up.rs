@@ -111,7 +111,10 @@ fn is_only_standby(survey: &Survey) -> bool {
     survey.trees.is_empty()
         && !survey.groups.is_empty()
         && survey.groups.iter().all(|group| !survey.owns(group))
-        && survey.verdict.as_ref().is_none_or(|verdict| verdict.condition == Condition::Healthy)
+        && survey
+            .verdict
+            .as_ref()
+            .is_none_or(|verdict| matches!(verdict.condition, Condition::Healthy | Condition::Degraded))
 }
 
 /// Returns a selected failover group that this node does not run and that is not up on another node either.

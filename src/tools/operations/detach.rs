@@ -15,7 +15,7 @@ use nix::unistd::Pid;
 use super::diagnosis::Diagnosis;
 use super::is_up::{UpCheck, Wait};
 use crate::control::client::Client;
-use crate::control::cluster::sheet::Sheet;
+use crate::control::cluster::sheet::{Away, Sheet};
 use crate::control::message::Up;
 use crate::control::places::Places;
 use crate::control::target::Target;
@@ -181,8 +181,9 @@ fn print_storage_warnings(target: &Target) {
 fn describe_standby(target: &Target) -> Option<String> {
     let client = target.client().ok()?;
     let endpoint = client.endpoints().first()?;
-    let sheet: Sheet =
-        client.get(endpoint, "/v1/cluster").ok().filter(|sheet: &Sheet| sheet.term.is_some())?;
+    // A node without etcd cannot join, but hears from the owner of a failsafe group.
+    let is_settled = |sheet: &Sheet| sheet.term.is_some() || sheet.absence == Some(Away::NoStore);
+    let sheet: Sheet = client.get(endpoint, "/v1/cluster").ok().filter(is_settled)?;
     let Up { missing, .. } = client.get::<Up>(endpoint, "/v1/up").ok()?;
     let mut places = std::collections::BTreeSet::new();
     for path in &missing {

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use crate::control::client::{Client, Endpoint};
-use crate::control::cluster::condition::{ClusterReport, is_retired};
+use crate::control::cluster::condition::{ClusterReport, is_retained, is_retired};
 use crate::control::cluster::sheet::{Away, Part, Sheet};
 use crate::control::message::Problem;
 use crate::util::report::{Code, Failure};
@@ -38,6 +38,8 @@ fn remote_group_of<'s>(sheet: &'s Sheet, path: &str) -> Option<&'s Part> {
 pub fn remote_group_lines(client: &Client, endpoint: &Endpoint) -> Vec<String> {
     let Some(report) = cluster_report(client, endpoint) else { return Vec::new() };
     let mut lines = summarize(&report.sheet);
+    let own = report.sheet.groups.iter().filter(|part| part.node.as_ref() == Some(&report.sheet.node));
+    lines.extend(own.filter(|part| is_retained(part)).map(|part| describe(&report.sheet, part)));
     lines.extend(report.groups_at_risk().map(|part| {
         format!(
             "warning: {} is in failsafe mode, and stops if any of its nodes is shut down or rebooted",

@@ -143,7 +143,8 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     let mut member = Connection::find_for_waiting(&args.output.target, &args.wait)?;
     let group = member.resolve_group(&args.group)?;
     refuse_while_unfenced(&member.status, &format!("start {group}"))?;
-    let before = member.status.group(&group).map_or(0, |part| part.epoch);
+    // A group that was stopped without etcd starts again in the same epoch.
+    let before = member.status.group(&group).filter(|part| !is_retained(part)).map_or(0, |part| part.epoch);
     submit(&member, "start", &[("group", Some(&group))], &None)?;
     if args.wait.no_wait {
         let text = format!("{group}: start requested; not waiting for it");
