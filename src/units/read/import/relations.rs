@@ -111,6 +111,7 @@ pub fn account_for_other_units(
         let name = graph.name(at);
         let kind = &*unit.loaded.name.kind;
         let is_read_elsewhere = match kind {
+            "service" if unit.loaded.last("X-Woodward", "Role").is_some() => false,
             "service" => converted.contains(&at) || unit.loaded.name.is_template(),
             "socket" => is_inside(graph, at, members),
             "timer" | "path" => true,
