@@ -128,11 +128,16 @@ fn a_service_whose_dependency_is_stopped_keeps_running() {
 
 #[test]
 fn a_corrected_environment_file_reaches_a_parked_service() {
-    let app = "[[child]]\nid = 'app'\ncommand = ['sh', '-c', 'exec sleep 3000 $TIME']\nenvironment_file = '/etc/app.env'\n\
+    let app = "[[child]]\nid = 'app'\ncommand = ['sh', '-c', '[ $TIME != never ] && echo ready && exec sleep 3000 $TIME']\n\
+               ready.log = 'ready'\nenvironment_file = '/etc/app.env'\n\
                limit = { intensity = 0, period = '1h', exhausted = 'park' }";
     let host = Host::with(&format!("{TREE}{app}"));
     host.exits(0, "echo TIME=never >/etc/app.env; woodward units install t.toml && systemctl start t.target");
     host.0.wait("systemctl is-failed t-app");
+
+    // The parked service fails an apply that has nothing else to do, but not the release of another service.
+    host.units(1, "apply t.toml");
+    assert!(host.units(0, "apply t.toml --var size=6").contains("warning: t/app"));
 
     host.exits(0, "sleep 0.1; echo TIME=5 >/etc/app.env; echo TIME=6 >/etc/other.env");
     host.units(0, "apply t.toml --var size=7");

@@ -2,7 +2,7 @@
 //!
 //! They are the children that have changed, and those that an earlier change has not brought up. An unrelated
 //! failure must not block a good release, so the other failed children are retried only by a change that has
-//! nothing else to do, or that was told to start the tree.
+//! nothing else to do, or that was told to start everything.
 
 use std::collections::HashMap;
 use std::iter::successors;
@@ -22,6 +22,8 @@ pub(super) struct Recovery {
     pub in_daemons: Names,
     /// The paths of the children that need no start, but have to be up.
     pub awaited: Names,
+    /// Whether the change deploys nothing, so that its failure must not burden the next release.
+    pub is_only_retry: bool,
 }
 
 impl Change<'_> {
@@ -30,14 +32,17 @@ impl Change<'_> {
         let extent = self.request.extent;
         let is_idle = self.forecast.fates.is_empty()
             && outdated.is_empty()
+            && self.progress.unproven.is_empty()
             && self.supervised.iter().all(|unit| unit.summary.is_none());
-        let retries_all = extent > Extent::Running || extent == Extent::Running && is_idle;
+        let wants_all = extent == Extent::StoppedServices;
+        let retries_all = wants_all || is_idle && extent != Extent::FilesOnly;
 
         let has_changed = |node: &Node| outdated.contains(&node.unit) || self.has_changed(node);
         let is_unproven = |node: &Node| self.progress.unproven.contains(&node.unit);
         let concerned = self.concerned_paths(|node| has_changed(node) || is_unproven(node));
 
-        let mut recovery = Recovery::default();
+        let mut recovery =
+            Recovery { is_only_retry: is_idle && !wants_all && self.has_trials(), ..Recovery::default() };
         let mut running_supervisors = Names::new();
         for node in &self.new.nodes {
             if parent(&node.path).is_some_and(|above| !running_supervisors.contains(above)) {
@@ -54,9 +59,7 @@ impl Change<'_> {
                 _ if node.is_root() && !self.active.contains(entry) && extent > Extent::Running => true,
                 _ if self.progress.unstarted.contains(entry) && !self.active.contains(entry) => true,
                 State::Stopped if self.was_ended_by_release(node) => true,
-                State::Stopped => {
-                    extent == Extent::StoppedServices && child.is_some_and(ChildState::is_stopped_by_operator)
-                }
+                State::Stopped => wants_all && child.is_some_and(ChildState::is_stopped_by_operator),
                 _ if node.role == Role::Job => false,
                 State::Parked if node.is_root() => extent != Extent::FilesOnly,
                 State::Parked | State::Backoff => is_retried,
@@ -65,8 +68,8 @@ impl Change<'_> {
                 State::Up | State::Done | State::Stopping => false,
             };
             let is_awaited = match state {
-                State::Starting | State::Stopping => is_retried || extent > Extent::Running,
-                State::Waiting => extent > Extent::Running,
+                State::Starting | State::Stopping => is_retried || wants_all,
+                State::Waiting => wants_all,
                 State::Up => is_unproven(node),
                 _ => false,
             };
@@ -82,7 +85,7 @@ impl Change<'_> {
             if node.role == Role::Anchor && self.active.contains(&node.unit) {
                 running_supervisors.insert(node.path.clone());
             } else if node.role == Role::Supervised && (retries_all || is_unproven(node)) {
-                self.recover_in_daemon(node, is_unproven(node) || extent > Extent::Running, &mut recovery);
+                self.recover_in_daemon(node, is_unproven(node) || wants_all, &mut recovery);
             }
         }
 

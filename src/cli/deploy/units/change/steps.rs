@@ -23,8 +23,10 @@ impl Change<'_> {
         let starts = self.forecast.of(What::Start).into_iter().map(str::to_owned);
         self.progress.unstarted = starts.chain(self.changing_mode()).collect();
 
-        let launched = self.launched();
-        self.progress.unproven.extend(launched);
+        if !self.recovery.is_only_retry {
+            let launched = self.launched();
+            self.progress.unproven.extend(launched);
+        }
         self.progress.save()
     }
 
