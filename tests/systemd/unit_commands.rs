@@ -57,6 +57,7 @@ fn native_units_answer_status_and_is_up_and_the_hints_work() {
     assert_eq!(paths(&bed, "web 'f*'"), ["t/web", "t/filed"]);
     assert!(refused(&bed, &format!("run {FILE}"), 75).contains("systemd already runs it as t.service"));
     assert!(refused(&bed, &format!("apply {FILE}"), 69).contains("woodward units apply"));
+    assert!(refused(&bed, "status filled", 69).ends_with("did you mean t/filed?"));
 
     follow_hint(&bed, "restart web", 69);
     let second = bed.pid("t/web");

@@ -7,8 +7,8 @@ use std::path::Path;
 
 use super::control::selection::{is_pattern, matching};
 use crate::control::client::{Client, Endpoint};
-use crate::control::resolve;
 use crate::control::target::{self, Target};
+use crate::control::{offline, resolve};
 use crate::record::format::is_within;
 use crate::tools::systemd::installed::Installed;
 use crate::units::Scope;
@@ -138,6 +138,10 @@ impl Division {
         let mut found =
             if is_pattern(asked) { matching(asked, paths)? } else { resolve::candidates(asked, paths) };
 
+        if found.is_empty() {
+            self.refuse_unknown(asked)?;
+        }
+
         let is_for_daemons = found.is_empty() || self.is_known_to_daemons(asked)?;
         if is_for_daemons && !is_pattern(asked) {
             found.clear();
@@ -159,6 +163,29 @@ impl Division {
             self.rest.push(asked.to_owned());
         }
         Ok(())
+    }
+
+    /// Fails for a path that exists nowhere on a host without daemons. The usual hint would suggest `run`.
+    fn refuse_unknown(&self, asked: &str) -> Result<(), Failure> {
+        let has_no_daemon = self.client.as_ref().is_err_and(|failure| failure.code == Code::NoDaemon);
+        if !has_no_daemon {
+            return Ok(());
+        }
+
+        let stored = offline::known_trees(None, false);
+        let stored = stored.iter().flat_map(|last| &last.rows).map(|row| row.path.as_str());
+        if !matching(asked, stored)?.is_empty() {
+            return Ok(());
+        }
+
+        let nodes = self.trees.iter().flat_map(|tree| &tree.units.nodes);
+        let hint = match resolve::nearest(asked, nodes.map(|node| node.path.as_str())) {
+            Some(path) => format!("did you mean {path}?"),
+            None => "list all paths with woodward status".to_owned(),
+        };
+        let message =
+            format!("cannot find {asked}: no installed unit has this path, and no daemon is running");
+        Err(Failure::new(Code::NoDaemon, message).hint(hint))
     }
 
     fn is_known_to_daemons(&self, asked: &str) -> Result<bool, Failure> {

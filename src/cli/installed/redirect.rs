@@ -7,6 +7,8 @@ use clap::ArgMatches;
 use super::{Division, Selected, all_trees, quoted, root_of};
 use crate::control::target::Target;
 use crate::daemon::trees::literal_tree_id;
+use crate::tools::systemd::installed::Installed;
+use crate::units::Scope;
 use crate::util::report::{Code, Failure, print_stderr};
 
 /// The commands that also work from the history of a tree that is not running.
@@ -34,7 +36,12 @@ pub(in crate::cli) fn refuse_command(matches: &ArgMatches) -> Result<(), Failure
     asked.extend(path_of("file").filter(|file| file.is_file()).and_then(|file| literal_tree_id(file)));
 
     let state = path_of("state").map(PathBuf::as_path);
-    let Some(mut division) = Division::of(&asked, &target, state)? else { return Ok(()) };
+    let mut division = match Division::of(&asked, &target, state) {
+        Ok(Some(division)) => division,
+        // The ID in a tree file is not a mistyped path.
+        Err(failure) if path_of("file").is_none() => return Err(failure),
+        Ok(None) | Err(_) => return Ok(()),
+    };
 
     let mut daemon_trees = division.endpoints().iter().flat_map(|endpoint| &endpoint.daemon.trees);
     let has_daemon_inside = daemon_trees.any(|tree| division.covers(tree));
@@ -57,7 +64,7 @@ pub(in crate::cli) fn refuse_command(matches: &ArgMatches) -> Result<(), Failure
 
     // The daemons still get the part of the command that is theirs.
     let is_shared = asked.iter().all(|argument| division.rest.contains(argument));
-    if has_daemons && is_shared || has_daemon_inside && command == "apply" {
+    if has_daemons && is_shared || has_daemon_inside && path_of("file").is_some() {
         print_stderr(format_args!("warning: this command leaves out the systemd units of {paths}; {hint}"));
         return Ok(());
     }
@@ -72,10 +79,15 @@ fn values(given: &ArgMatches, id: &str) -> Vec<String> {
     values.map(|value| value.to_string_lossy().into_owned()).collect()
 }
 
+/// Returns what must follow a `woodward units` command to select the tree's manager.
+fn scope_option(units: &Installed) -> &'static str {
+    if units.scope == Scope::User { " --user-scope" } else { "" }
+}
+
 fn hint(command: &str, given: &ArgMatches, tree: &Selected) -> String {
     let tops = || tree.tops.iter().map(String::as_str);
     let systemctl = |verb: &str| tree.systemctl(verb, tops());
-    let scope = tree.units.manager().scope_flag();
+    let scope = scope_option(&tree.units);
     let file = values(given, "file").pop().unwrap_or_else(|| tree.units.source.display().to_string());
     let apply = format!("woodward units apply{scope} {}", quoted(&file));
     let is_set = |id| matches!(given.try_get_one::<bool>(id), Ok(Some(true)));
@@ -141,8 +153,9 @@ pub(in crate::cli) fn refuse_second_copy(paths: &[String], is_deliberate: bool) 
         }
 
         let message = format!("cannot run {id}: systemd already runs it as {unit}");
+        let option = scope_option(&units);
         return Err(Failure::new(Code::TryAgain, message).hint(format!(
-            "change it with woodward units apply{scope} FILE, or stop it with systemctl{scope} stop {unit}"
+            "change it with woodward units apply{option} FILE, or stop it with systemctl{scope} stop {unit}"
         )));
     }
     Ok(())

@@ -42,8 +42,15 @@ pub(super) fn check(args: &Args) -> Result<UpCheck, Failure> {
 /// Waits until something that the arguments select has been started, by systemd or by `woodward run`.
 fn divide(args: &Args, end: Time) -> Result<Option<Division>, Failure> {
     loop {
-        let Some(mut division) = Division::of(&args.paths, &args.target, args.state.as_deref())? else {
-            return Ok(None);
+        let mut division = match Division::of(&args.paths, &args.target, args.state.as_deref()) {
+            Ok(Some(division)) => division,
+            Ok(None) => return Ok(None),
+            // The daemon that has the path may be about to start.
+            Err(failure) if failure.code == Code::NoDaemon && clock::now() < end => {
+                Client::pause(QUERY_INTERVAL);
+                continue;
+            }
+            Err(failure) => return Err(failure),
         };
 
         // A tree that an operator has stopped does not count, like one whose daemon was shut down.
