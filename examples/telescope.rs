@@ -1,40 +1,64 @@
-//! A small telescope controller. The mount and the camera are ractor actors, and each talks to a driver that
-//! runs as an operating system service.
+//! A small telescope controller, and a pattern to copy for a program that owns hardware.
 //!
 //! ```text
 //! cargo run --example telescope
 //!
-//! telescope            one_for_one
+//! telescope
 //! ├── mount            rest_for_one: a new driver needs a new connection
-//! │   ├── driver       service
-//! │   └── control      actor with a health check
-//! ├── camera           rest_for_one
-//! │   ├── driver       service
-//! │   └── control      actor with a health check
-//! └── schedule         task that observes three targets, and then shuts the tree down
+//! │   ├── driver       external process, so that its crash does not kill this program
+//! │   └── control      actor, which parks the mount when it stops
+//! ├── camera           one_for_all: the actor and the thread share the state of an exposure
+//! │   ├── sensor       thread, which makes the blocking calls
+//! │   └── control      actor with a health check; it is busy during an exposure
+//! └── observations
+//!     └── M31, …       one temporary task for each observation
 //! ```
 //!
-//! The drivers are simulated by this same program. The mount's driver crashes during its second slew, so the
-//! output shows a failed request, the restart of the driver and its actor, and the successful retry.
+//! The hardware is simulated, and two things disturb the night. The mount's driver crashes during the slew to
+//! M42, which is then repeated. A restart of the camera is requested during the long exposure of M42, and waits
+//! for its end. Press Ctrl-C at any time to see the shutter close and the mount park.
 
-use std::error::Error;
 use std::io::{self, BufRead, Write};
 use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
+use tokio::sync::watch;
 use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
 use woodward::embed::{
-    ActorHandle, AutoShutdown, Builder, Context, Outcome, Probe, Restart, Service, Strategy, Supervisor, Task,
+    ActorError, ActorHandle, Backoff, Builder, Context, Control, Outcome, Probe, Restart, Service, Strategy,
+    Supervisor, Task, check,
 };
 
+const TICK: Duration = Duration::from_millis(100);
+const SECOND: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(30);
-const TARGETS: [&str; 3] = ["M31", "M42", "M57"];
+const LONGEST_EXPOSURE: Duration = Duration::from_secs(3600);
 
-/// Runs the controller, or a driver if the arguments are `driver SOCKET`.
-pub fn main() -> Result<(), Box<dyn Error>> {
+#[derive(Clone, Copy)]
+struct Target {
+    name: &'static str,
+    exposure: Duration,
+}
+
+const TARGETS: [Target; 3] = [
+    Target { name: "M31", exposure: TICK },
+    Target { name: "M42", exposure: Duration::from_secs(6) },
+    Target { name: "M57", exposure: TICK },
+];
+
+/// The handles follow the restarts of their actors. They have no names, so tests can run side by side.
+#[derive(Clone, Default)]
+struct Devices {
+    mount: ActorHandle<MountMessage>,
+    camera: ActorHandle<CameraMessage>,
+}
+
+/// Runs the controller, or the mount's driver if the arguments are `driver SOCKET`.
+pub fn main() -> Outcome {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match &arguments[..] {
         [mode, socket] if mode == "driver" => Ok(simulate_driver(Path::new(socket))?),
@@ -42,39 +66,17 @@ pub fn main() -> Result<(), Box<dyn Error>> {
     }
 }
 
-async fn run_controller() -> Result<(), Box<dyn Error>> {
+async fn run_controller() -> Outcome {
     let directory = tempfile::tempdir()?;
-    let (mount, camera) = (ActorHandle::named("mount"), ActorHandle::named("camera"));
-
-    let socket = directory.path().join("mount.sock");
-    let mount_driver = driver(&socket)?;
-    let mount_actor = Task::actor("control", &mount, move |task| (Mount(task.clone()), socket.clone()))
-        .health(mount.check(MountMessage::Ping));
-
-    let socket = directory.path().join("camera.sock");
-    let camera_driver = driver(&socket)?;
-    let camera_actor = Task::actor("control", &camera, move |_| (Camera, socket.clone()))
-        .health(camera.check(CameraMessage::Ping));
-
-    let schedule = Task::new("schedule", move |task| {
-        let night = observe(mount.clone(), camera.clone());
-        async move {
-            tokio::select! {
-                outcome = night => outcome,
-                () = task.stopped() => Ok(()),
-            }
-        }
-    });
-
-    let device = |id| Supervisor::new(id).strategy(Strategy::RestForOne).intensity(5, 2 * TIMEOUT);
+    let devices = Devices::default();
+    // Children stop in reverse order, so the observations end before their devices do.
     let tree = Supervisor::new("telescope")
-        .auto_shutdown(AutoShutdown::AnySignificant)
-        .child(device("mount").child(mount_driver).child(mount_actor))
-        .child(device("camera").child(camera_driver).child(camera_actor))
-        .child(schedule.restart(Restart::Transient).significant());
+        .child(mount(&devices.mount, directory.path().join("mount.sock"))?)
+        .child(camera(&devices.camera))
+        .child(Supervisor::new("observations"));
 
     // A real program would install a `tracing` subscriber instead of printing the events itself.
-    let mut builder = Builder::new(tree);
+    let mut builder = Builder::new(tree).handle_signals();
     let mut events = builder.events();
     let log = tokio::spawn(async move {
         while let Some(event) = events.next().await {
@@ -83,33 +85,243 @@ async fn run_controller() -> Result<(), Box<dyn Error>> {
             }
         }
     });
-    let result = builder.start().await?.wait_with_signals().await;
+
+    let running = builder.start().await?;
+    let control = running.control();
+    tokio::spawn(restart_during_exposure(running.control()));
+
+    // However the night ends, the tree stops in order, and a device that fails to stop is an error.
+    let result = running.finish_after(observe_all(&control, &devices)).await;
     log.await?;
     Ok(result?)
 }
 
-/// Returns the service for a driver, which is ready when it accepts connections.
-fn driver(socket: &Path) -> io::Result<Service> {
-    let service = Service::program("driver", std::env::current_exe()?).arg("driver").arg(socket);
-    Ok(service.ready(Probe::Unix(socket.to_owned()), TIMEOUT))
+/// Does what an operator would do with `woodward restart camera`, at the worst moment.
+async fn restart_during_exposure(control: Control) {
+    let mut statuses = control.statuses();
+    while let Some(status) = statuses.changed().await {
+        if status.rows().any(|row| row.status_text.as_deref() == Some("exposing M42")) {
+            println!("requesting a restart of the camera");
+            if let Err(error) = control.restart("telescope/camera").await {
+                println!("{error}");
+            }
+            return;
+        }
+    }
 }
 
-async fn observe(mount: ActorHandle<MountMessage>, camera: ActorHandle<CameraMessage>) -> Outcome {
+// ---- The observations ----
+
+async fn observe_all(control: &Control, devices: &Devices) -> Outcome {
+    if !control.ready().await {
+        // The tree has given up, which `finish_after` reports, or a signal is stopping it.
+        return Ok(());
+    }
+
     for target in TARGETS {
-        // A slew is safe to repeat. The handle waits for the restarted actor.
-        while let Err(error) = mount.call(|reply| MountMessage::Slew(target, reply), TIMEOUT).await {
-            println!("the slew to {target} failed, trying again: {error}");
+        let result = match control.spawn_child("observations", observation(target, devices.clone())).await {
+            Ok(child) => child.wait().await.map_err(|error| error.to_string()),
+            Err(refused) => Err(refused.to_string()),
+        };
+        if let Err(error) = result {
+            println!("skipping {}: {error}", target.name);
         }
-        let frame = camera.call(|reply| CameraMessage::Expose(target, reply), TIMEOUT).await?;
-        println!("observed {target} in frame {frame}");
     }
     Ok(())
 }
 
-// ---- The actors ----
+/// Returns a temporary child, so its failure restarts nothing and its ID is free afterwards.
+fn observation(target: Target, devices: Devices) -> Task {
+    let task = Task::new(target.name, move |task| {
+        let work = observe(target, devices.clone());
+        async move {
+            tokio::select! {
+                outcome = work => outcome,
+                () = task.stopped() => Ok(()),
+            }
+        }
+    });
+    task.restart(Restart::Temporary)
+}
 
-/// The mount's actor. It keeps its task's context to show its target in `woodward status`.
-struct Mount(Context);
+async fn observe(target: Target, Devices { mount, camera }: Devices) -> Outcome {
+    // A slew is safe to repeat. The handle waits for the restarted actor.
+    loop {
+        match mount.call(|reply| MountMessage::Slew(target.name, reply), TIMEOUT).await {
+            Err(ActorError::NoReply) => println!("the slew to {} failed, trying again", target.name),
+            result => break result?,
+        }
+    }
+
+    let frame = loop {
+        match camera.call(|reply| CameraMessage::Expose(target, reply), target.exposure + TIMEOUT).await {
+            Ok(Some(frame)) => break frame,
+            // The camera is being restarted.
+            Ok(None) | Err(ActorError::NoReply) => tokio::time::sleep(TICK).await,
+            Err(error) => return Err(error.into()),
+        }
+    };
+    println!("observed {} in frame {frame}", target.name);
+    Ok(())
+}
+
+// ---- The camera: an actor in front of a thread ----
+
+fn camera(handle: &ActorHandle<CameraMessage>) -> Supervisor {
+    // Each run of the thread has a new queue, so it never executes the commands of an earlier run.
+    let (publish_queue, queue) = watch::channel(mpsc::channel().0);
+    let camera = handle.clone();
+    let sensor = Task::thread("sensor", move |task| {
+        let (sender, targets) = mpsc::channel();
+        publish_queue.send_replace(sender);
+        run_sensor(&task, &targets, &camera)
+    });
+
+    let camera = handle.clone();
+    let is_exposing = check(move || {
+        let camera = camera.clone();
+        async move {
+            let answer = camera.call(CameraMessage::IsExposing, TIMEOUT).await;
+            if answer == Ok(true) { Ok(()) } else { Err("idle") }
+        }
+    });
+    let set_draining = |is_draining| {
+        let camera = handle.clone();
+        move || {
+            let camera = camera.clone();
+            async move { camera.call(|reply| CameraMessage::SetDraining(is_draining, reply), TIMEOUT).await }
+        }
+    };
+
+    let control = Task::actor("control", handle, move |_| (Camera, queue.borrow().clone()))
+        .health(handle.check(CameraMessage::IsExposing).every(SECOND).timeout(SECOND))
+        .busy(is_exposing, LONGEST_EXPOSURE)
+        .drain(set_draining(true), set_draining(false));
+    device("camera", Strategy::OneForAll).child(sensor.notifies(TIMEOUT).watchdog(TIMEOUT)).child(control)
+}
+
+fn device(id: &str, strategy: Strategy) -> Supervisor {
+    Supervisor::new(id).strategy(strategy).intensity(5, 20 * TIMEOUT)
+}
+
+/// The camera's actor. No handler waits for an exposure, because the health checks would queue behind it.
+struct Camera;
+
+struct CameraState {
+    sensor: mpsc::Sender<Target>,
+    /// The caller whose exposure is in progress.
+    caller: Option<RpcReplyPort<Option<u32>>>,
+    is_draining: bool,
+}
+
+enum CameraMessage {
+    /// Takes an exposure. The reply is the number of the frame, or `None` if no exposure may begin now.
+    Expose(Target, RpcReplyPort<Option<u32>>),
+    /// The thread has read out this frame.
+    Exposed(u32),
+    IsExposing(RpcReplyPort<bool>),
+    /// Refuses new exposures while a planned restart waits, or accepts them again.
+    SetDraining(bool, RpcReplyPort<()>),
+}
+
+impl Actor for Camera {
+    type Msg = CameraMessage;
+    type State = CameraState;
+    type Arguments = mpsc::Sender<Target>;
+
+    async fn pre_start(
+        &self,
+        _: ActorRef<CameraMessage>,
+        sensor: Self::Arguments,
+    ) -> Result<CameraState, ActorProcessingErr> {
+        Ok(CameraState { sensor, caller: None, is_draining: false })
+    }
+
+    async fn handle(
+        &self,
+        _: ActorRef<CameraMessage>,
+        message: CameraMessage,
+        state: &mut CameraState,
+    ) -> Outcome {
+        // A reply fails only if its caller has stopped waiting.
+        match message {
+            CameraMessage::Expose(_, reply) if state.is_draining || state.caller.is_some() => {
+                let _ = reply.send(None);
+            }
+            CameraMessage::Expose(target, reply) => {
+                state.sensor.send(target)?;
+                state.caller = Some(reply);
+            }
+            CameraMessage::Exposed(frame) => {
+                if let Some(caller) = state.caller.take() {
+                    let _ = caller.send(Some(frame));
+                }
+            }
+            CameraMessage::IsExposing(reply) => {
+                let _ = reply.send(state.caller.is_some());
+            }
+            CameraMessage::SetDraining(is_draining, reply) => {
+                state.is_draining = is_draining;
+                let _ = reply.send(());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Owns the sensor. The loop waits in short steps, so it notices a stop, and its watchdog detects a hung call.
+fn run_sensor(
+    task: &Context,
+    targets: &mpsc::Receiver<Target>,
+    camera: &ActorHandle<CameraMessage>,
+) -> Outcome {
+    // A real program would open the device here.
+    let mut frames = 0;
+    task.ready();
+
+    while !task.is_stopping() {
+        task.alive();
+        let Ok(target) = targets.recv_timeout(TICK) else { continue };
+
+        println!("the shutter is open for {}", target.name);
+        task.status(format!("exposing {}", target.name));
+        let mut left = target.exposure;
+        while !left.is_zero() && !task.wait_for_stop(TICK) {
+            // A real program would poll the device here.
+            left = left.saturating_sub(TICK);
+            task.alive();
+        }
+        println!("the shutter is closed");
+        task.status("");
+
+        if left.is_zero() {
+            frames += 1;
+            // The actor is gone if the camera is stopping.
+            let _ = camera.cast(CameraMessage::Exposed(frames));
+        }
+    }
+    Ok(())
+}
+
+// ---- The mount: an actor in front of a process ----
+
+fn mount(handle: &ActorHandle<MountMessage>, socket: PathBuf) -> io::Result<Supervisor> {
+    let driver = Service::program("driver", std::env::current_exe()?)
+        .arg("driver")
+        .arg(&socket)
+        .ready(Probe::Unix(socket.clone()), TIMEOUT);
+
+    // A ping waits behind a slew, so it gets as much time as a slew does.
+    let control = Task::actor("control", handle, move |_| (Mount, socket.clone()))
+        .health(handle.check(MountMessage::Ping).every(TIMEOUT).timeout(TIMEOUT));
+
+    // The actor may notice a crash before the driver has exited. Retries without a pause would use up the
+    // restart limit in that time.
+    let control = control.backoff(Backoff { immediate: 0, first: SECOND, ..Backoff::default() });
+    Ok(device("mount", Strategy::RestForOne).child(driver).child(control))
+}
+
+struct Mount;
 
 enum MountMessage {
     Slew(&'static str, RpcReplyPort<()>),
@@ -135,67 +347,23 @@ impl Actor for Mount {
         message: MountMessage,
         driver: &mut Connection,
     ) -> Outcome {
-        let reply = match message {
-            MountMessage::Slew(target, reply) => {
-                driver.command(&format!("slew {target}")).await?;
-                self.0.status(format!("tracking {target}"));
-                reply
-            }
-            MountMessage::Ping(reply) => {
-                driver.command("ping").await?;
-                reply
-            }
+        let (command, reply) = match message {
+            MountMessage::Slew(target, reply) => (format!("slew {target}"), reply),
+            MountMessage::Ping(reply) => ("ping".to_owned(), reply),
         };
+        driver.command(&command).await?;
+
         // The caller may have stopped waiting.
         let _ = reply.send(());
         Ok(())
     }
-}
 
-struct Camera;
-
-enum CameraMessage {
-    /// Takes an exposure, and replies with the number of the frame.
-    Expose(&'static str, RpcReplyPort<u32>),
-    Ping(RpcReplyPort<()>),
-}
-
-impl Actor for Camera {
-    type Msg = CameraMessage;
-    type State = (Connection, u32);
-    type Arguments = PathBuf;
-
-    async fn pre_start(
-        &self,
-        _: ActorRef<CameraMessage>,
-        socket: PathBuf,
-    ) -> Result<Self::State, ActorProcessingErr> {
-        Ok((Connection::open(&socket).await?, 0))
-    }
-
-    async fn handle(
-        &self,
-        _: ActorRef<CameraMessage>,
-        message: CameraMessage,
-        state: &mut Self::State,
-    ) -> Outcome {
-        let (driver, frames) = state;
-        match message {
-            CameraMessage::Expose(target, reply) => {
-                driver.command(&format!("expose {target}")).await?;
-                *frames += 1;
-                let _ = reply.send(*frames);
-            }
-            CameraMessage::Ping(reply) => {
-                driver.command("ping").await?;
-                let _ = reply.send(());
-            }
-        }
+    async fn post_stop(&self, _: ActorRef<MountMessage>, driver: &mut Connection) -> Outcome {
+        driver.command("park").await?;
+        println!("the mount is parked");
         Ok(())
     }
 }
-
-// ---- The drivers ----
 
 /// A connection to a driver, which answers each line with `ok`.
 struct Connection(BufReader<UnixStream>);

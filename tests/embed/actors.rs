@@ -27,7 +27,7 @@ tests![
     a_hung_actor_is_restarted_by_its_watchdog_or_health_check,
     each_instance_of_an_actor_has_a_handle_and_a_name,
     a_tree_file_can_have_an_actor,
-    the_telescope_example_recovers_from_a_crash_of_its_driver,
+    the_telescope_example_survives_a_crash_and_a_restart_during_an_exposure,
 ];
 
 #[derive(Debug, thiserror::Error)]
@@ -317,15 +317,17 @@ async fn a_tree_file_can_have_an_actor() {
     running.stop().await.expect("the tree stops");
 }
 
-async fn the_telescope_example_recovers_from_a_crash_of_its_driver() {
+async fn the_telescope_example_survives_a_crash_and_a_restart_during_an_exposure() {
     let mut example = Command::new(std::env::current_exe().expect("this program"));
     example.arg("telescope");
     let output = tokio::process::Command::from(example).kill_on_drop(true).output().await.expect("it runs");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
     let observed: Vec<&str> = text.lines().filter(|line| line.starts_with("observed")).collect();
-    // The frame numbers continue, so the camera was not restarted.
-    assert_eq!(observed, ["observed M31 in frame 1", "observed M42 in frame 2", "observed M57 in frame 3"]);
+    // The frame numbers start again, so the camera was restarted, but only after the long exposure.
+    assert_eq!(observed, ["observed M31 in frame 1", "observed M42 in frame 2", "observed M57 in frame 1"]);
+    assert_eq!(text.matches("the shutter is open").count(), 3, "{text}");
+    assert!(text.contains("the mount is parked"), "{text}");
     assert!(text.contains("the slew to M42 failed, trying again"), "{text}");
     assert_eq!(text.matches("telescope/mount/driver: started").count(), 2, "{text}");
 }

@@ -47,7 +47,7 @@ fn main() -> Outcome {
         return runtime.block_on(ending::program(way));
     }
     if let ["telescope"] | ["driver", _] = args[1..] {
-        return telescope::main();
+        return telescope::main().map_err(|error| error as _);
     }
     // SAFETY: no thread has been started yet.
     unsafe { inherited::reset() };

@@ -19,6 +19,7 @@ use crate::wait::timeout;
 
 tests![
     a_tree_that_gives_up_is_an_error_and_is_logged,
+    a_failed_cleanup_is_logged_as_a_warning,
     waiting_succeeds_only_if_nothing_failed,
     a_subscription_before_the_start_ends_if_the_start_fails,
     a_slow_consumer_learns_how_many_events_it_missed,
@@ -96,6 +97,23 @@ async fn a_tree_that_gives_up_is_an_error_and_is_logged() {
     ] {
         assert!(log.contains(&line), "{line} is not in {log}");
     }
+}
+
+async fn a_failed_cleanup_is_logged_as_a_warning() {
+    let collector = Collector::default();
+    let _default = tracing::subscriber::set_default(collector.clone());
+    let dome = Task::new("dome", |task| async move {
+        task.stopped().await;
+        Err("the shutter is jammed".into())
+    });
+    let running = Builder::new(Supervisor::new("t").child(dome)).start().await.expect("it starts");
+    assert!(running.ready().await);
+
+    running.shut_down();
+    assert_eq!(running.wait().await, Ok(()));
+
+    let log = collector.0.lock().expect("the log is intact").clone();
+    assert!(log.contains("\nWARN message=t/dome: ended: crash, the shutter is jammed"), "{log}");
 }
 
 async fn waiting_succeeds_only_if_nothing_failed() {
