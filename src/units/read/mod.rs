@@ -63,7 +63,7 @@ mod tests {
             for value in &variables {
                 unit.set(Section::Service, "Environment", escape::word(&format!("NAME={value}")), "", "");
             }
-            let parsed = text::parse("a.service", unit.to_string().as_bytes());
+            let parsed = text::parse("a.service", format!("{unit}[X-Woodward]\n").as_bytes());
             prop_assert_eq!(&parsed.diagnostics, &vec![]);
             let lines: Vec<_> =
                 unit.lines.iter().map(|l| (l.section.to_string(), l.key.to_owned(), l.value.clone())).collect();
