@@ -18,6 +18,7 @@ use crate::record::condition::Report;
 use crate::record::format::{is_within, parent, printable, span};
 use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
+use crate::record::waits::OpenWait;
 use crate::runtime::view::State;
 use crate::util::report::{self, Code, Failure};
 use crate::util::sync::Locked;
@@ -244,7 +245,9 @@ impl Subject {
             Subject::TextOrBusy(text, socket, known) => {
                 let rows = status(socket).unwrap_or_default();
                 let known_first = rows.iter().filter(|row| row.path == *known).chain(&rows);
-                describe_delay(known_first).unwrap_or_else(|| Awaited::Other(text.clone()))
+                describe_delay(known_first)
+                    .or_else(|| describe_remote_delay(socket))
+                    .unwrap_or_else(|| Awaited::Other(text.clone()))
             }
             Subject::Paths(socket, paths, reported) => {
                 let Some(rows) = status(socket) else { return Awaited::SilentDaemon };
@@ -252,6 +255,7 @@ impl Subject {
                 match (describe_cause(&rows, paths), reported) {
                     (Awaited::Busy(_), Some(reported)) => Awaited::Busy(reported.clone()),
                     (_, Some(reported)) => Awaited::Other(reported.clone()),
+                    (found @ Awaited::Unexplained(_), None) => describe_remote_delay(socket).unwrap_or(found),
                     (found, None) => found,
                 }
             }
@@ -267,6 +271,15 @@ fn status(socket: &Path) -> Option<Vec<ChildState>> {
 /// Describes the first of these services that delays an operation because it is busy.
 fn describe_delay<'a>(mut rows: impl Iterator<Item = &'a ChildState>) -> Option<Awaited> {
     rows.find_map(|row| Some(Awaited::Busy(format!("{}, which is {}", row.path, row.delay()?))))
+}
+
+/// Describes the first service on another host that delays an operation of this daemon.
+fn describe_remote_delay(socket: &Path) -> Option<Awaited> {
+    let query = client::ask::<Vec<OpenWait>>(Method::GET, socket, "/v1/waits");
+    let waits = block_on(async { tokio::time::timeout(QUERY_TIMEOUT, query).await })?.ok()?.ok()?;
+    let service = waits.iter().flat_map(|wait| &wait.services).find(|service| service.host.is_some())?;
+
+    Some(Awaited::Busy(format!("{}, which is {}", service.name(), service.reason.text())))
 }
 
 /// Describes what the children at and below `paths` are waiting for.

@@ -95,8 +95,8 @@ fn revision(host: &Surveyed) -> String {
 fn busy_mark(host: &Surveyed) -> String {
     match host.survey().map_or(&[][..], |survey| &survey.busy) {
         [] => String::new(),
-        [only] => format!(" {only} is busy."),
-        several => format!(" {} services are busy.", several.len()),
+        [only] => format!(" (busy: {only})"),
+        several => format!(" (busy: {} services)", several.len()),
     }
 }
 

@@ -24,6 +24,7 @@ use crate::runtime::directory::{Claim, Offer, OfferState, Topic, Update, Wanted}
 use crate::runtime::groups::root;
 use crate::runtime::running_plan::RunningPlan;
 use crate::runtime::state_log::ProviderLife;
+use crate::runtime::stop_order::Dependent;
 use crate::runtime::worker::WorkerState;
 
 /// The longest text from another host that is shown, in characters. Causes grow with each host that they cross.
@@ -99,6 +100,7 @@ struct Follower {
     provider: String,
     lost_timeout: Option<Duration>,
     claim: Claim,
+    order: Dependent,
     /// Whether its tree has a service with `busy`.
     has_busy_services: bool,
     /// Whether the latest offer said that an operator has shut down the provider's woodward.
@@ -299,11 +301,11 @@ impl Dispatcher {
         match self.directory.providers.get(&follower.provider) {
             Some(Offers::Known(offers)) => {
                 let offers = offers.clone();
-                self.follow_intents(path, claim, &offers);
+                self.follow_intents(path, &mut follower.order, claim, &offers);
             }
             // A new daemon keeps the services drained until etcd answers or fails.
             Some(Offers::Pending) if !self.directory.is_unavailable => {}
-            _ => self.follow_intents(path, claim, &BTreeMap::new()),
+            _ => self.follow_intents(path, &mut follower.order, claim, &BTreeMap::new()),
         }
         self.answer_intents(path, claim);
     }

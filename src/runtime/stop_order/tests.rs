@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
+use super::dependent::LAPSE_TIMEOUT;
 use super::provider::{SILENCE_TIMEOUT, STOP_TIMEOUT};
 use super::{CONFIRM_TIMEOUT, Dependent, Outcome, Provider};
 use crate::record::waits::AwaitedService;
@@ -136,9 +137,9 @@ fn a_restart_does_not_drain_the_dependents_of_the_next_life() {
     let offers = [("gas01".to_owned(), Offer { intents: provider.intents(), ..Offer::default() })].into();
 
     let mut dependent = Dependent::default();
-    dependent.step(&claim(), &offers);
+    dependent.step(START, &claim(), &offers);
     assert_eq!(dependent.intents.len(), 1);
-    dependent.step(&Claim { uses: life("second"), ..claim() }, &offers);
+    dependent.step(START, &Claim { uses: life("second"), ..claim() }, &offers);
     assert_eq!(dependent.intents, []);
 }
 
@@ -155,8 +156,20 @@ fn stopping_dependents_stay_protected_except_after_a_crash_a_failover_or_an_over
 
     for (phase, offers, is_protected) in cases {
         let offers = BTreeMap::from_iter(offers);
-        let mut dependent = Dependent { intents: restart(phase), ping: 0 };
-        dependent.step(&Claim { stopping: true, ..claim() }, &offers);
+        let mut dependent = Dependent { intents: restart(phase), ..Dependent::default() };
+        dependent.step(START, &Claim { stopping: true, ..claim() }, &offers);
         assert_eq!(dependent.intents.iter().any(|it| it.phase != Phase::Hurried), is_protected, "{offers:?}");
     }
+}
+
+#[test]
+fn dependents_do_not_stay_drained_when_the_pings_end() {
+    let offer = Offer { intents: restart(Phase::Waiting), ping: 1, ..Offer::default() };
+    let offers = BTreeMap::from([("gas01".to_owned(), offer)]);
+    let mut dependent = Dependent::default();
+
+    dependent.step(START, &claim(), &offers);
+    assert_eq!(dependent.intents.len(), 1);
+    dependent.step(START + LAPSE_TIMEOUT, &claim(), &offers);
+    assert_eq!(dependent.intents, []);
 }

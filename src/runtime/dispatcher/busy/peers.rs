@@ -183,19 +183,24 @@ impl Dispatcher {
     pub(in crate::runtime::dispatcher) fn follow_intents(
         &mut self,
         path: &str,
+        dependent: &mut Dependent,
         claim: &mut Claim,
         offers: &BTreeMap<String, Offer>,
     ) {
         let joined = self.busy.operations.iter().filter_map(|planned| planned.joined_by(path));
-        let mut dependent =
-            Dependent { intents: joined.map(|(_, intent)| intent.clone()).collect(), ping: 0 };
-        dependent.step(claim, offers);
+        let now = clock::now();
+
+        dependent.intents = joined.map(|(_, intent)| intent.clone()).collect();
+        dependent.step(now, claim, offers);
         claim.ping = dependent.ping;
+        if !dependent.intents.is_empty() && now < dependent.lapses_at {
+            self.directory.wake_at(dependent.lapses_at);
+        }
 
         self.leave_waits(|id, child| child != path || dependent.intents.iter().any(|intent| intent.id == id));
         let Some((node, _)) = &claim.uses else { return };
-        for intent in dependent.intents {
-            self.join_wait(path, node, intent, claim.ping);
+        for intent in &dependent.intents {
+            self.join_wait(path, node, intent.clone(), claim.ping);
         }
     }
 
