@@ -11,8 +11,8 @@ pub(super) struct Params {
     pub keeps_waiting: bool,
 }
 
-/// The header with which a client asks that its disconnect should not cancel a wait for busy services. Unlike a
-/// query parameter, it is ignored by earlier daemons.
+/// The header with which a client asks that its disconnect should not cancel a wait for busy services. Unlike
+/// a query parameter, it is ignored by earlier daemons.
 pub(super) const KEEP_WAITING: &str = "woodward-keep-waiting";
 
 #[cfg(feature = "full")]

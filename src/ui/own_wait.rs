@@ -121,7 +121,8 @@ pub(crate) fn cancel_on_interrupt(socket: &Path, id: &str) {
     });
 }
 
-/// Undoes [`cancel_on_interrupt`]. It blocks while an interrupt is being handled, which decides the exit status.
+/// Undoes [`cancel_on_interrupt`]. It blocks while an interrupt is being handled, which decides the exit
+/// status.
 pub(crate) fn forget() {
     *OWN_WAIT.locked() = None;
 }

@@ -178,7 +178,8 @@ fn apply_reports_a_change_of_every_key() {
     let mut wrong = Vec::new();
     for group in changes.chunk_by(|one, other| one.0 == other.0) {
         bed.write("tree.toml", &group[0].0);
-        bed.client_ok(&["apply", "--no-wait"]);
+        // A sample of a busy probe may give no answer, which counts as busy.
+        bed.client_ok(&["apply", "--no-wait", "--now"]);
         bed.wait("the apply to finish", |bed| dry_run_effect(bed) == "nothing");
         for (_, after, expected, key) in group {
             bed.write("tree.toml", after);

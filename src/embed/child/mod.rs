@@ -369,11 +369,11 @@ impl<K: Worker> Child<K> {
     /// Asks a [busy](Child::busy) child to finish its work instead of only waiting for a pause.
     ///
     /// `drain` is called when an operation begins to wait, and must keep the child from beginning new work.
-    /// `resume` is called if that run of the child is still alive when the last such operation ends. A new run
-    /// must accept work by itself.
+    /// `resume` is called if that run of the child is still alive when the last such operation ends. A new
+    /// run must accept work by itself.
     ///
-    /// Each call may take 30 s. A failed call is repeated every 5 s, so repeating it must be harmless. The tree
-    /// is refused if the child has no busy condition.
+    /// Each call may take 30 s. A failed call is repeated every 5 s, so repeating it must be harmless. The
+    /// tree is refused if the child has no busy condition.
     ///
     /// # Examples
     /// ```

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 /// An input of [`crate::Engine::step`]. An input that names an unknown path or generation does nothing.
 ///
-/// The first block of variants leads to decisions. The others only adjust timeouts and later decisions. They have
-/// no output and leave every [`crate::PathId`] valid, so they may be sent while effects are being carried out.
+/// The first block of variants leads to decisions. The others only adjust timeouts and later decisions. They
+/// have no output and leave every [`crate::PathId`] valid, so they may be sent while effects are being
+/// carried out.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Input {
@@ -61,7 +62,8 @@ pub enum Input {
         /// Moves the time at which a killed generation counts as stuck instead.
         killed: bool,
     },
-    /// Restarts the deadlines of the stopping supervisors above a generation whose signal the embedder delays.
+    /// Restarts the deadlines of the stopping supervisors above a generation whose signal the embedder
+    /// delays.
     RenewStopDeadlines {
         /// The generation that is being stopped.
         generation: Gen,

@@ -150,7 +150,8 @@ impl Engine {
         }
     }
 
-    /// Makes the deadline of each supervisor above a generation count `from` this time, unless it has expired.
+    /// Makes the deadline of each supervisor above a generation count `from` this time, unless it has
+    /// expired.
     pub(crate) fn renew_stop_deadlines(&mut self, generation: crate::Gen, from: Time) {
         let Some(mut child_index) = self.generations.get(&generation).copied() else { return };
         let now = self.now;

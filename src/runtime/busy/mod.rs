@@ -200,8 +200,8 @@ pub(super) enum Request {
 /// The dispatcher's end of a [`Deferral`]. Each update has the ID of the operation, if that is being tracked.
 pub(super) type Updates = mpsc::UnboundedSender<(Update, Option<String>)>;
 
-/// A planned operation. Dropping it cancels its wait. After the wait, keep it until the engine has carried the
-/// operation out, because the services stay drained and protected for that long.
+/// A planned operation. Dropping it cancels its wait. After the wait, keep it until the engine has carried
+/// the operation out, because the services stay drained and protected for that long.
 pub(crate) struct Deferral {
     updates: mpsc::UnboundedReceiver<(Update, Option<String>)>,
     id: Option<String>,

@@ -3,7 +3,8 @@
 //! * An operation continues only on answers that are newer than its question, because an exposure may have begun since the
 //!   last regular probe.
 //! * Each service delays it by at most that service's `max`, counted from the request.
-//! * A service that has exited while it was busy no longer delays it. Neither does its successor, which may have inherited a stale file.
+//! * A service that has exited while it was busy no longer delays it. Neither does its successor, which may
+//!   have inherited a stale file.
 //! * Services that pause, but never at the same time, are stopped in turn, each in a pause of its own.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -105,7 +105,8 @@ impl Handle {
         });
     }
 
-    /// Returns all updates of the change that continues this wait of the previous daemon. Only one client gets them.
+    /// Returns all updates of the change that continues this wait of the previous daemon. Only one client
+    /// gets them.
     pub(crate) fn take_resumed_change(&self, id: &str) -> Option<(Following, Terms)> {
         self.changes.resumed.locked().remove(id)
     }

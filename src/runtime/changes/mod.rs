@@ -214,7 +214,8 @@ pub(super) struct Changes {
     pending: Mutex<HashMap<u64, Pending>>,
     /// For each tree, what its latest change is waiting for.
     waits_for: Mutex<HashMap<String, String>>,
-    /// The changes that the previous daemon had deferred, by the ID of their wait, until a client follows them.
+    /// The changes that the previous daemon had deferred, by the ID of their wait, until a client follows
+    /// them.
     resumed: Mutex<HashMap<String, (Following, Terms)>>,
     store: Store,
 }

@@ -28,7 +28,7 @@ pub(crate) async fn http(url: &str, status: Option<u16>, options: &HttpOptions) 
     if is_wanted(got, status) { Ok(()) } else { Err(NotReady::new(format!("{what}: status {got}"))) }
 }
 
-/// Like [`http`], but another status is a result, and only the lack of a response is an error.
+/// Like [`http()`], but another status is a result, and only the lack of a response is an error.
 pub(crate) async fn has_status(url: &str, status: Option<u16>) -> Result<bool, NotReady> {
     let (_, got) = final_status(url, status, &HttpOptions::default()).await?;
     Ok(is_wanted(got, status))

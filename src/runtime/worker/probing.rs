@@ -122,7 +122,8 @@ pub(in crate::runtime) async fn probe_once(
     }
 }
 
-/// Runs the `busy` probe once, and returns whether the service is busy. The error says why there is no answer.
+/// Runs the `busy` probe once, and returns whether the service is busy. The error says why there is no
+/// answer.
 pub(in crate::runtime) async fn probe_busy(worker: &Arc<WorkerState>, probe: &Probe) -> Result<bool, String> {
     match probe {
         Probe::File { path, .. } => {
@@ -165,7 +166,8 @@ async fn answer_of(worker: &Arc<WorkerState>, command: &[String]) -> Result<Resu
     let why = format!("{}: {}{line}", program_name(command), format::exit(exit));
     match exit {
         Exit::Code(0) => Ok(Ok(())),
-        // With the higher codes, shells and container runtimes report that a command did not run or was killed.
+        // With the higher codes, shells and container runtimes report that a command did not run or was
+        // killed.
         Exit::Code(1..125) => Ok(Err(why)),
         _ => Err(why),
     }

@@ -37,7 +37,8 @@ const KEPT_WAITS: usize = 16;
 #[derive(Default)]
 pub(super) struct BusyServices {
     services: BTreeMap<Gen, services::Watched>,
-    /// Whether any service has had `busy`. A service that is down now may be back before an operation stops it.
+    /// Whether any service has had `busy`. A service that is down now may be back before an operation stops
+    /// it.
     is_used: bool,
     drains: BTreeMap<Gen, drains::Drained>,
     pub(super) operations: Vec<Planned>,
@@ -86,8 +87,8 @@ impl Dispatcher {
         !self.busy.is_used && self.directory.providing.protected_trees().next().is_none()
     }
 
-    /// Advances the operations, their stop signals and the drains, and updates the rows. Any resulting effects
-    /// are only queued.
+    /// Advances the operations, their stop signals and the drains, and updates the rows. Any resulting
+    /// effects are only queued.
     pub(super) fn run_deferred(&mut self) {
         self.busy.deadline = None;
         self.guard_rolling_providers();

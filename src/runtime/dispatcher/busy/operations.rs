@@ -22,7 +22,8 @@ use crate::runtime::groups::root;
 
 /// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.
 const POOL_RECHECK: Duration = Duration::from_secs(1);
-/// How long the engine or the cluster may take to act on a permission, during which the services stay drained.
+/// How long the engine or the cluster may take to act on a permission, during which the services stay
+/// drained.
 const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 /// An operation that has begun keeps a service drained for its `max`, but at least for this time.
 const MIN_DRAINED: Duration = Duration::from_secs(600);
@@ -55,7 +56,8 @@ impl Dispatcher {
                 }
             } else if let Some(why) = self.reason_to_cancel(&planned, now) {
                 self.cancel_operation(&planned, why);
-                // The rolling restart itself goes on without this step, so it must not be listed as cancelled.
+                // The rolling restart itself goes on without this step, so it must not be listed as
+                // cancelled.
                 if let Operation::Roll(_) = planned.interruption.operation {
                     self.busy.ended.retain(|wait| wait.id != planned.id);
                 }
@@ -137,7 +139,8 @@ impl Dispatcher {
         planned.is_assessed = true;
 
         if planned.is_hurried {
-            // Nothing is drained for `--now`, but a drained service must not begin work right before its stop.
+            // Nothing is drained for `--now`, but a drained service must not begin work right before its
+            // stop.
             planned.protected.retain(|generation| self.busy.drains.contains_key(generation));
         } else {
             let services = self.services_of(planned);

@@ -38,8 +38,8 @@ fn supersedes(later: &Interruption, earlier: &Interruption) -> bool {
     }
 }
 
-/// Returns whether the engine or the cluster will request this operation of the previous daemon again. Neither
-/// knows its ID.
+/// Returns whether the engine or the cluster will request this operation of the previous daemon again.
+/// Neither knows its ID.
 fn is_about_to_be_repeated(planned: &Planned) -> bool {
     matches!(planned.owner, Owner::Absent(_))
         && matches!(planned.interruption.operation, Operation::Roll(_) | Operation::Handover)
@@ -207,8 +207,8 @@ impl Dispatcher {
         found.ok_or_else(|| no_such_wait(id))
     }
 
-    /// Restarts a service with its restart group once nothing that this interrupts is busy. The restart is not
-    /// counted. It is dropped if the generation exits first, or is held by then.
+    /// Restarts a service with its restart group once nothing that this interrupts is busy. The restart is
+    /// not counted. It is dropped if the generation exits first, or is held by then.
     pub(in crate::runtime::dispatcher) fn restart_when_idle(&mut self, generation: Gen, who: Who) {
         self.busy.spared.retain(|_, until| clock::now() < *until);
 
