@@ -98,7 +98,7 @@ fn a_failed_first_start_stops_the_tree_even_if_that_takes_longer_than_a_stop_tim
 
     // This stands for a busy host. The one-shot's stop timeout is 5 s.
     bed.sh(r#"mkdir /usr/real; mv /usr/bin/systemctl /usr/real
-        printf '#!/bin/sh\n[ "$1" != kill ] || sleep 7\nexec /usr/real/systemctl "$@"\n' >/usr/bin/systemctl
+        printf '#!/bin/sh\n[ "$2" != --property=Restart ] || sleep 7\nexec /usr/real/systemctl "$@"\n' >/usr/bin/systemctl
         chmod +x /usr/bin/systemctl; systemctl start t; sleep 7"#);
 
     bed.wait("systemctl -q is-failed t");
