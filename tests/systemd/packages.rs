@@ -290,5 +290,6 @@ fn an_rpm_of_a_tree_requires_only_the_programs_that_packages_provide() {
     let out = out.expect("sh starts");
     let required = String::from_utf8_lossy(&out.stdout);
     assert!(required.contains("/usr/bin/sleep") && !required.contains("/opt/site"), "{}", text(&out));
+    assert!(required.contains("systemd >= 252"), "{required}");
     assert!(text(&out).contains("no package provides /opt/site/server"), "{}", text(&out));
 }
