@@ -226,10 +226,12 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     }
     let mut progresses: BTreeMap<String, Progress> = BTreeMap::new();
     let quiet = args.request.output.json;
+    let asked = clock::now();
     let mut was_drained = false;
     let done = follow_handover(&mut member, &moved, args.wait.timeout, |sheet| {
         let mut all = sheet.node(&node)?.drained.is_some();
-        if was_drained && !all {
+        let is_overdue = sheet.engine.is_none() && clock::now() > asked + PROPAGATION_TIME;
+        if !all && (was_drained || is_overdue) {
             return Some(sheet.clone());
         }
         was_drained = all;
