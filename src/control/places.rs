@@ -19,6 +19,9 @@
 //!   the socket.
 //! * The settings `runtime_directory` and `state_directory` replace the defaults for all trees of a host.
 //!   There is no fallback if such a directory is unusable.
+//!
+//! `control/bind.rs` restores a deleted socket, and `daemon/lost_state.rs` rebuilds a deleted table of
+//! processes.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

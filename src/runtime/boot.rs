@@ -1,4 +1,7 @@
 //! Decides which trees a cold start can run. The daemon asks when it starts, and a change asks in advance.
+//!
+//! `status` asks in advance too, so that the three answers agree. `tree/syntax/head.rs` follows pointer
+//! files.
 
 use std::collections::BTreeMap;
 use std::io;

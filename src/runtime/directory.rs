@@ -7,6 +7,10 @@
 //!
 //! The dispatcher states what this host wants to watch and to write ([`Wanted`]), and receives what the other hosts have
 //! written ([`Update`]). It never waits for etcd; `daemon/directory.rs` does the reading and writing.
+//!
+//! `dispatcher/external.rs` and `dispatcher/providing.rs` turn the updates into inputs of the engine.
+//! `stop_order` decides the order of stops across hosts, and `dispatcher/busy/peers.rs` connects it with the
+//! waits for busy services. `plan/site.rs` checks the files of a site.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
 use std::collections::{BTreeMap, BTreeSet};

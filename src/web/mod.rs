@@ -12,6 +12,11 @@
 //!
 //! The console makes no decisions. It shows what the daemons report, and forwards commands to them in the
 //! name of the logged-in user. [`metrics`] also produces the output of `woodward metrics`.
+//!
+//! In the page, `status.js` has the live status, and each view is one module that stops with its
+//! `AbortSignal`. `streams` and `page/stream.js` keep streams alive, and poll them when connections are
+//! scarce. `problems` joins the daemons' lists of problems, and `control/actions.rs` decides which commands
+//! are offered.
 
 #[cfg(feature = "web")]
 mod absent;

@@ -2,6 +2,9 @@
 //! steps.
 //!
 //! The hosts are the only record of a rollout. Each stores its ID with the revisions that it creates.
+//!
+//! `identity` derives the ID, `release` finds the hosts that have a release and their way back, and
+//! `control/hosts/revert.rs` restores the files.
 
 use super::change::{Change, Step, print_output};
 use super::identity::time_of;

@@ -8,6 +8,8 @@
 //! A command opens one ssh connection per host. Each channel on it starts with a [`protocol::Request`]. Commands run on the
 //! host itself, because they also read its log files, its history and its processes. Interactive clients reach the sockets
 //! through the [`gateway`] instead.
+//!
+//! For an apply, `deploy` decides which of the copied files stay on a host.
 
 pub(crate) mod bundle;
 pub(crate) mod deploy;

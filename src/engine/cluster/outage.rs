@@ -6,6 +6,9 @@
 //! The owner also *retains* a stopped failsafe group: it keeps asking for promises as if the group were
 //! running, and sends no release before the store has confirmed a later heartbeat. No other node can have run
 //! a retained group, so an operator can start it again under the same epoch.
+//!
+//! In the daemon, `cluster/stops.rs` stores the stops, and `control/cluster/outage.rs` has the refusals and
+//! previews.
 
 use super::failsafe::Message;
 use super::groups::{GroupState, Handover};

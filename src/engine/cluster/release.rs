@@ -2,6 +2,9 @@
 //!
 //! A node publishes its releases in [`super::register::Member::versions`]. A node of an earlier woodward
 //! publishes only the fingerprint of its tree files, which is then compared instead.
+//!
+//! In the daemon, `runtime/changes/release.rs` computes the fingerprint, and `cluster/problems/release.rs`
+//! reports differences.
 
 use super::groups::GroupState;
 use super::machine::Cluster;

@@ -10,6 +10,8 @@
 //!
 //! The remaining nodes are seen only in reads. The revision of a heartbeat tells its age: it was written before
 //! this node received any later revision. That time is never too early, so it is as safe as seeing the heartbeat.
+//!
+//! This takes effect from eight nodes on. In the daemon, `cluster/state_watch.rs` runs the watches.
 
 use super::machine::Cluster;
 use super::{Effect, Key, Name, Value};

@@ -3,6 +3,9 @@
 //! [`Row`] is released and cannot gain fields, so [`ChildState`] contains it. The sentences of the row are
 //! rendered from the record (`text`), and are only for display. `older` alone reads them, for daemons and
 //! files of earlier releases.
+//!
+//! `runtime/annotations.rs` derives the cause from the engine's facts, and
+//! `record/analysis/condition/roots.rs` follows causes to their root.
 
 // The small build serves the records, but has few commands that read them.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]

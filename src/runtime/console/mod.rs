@@ -10,6 +10,9 @@
 //! Each run of a service has its own terminal. The keeper holds a copy of its master, so the terminal outlives
 //! the daemon. A [`Console`] outlives the terminals, so that clients stay attached through restarts. It exists
 //! only while the service runs or a client is attached.
+//!
+//! `input` keeps the lines of different clients apart. `control/stream` carries `attach` and `exec` as frames
+//! after an HTTP upgrade.
 
 mod input;
 mod lines;

@@ -2,6 +2,8 @@
 //!
 //! A site that deploys under ever new names would otherwise run out of descriptors. The events of a removed
 //! child stay in the history.
+//!
+//! They are released once they have stopped and no apply is running.
 
 use super::Dispatcher;
 use crate::record::format::is_within;

@@ -5,6 +5,8 @@
 //! worker at once, but that worker waits here until the keeper has capacity. If it is stopped meanwhile, it
 //! finishes without a process. A worker that later finds no capacity for a hook or a stop command joins the
 //! same queue. The engine is told who enters and leaves the queue, because it pauses their timeouts.
+//!
+//! The engine's side is `engine/ordering/queued.rs`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

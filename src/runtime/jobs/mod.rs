@@ -2,6 +2,9 @@
 //!
 //! The due times come from [`crate::plan::schedule`], and the engine says whether a job can start. This module adds the
 //! clock, the saved progress ([`saved`]) and the claims of a failover group ([`claims`]).
+//!
+//! `engine/requests/job.rs` keeps a job idle or running, and never restarts it. `cluster/job_claims.rs`
+//! claims each due time in etcd.
 
 pub(crate) mod claims;
 mod saved;

@@ -2,6 +2,9 @@
 //!
 //! The path usually leads through directories and a symbolic link that udev creates and deletes with the device. So every
 //! directory on the way is watched for the one name that the path uses in it.
+//!
+//! `runtime/dispatcher/devices.rs` ends the external child's generation at a replug, and saves the identity
+//! of the device in the state log.
 
 use std::ffi::OsString;
 use std::fs::{self, Metadata};

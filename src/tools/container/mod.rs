@@ -15,6 +15,9 @@
 //!
 //! All of these run in a cgroup below the service's, so they die when this process is killed. The runtime's
 //! state on disk is removed by `contain --end`, which is the last command run for the child.
+//!
+//! The wrapper reports pulls and out-of-memory kills through sd_notify. It keeps the cgroup file of the
+//! container's first process open, so that any daemon can find the container (`os/process/container.rs`).
 #![allow(clippy::disallowed_methods, reason = "the container runtime is a child of this wrapper process")]
 
 mod bundle;

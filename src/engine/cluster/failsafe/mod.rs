@@ -17,6 +17,8 @@
 //! |---|---|
 //! | publishing the lists, asking, and extending the lease | `owner` |
 //! | giving and keeping promises | `standby` |
+//!
+//! In the daemon, `cluster/failsafe` has the UDP port and authenticates the messages.
 
 mod owner;
 mod standby;

@@ -2,6 +2,10 @@
 //!
 //! The keeper knows the generation's latest hook (see [`Hook`]), and the state log knows whether the stop signal was sent.
 //! No hook is therefore cut off or repeated, and a service gets one stop signal.
+//!
+//! The number of a hook's process names its step, and the keeper keeps its exit until the next step
+//! (`os/keeper/hooks.rs`). The state log also records the signal for the processes that a main process
+//! leaves.
 
 use std::sync::Arc;
 

@@ -3,6 +3,10 @@
 //! This file predicts a change. It compares the new files with those that the running units were started
 //! from (`progress`), and adds the units that are wanted but down (`recovery`). `report` prints the
 //! prediction, `steps` carries it out, and `startup` gets the verdict.
+//!
+//! Inside the units, `tools/systemd/admission/trial.rs` parks a bad release. For a package,
+//! `tools/systemd/package/digests.rs` finds the files that a service uses, and `tree/packaged.rs` turns them
+//! into a variable, so that a changed file changes the service.
 
 mod environment_files;
 mod progress;
