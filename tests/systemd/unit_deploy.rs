@@ -101,10 +101,11 @@ fn a_first_start_fails_until_its_cause_is_removed() {
 
 #[test]
 fn a_tree_that_its_essential_service_has_ended_is_started_again() {
-    let tree = TREE.replace("each.n = 2", "each.n = 1");
-    let host = Host::with(&format!("{tree}essential = true\nrestart = 'temporary'"));
+    let tree = TREE.replace("id = \"db\"", "id = 'db'\nessential = true\nrestart = 'temporary'");
+    let host = Host::with(&format!("{tree}restart = 'temporary'"));
     host.exits(0, "touch /run/bad-1");
     host.units(1, "install t.toml --now --mode native");
+    host.exits(0, "kill -KILL $(systemctl show -P MainPID t-db)");
     host.0.wait("[ $(systemctl is-active t) = inactive ] || systemctl is-failed t");
 
     host.units(0, "apply t.toml --var release=2");
