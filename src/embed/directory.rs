@@ -2,7 +2,7 @@
 //!
 //! Each directory names its [`Owner`]. A directory whose owner is gone while its keeper still runs has services
 //! that are being stopped. Only such a directory delays a start, so trees of live programs never wait for each
-//! other.
+//! other. If the keeper is gone too, the next run kills the services.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::RunOptions;
-use crate::os::{clock, last_stop};
+use crate::os::{self, clock, last_stop};
 use crate::util::atomic_file;
 
 const TEMPORARY_PREFIX: &str = "woodward-";
@@ -24,6 +24,9 @@ const OWNER_FILE: &str = "owner.json";
 /// How long a keeper may take to exit after the last timeout of its services.
 const KEEPER_MARGIN: Duration = Duration::from_secs(15);
 const LOCK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long killed services may take to exit. A process can be stuck in a device driver.
+const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The program that runs a tree.
 #[derive(Debug, Serialize, Deserialize)]
@@ -130,6 +133,11 @@ impl Directory {
 
         for directory in previous {
             wait_for_keeper(&directory, &owner.tree).await?;
+
+            // The start of the tree cleans up its own directory, under the keeper's lock.
+            if directory != self.path {
+                kill_orphans(&directory).await?;
+            }
         }
         Ok(())
     }
@@ -148,6 +156,12 @@ async fn wait_for_keeper(directory: &Path, tree: &str) -> io::Result<()> {
     tokio::time::timeout(limit, exit).await.map_err(|_| {
         let why = format!("services of the previous run have not exited; they are children of pid {keeper}");
         io::Error::new(io::ErrorKind::TimedOut, why)
+    })
+}
+
+async fn kill_orphans(directory: &Path) -> io::Result<()> {
+    tokio::time::timeout(KILL_TIMEOUT, os::kill_orphans(directory)).await.map_err(|_| {
+        io::Error::new(io::ErrorKind::TimedOut, "services of the previous run have not exited after SIGKILL")
     })
 }
 

@@ -498,12 +498,27 @@ pub fn sweep(state: &Path) {
     credentials::CredentialStore::new(Some(state)).retain(Vec::new);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     if let (Some(cgroups), Ok(runtime)) = (cgroup::Cgroups::find(state), runtime) {
-        runtime.block_on(async {
-            for group in cgroups.all().iter().rev() {
-                group.wait_until_empty(true).await;
-                group.remove();
-            }
-        });
+        runtime.block_on(kill_and_remove(&cgroups));
+    }
+}
+
+/// Kills the processes that a dead keeper has left in the cgroups of this state directory, and waits until
+/// they are gone. Does nothing while a keeper uses the directory.
+pub(crate) async fn kill_orphans(state: &Path) {
+    let Some(cgroups) = cgroup::Cgroups::previous(state) else { return };
+
+    // A copied directory names the cgroups of another tree, and so may a directory from an earlier boot.
+    let is_own = cgroup::instance_id(state).is_ok_and(|id| cgroups.root().ends_with(id));
+    if is_own && woodward_keeper::served(state).is_none() {
+        tracing::warn!("killing the services of the previous run, whose keeper is gone");
+        kill_and_remove(&cgroups).await;
+    }
+}
+
+async fn kill_and_remove(cgroups: &cgroup::Cgroups) {
+    for group in cgroups.all().iter().rev() {
+        group.wait_until_empty(true).await;
+        group.remove();
     }
 }
 

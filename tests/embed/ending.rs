@@ -18,6 +18,7 @@ tests![
     ending_by_an_early_return_lets_a_thread_clean_up,
     ending_leaves_a_program_with_a_hung_call_stoppable,
     ending_by_a_crash_keeps_the_stop_settings_and_delays_the_next_run,
+    ending_together_with_the_keeper_makes_the_next_run_kill_the_services,
 ];
 
 fn shell(script: &str) -> Vec<String> {
@@ -206,4 +207,29 @@ async fn ending_by_a_crash_keeps_the_stop_settings_and_delays_the_next_run() {
         assert_eq!(second.terminate(), Some(0));
         assert_eq!(log(&directory), format!("{RUN} {RUN}"), "{way}");
     }
+}
+
+async fn ending_together_with_the_keeper_makes_the_next_run_kill_the_services() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let first = Program::start("temporary", &directory);
+    wait::until("the first driver", || log(&directory) == "open");
+
+    let program = first.0.id().to_string();
+    let state = directory.path().join(format!("woodward-{program}-0"));
+    let keeper = fs::read_to_string(state.join("keeper.pid")).expect("a PID");
+    let location = fs::read_to_string(state.join("cgroup")).expect("a cgroup");
+    let events = format!("{}/cgroup.events", location.lines().next().expect("a path"));
+    let has_processes = || fs::read_to_string(&events).is_ok_and(|text| text.contains("populated 1"));
+    assert!(has_processes());
+
+    // A suspended program cannot react to the death of its keeper.
+    for arguments in [["-STOP", program.as_str()], ["-KILL", keeper.trim()]] {
+        assert!(Command::new("kill").args(arguments).status().expect("kill").success());
+    }
+    drop(first);
+
+    let mut second = Program::start("temporary", &directory);
+    wait::until("the second driver", || log(&directory) == "open open");
+    assert!(!has_processes());
+    assert_eq!(second.terminate(), Some(0));
 }
