@@ -105,7 +105,7 @@ pub enum StartError {
 /// The error for a tree whose supervision was lost, because the supervision thread failed or the keeper was
 /// killed. How the tree terminated is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot determine how the tree stopped: its main task (the dispatcher) failed")]
+#[error("cannot determine how the tree stopped: its keeper was killed or its dispatcher failed")]
 pub struct Lost;
 
 /// A running tree, returned by [`Builder::start`]. It dereferences to [`Control`], which inspects and changes
