@@ -14,6 +14,7 @@ use super::{Event, State, View};
 use crate::control::resolve;
 use crate::record::Who;
 use crate::record::format::is_within;
+use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
 use crate::runtime::busy::{Deferral, Interruption, Operation};
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
@@ -612,7 +613,7 @@ fn has_terminated(view: &View) -> bool {
 /// Returns the path and the reason if this event reports a child's own failed start, as opposed to a failure
 /// below a supervisor.
 pub(super) fn start_failure(fact: &Event) -> Option<(String, String)> {
-    let own = fact.kind == "start_failed" && fact.word("why") != Some("child");
+    let own = fact.has_kind(EventKind::StartFailed) && fact.word("why") != Some("child");
     let why = fact.text.strip_prefix("start failed: ").unwrap_or(&fact.text);
     own.then(|| (fact.path.clone(), why.to_owned()))
 }

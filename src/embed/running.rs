@@ -32,6 +32,7 @@ use crate::control::{BindError, ServerConfig, bind, serve};
 use crate::os::hosted::{self, KeeperError, KeeperOptions};
 use crate::os::notify::NotifyServer;
 use crate::os::{self, Os};
+use crate::record::kinds::EventKind;
 use crate::record::view::{Kind, Row, State, View};
 use crate::record::{Places, Record, Who};
 use crate::runtime::faults::Faults;
@@ -497,7 +498,7 @@ impl Running {
             let view = statuses.changed().await;
             let mut facts = self.handle().record().facts(root);
             facts.retain(|fact| fact.seq > known);
-            if facts.iter().any(|fact| fact.kind == "start_failed" && fact.path == root) {
+            if facts.iter().any(|fact| fact.has_kind(EventKind::StartFailed) && fact.path == root) {
                 let first = facts.iter().rev().find_map(|fact| start_failure(fact));
                 let (path, why) = first.unwrap_or_else(|| (root.to_owned(), "its start failed".to_owned()));
                 return Err(StartError::First { path, why });

@@ -15,7 +15,7 @@ use super::{CommandError, CommandTask, refusal};
 use crate::control::api::DaemonApi;
 use crate::control::message::{Problem, Step};
 use crate::record::fact::FactLine;
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::record::waits::{OWN, WAIT};
 use crate::runtime::dynamic::AddedChild;
 use crate::runtime::verdict::{Announcer, EndedEarly, Judge, Phase, Target, Unmet, Verdict, is_below_any};
@@ -79,7 +79,7 @@ impl<H: DaemonApi> Follower<'_, H> {
                 biased;
                 step = next_event(&mut self.facts, &self.concerned) => match step {
                     // A refused request produces no event, so any event means that it was accepted.
-                    Step::Fact(fact) if !stores && !fact.is(FactKind::EventsSkipped) || fact.is(FactKind::Saved) => break Ending::Done,
+                    Step::Fact(fact) if !stores && !fact.has_kind(EventKind::EventsSkipped) || fact.has_kind(EventKind::Saved) => break Ending::Done,
                     step => self.forward(step).await,
                 },
                 reply = &mut request => break self.ending_of(reply.unwrap_or(Err(CommandError::Lost))),
@@ -268,18 +268,18 @@ pub(super) struct SeenEvents {
 
 impl SeenEvents {
     fn record(&mut self, fact: &FactLine) {
-        match fact.kind() {
-            FactKind::Starting if self.instance.is_none() && fact.path.contains('#') => {
+        match fact.event_kind() {
+            EventKind::Starting if self.instance.is_none() && fact.path.contains('#') => {
                 self.instance = Some(fact.path.clone());
             }
             // A service that exits right after it was ready is parked without a `start_failed` event.
-            FactKind::Parked if self.exited.contains(&fact.generation) => {
+            EventKind::Parked if self.exited.contains(&fact.generation) => {
                 self.failed = Some((fact.path.clone(), fact.generation));
             }
-            FactKind::Ended if fact.number("exit_code").or(fact.number("exit_signal")).is_some() => {
+            EventKind::Ended if fact.number("exit_code").or(fact.number("exit_signal")).is_some() => {
                 self.exited.insert(fact.generation);
             }
-            FactKind::StartFailed => {
+            EventKind::StartFailed => {
                 self.failed = Some((fact.path.clone(), fact.generation));
                 self.failure = Some((fact.path.clone(), fact.outcome().to_owned()));
             }

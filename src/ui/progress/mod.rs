@@ -5,7 +5,7 @@ use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::printable;
 use crate::record::format::{self, about, leaf, parent};
-use crate::record::kinds::FactKind;
+use crate::record::kinds::EventKind;
 use crate::runtime::view::{Row, State};
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
@@ -102,43 +102,43 @@ impl ProgressPrinter {
     }
 
     fn format_event(&mut self, fact: &FactLine) -> String {
-        let description = match fact.kind() {
-            FactKind::Starting => return self.begin_line(fact, "starting"),
-            FactKind::Asked | FactKind::Stopping => return self.begin_line(fact, "stopping"),
-            FactKind::EventsSkipped => return format!("{}({})\n", self.close_line(), fact.text),
-            FactKind::Started => {
+        let description = match fact.event_kind() {
+            EventKind::Starting => return self.begin_line(fact, "starting"),
+            EventKind::Asked | EventKind::Stopping => return self.begin_line(fact, "stopping"),
+            EventKind::EventsSkipped => return format!("{}({})\n", self.close_line(), fact.text),
+            EventKind::Started => {
                 if let Some(pid) = fact.number("pid") {
                     self.pids.insert(fact.path.clone(), pid);
                 }
                 return String::new();
             }
-            FactKind::Ready => {
+            EventKind::Ready => {
                 let pid = self.pids.get(&fact.path).map(|pid| format!(", pid {pid}")).unwrap_or_default();
                 format!("up{}{pid}", self.take_duration(fact))
             }
-            FactKind::Applied if fact.flag("pending") => fact.text.clone(),
-            FactKind::Done => format!("done{}", self.take_duration(fact)),
-            FactKind::Declined => "declined to start".to_owned(),
-            FactKind::StartFailed => {
+            EventKind::Applied if fact.flag("pending") => fact.text.clone(),
+            EventKind::Done => format!("done{}", self.take_duration(fact)),
+            EventKind::Declined => "declined to start".to_owned(),
+            EventKind::StartFailed => {
                 format!("failed{}: {}", self.take_duration(fact), fact.outcome())
             }
             // The start failed, and the `start_failed` event that follows has more detail.
-            FactKind::Ended
+            EventKind::Ended
                 if self.in_progress.get(&fact.path).is_some_and(|(doing, _)| *doing == "starting") =>
             {
                 return String::new();
             }
-            FactKind::Ended if fact.flag("asked") => {
+            EventKind::Ended if fact.flag("asked") => {
                 let how = fact.end().map(|how| format!(": {how}")).unwrap_or_default();
                 format!("stopped{}{how}", self.take_duration(fact))
             }
-            FactKind::Ended
-            | FactKind::HookFailed
-            | FactKind::Killed
-            | FactKind::Stuck
-            | FactKind::LimitExceeded
-            | FactKind::Signalled
-            | FactKind::Reloaded => fact.text.clone(),
+            EventKind::Ended
+            | EventKind::HookFailed
+            | EventKind::Killed
+            | EventKind::Stuck
+            | EventKind::LimitExceeded
+            | EventKind::Signalled
+            | EventKind::Reloaded => fact.text.clone(),
             _ if is_about_busy(fact) => printable(&fact.text).into_owned(),
             _ => return String::new(),
         };
@@ -245,10 +245,10 @@ impl ProgressPrinter {
 
 /// Returns whether an event is about a wait for a busy service, or about a fault in its protection.
 pub(crate) fn is_about_busy(fact: &FactLine) -> bool {
-    use crate::record::kinds::EventKind::{
+    use EventKind::{
         BusyDrainFailed, BusyExpired, BusyProbeFailed, BusyResumeFailed, DeferralOverridden, Deferred,
     };
-    fact.has_kind(crate::record::kinds::EventKind::DependentsSkipped)
+    fact.has_kind(EventKind::DependentsSkipped)
         || matches!(
             fact.event_kind(),
             Deferred
