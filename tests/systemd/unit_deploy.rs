@@ -212,6 +212,25 @@ fn an_upgrade_restarts_the_users_of_a_changed_file() {
 }
 
 #[test]
+fn an_apply_overrides_a_package_until_its_units_are_removed() {
+    let host = Host::with(TREE);
+    host.upgrade(0, "--mode native");
+
+    let output = host.units(0, "apply t.toml --mode native --var release=2");
+    assert!(output.contains("override the units in /usr/lib/systemd/system"), "{output}");
+    let worker = host.pid("2000 2");
+
+    let output = host.upgrade(1, "--mode native --var release=3");
+    assert!(output.contains("woodward units remove t"), "{output}");
+    assert_eq!(host.pid("2000 2"), worker);
+
+    host.units(0, "remove t");
+    host.upgrade(0, "--mode native --var release=3");
+    host.exits(0, "systemctl enable --now t.service");
+    host.pid("2000 3");
+}
+
+#[test]
 fn an_upgrade_stops_nothing_while_an_external_child_is_down() {
     let external = "kind = 'external'\nready.exec = 'test ! -e /run/away'";
     let tree = TREE.replace("command = \"sleep 1000 ${size}\"", external);

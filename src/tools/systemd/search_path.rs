@@ -5,6 +5,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use super::installed::UnitTexts;
 use super::unit_dir::file_error;
 use crate::units::manifest;
 use crate::units::native::spelled;
@@ -203,6 +204,32 @@ pub fn shadowed_units<'n>(
             && !input::read(path).is_ok_and(|text| manifest::is_of(&String::from_utf8_lossy(&text), tree))
     };
     behind.iter().flat_map(|path| names.clone().map(move |name| path.join(name))).filter(of_others).collect()
+}
+
+/// Returns the units of `tree` that a unit named `root` in `own` would override, and their directory. Such
+/// units come from a package or from the generator.
+pub(crate) fn overridden_units(
+    scope: Scope,
+    own: &Path,
+    tree: &str,
+    root: &str,
+) -> Option<(PathBuf, UnitTexts)> {
+    let read = |file: &Path| -> Option<String> {
+        String::from_utf8(input::read(file).ok()?).ok().filter(|text| manifest::is_of(text, tree))
+    };
+
+    let directories = unit_directories(scope, |name| std::env::var_os(name).map(PathBuf::from));
+    let mut behind = directories.into_iter().skip_while(|path| path.as_path() != own).skip(1);
+    let directory = behind.find(|path| read(&path.join(root)).is_some())?;
+
+    let mut texts = UnitTexts::new();
+    for entry in fs::read_dir(&directory).ok()?.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if keys::is_kind(&Name::of(&name).kind) && entry.file_type().is_ok_and(|kind| kind.is_file()) {
+            texts.extend(read(&entry.path()).map(|text| (name, text)));
+        }
+    }
+    Some((directory, texts))
 }
 
 fn read_error(what: &str, why: impl std::fmt::Display) -> Failure {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::apply::print_plan;
 use super::change::{Change, Extent, Request};
 use crate::tools::systemd::installed::{Installed, UnitTexts};
-use crate::tools::systemd::unit_dir::file_error;
+use crate::tools::systemd::unit_dir::{UnitDir, file_error};
 use crate::tree::Files;
 use crate::tree::packaged::Packaged;
 use crate::ui::wait::{Timeout, WaitMonitor};
@@ -48,13 +48,14 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
     let new = read_units(Path::new(UNIT_DIRECTORY), &args.units)?;
     let old = if previous.is_empty() { new.clone() } else { read_units(&args.before, &previous)? };
-    let source = Installed::new(Scope::System, &new, &Default::default()).source;
+    let packaged = Installed::new(Scope::System, &new, &Default::default());
+    check_not_overridden(&packaged)?;
 
     let mut change = Change::predict(Request {
         old,
         new,
         extent: if args.now { Extent::StoppedTree } else { Extent::Running },
-        pools: Packaged::read(&source, &Files::default()).unwrap_or_default().pools,
+        pools: Packaged::read(&packaged.source, &Files::default()).unwrap_or_default().pools,
         dependency_timeout: Some(DEPENDENCY_TIMEOUT),
         ..Request::default()
     })?;
@@ -71,6 +72,25 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     change.begin(&wait)?;
     change.finish(&wait)?;
     Ok(Code::Done)
+}
+
+/// Fails if `units install` or `units apply` has written units that systemd prefers to the package's units.
+fn check_not_overridden(packaged: &Installed) -> Result<(), Failure> {
+    let tree = &packaged.tree;
+    let root = packaged.root_unit();
+    let directory = packaged.manager().unit_directory()?;
+
+    let is_installed =
+        UnitDir::open_read_only(&directory).is_ok_and(|place| place.manifest().trees.contains_key(tree));
+    if !is_installed || !directory.join(root).exists() {
+        return Ok(());
+    }
+
+    let error =
+        format!("cannot deploy the package of {tree}: the units in {} override it", directory.display());
+    Err(Failure::new(Code::Failed, error).hint(format!(
+        "run woodward units remove {tree}, which stops the services; then install the package again, and run systemctl enable --now {root}"
+    )))
 }
 
 fn read_units(directory: &Path, names: &[String]) -> Result<UnitTexts, Failure> {

@@ -5,12 +5,13 @@ use super::options::Dropped;
 use super::render_args::RenderArgs;
 use crate::tools::systemd::Rendered;
 use crate::tools::systemd::installed::{Installed, Role, UnitTexts, instances};
+use crate::tools::systemd::search_path::overridden_units;
 use crate::tools::systemd::systemctl::Manager;
 use crate::tools::systemd::unit_dir::UnitDir;
 use crate::units::Mode;
 use crate::units::forecast::pools;
 use crate::units::manifest::{self, File, Step, What};
-use crate::util::report::{Code, Failure};
+use crate::util::report::{Code, Failure, print_stderr};
 
 /// The new units of a tree, beside those that are installed.
 pub(super) struct Update {
@@ -44,7 +45,21 @@ impl Update {
         let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
         let steps = place.steps(&rendered.plan.tree.id, &files)?;
         let existing = steps.iter().filter(|step| step.what != What::New);
-        let old = existing.map(|step| (step.name.clone(), place.read_text(&step.name))).collect();
+        let mut old: UnitTexts =
+            existing.map(|step| (step.name.clone(), place.read_text(&step.name))).collect();
+
+        // Without files in this directory, the services may run from the units of a package or the generator.
+        let tree = &rendered.plan.tree.id;
+        if old.is_empty()
+            && let Some(root) = files.first()
+            && let Some((directory, texts)) = overridden_units(asked.scope(), place.dir(), tree, &root.name)
+        {
+            print_stderr(format_args!(
+                "warning: these units override the units in {} until you run woodward units remove {tree}",
+                directory.display()
+            ));
+            old = texts;
+        }
 
         let variables = given.vars.iter().map(|(name, _)| name.clone()).collect();
         Ok(Update { asked, rendered, files, steps, old, variables })
