@@ -79,6 +79,19 @@ fn a_bad_release_fails_until_the_previous_file_is_applied() {
 }
 
 #[test]
+fn a_failed_apply_prints_the_end_of_the_journal() {
+    let script =
+        "seq 30; echo release ${release}; [ ${release} = 1 ] || exec sleep 1; touch /run/up; exec sleep 1000";
+    let child = format!("id = 'a'\ncommand = ['sh', '-c', '{script}']\nready.exec = 'test -e /run/up'\n");
+    let host = Host::with(&format!("id = 't'\nvars.release = '1'\n[[child]]\n{child}"));
+    host.units(0, "install t.toml --now --mode native");
+
+    host.exits(0, "rm /run/up");
+    let output = host.units(1, "apply t.toml --var release=2");
+    assert!(output.contains("Failed with result") && !output.contains("\n  2\n"), "{output}");
+}
+
+#[test]
 fn a_first_start_fails_until_its_cause_is_removed() {
     let parks = "limit = { intensity = 0, period = '1h', exhausted = 'park' }";
     let gives_up = "backoff = false";

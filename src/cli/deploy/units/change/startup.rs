@@ -127,15 +127,8 @@ impl Change<'_> {
     fn print_journal(&self, unit: &str) {
         let mut command = Command::new("journalctl");
         command.args(self.manager.scope_flag().split_whitespace());
-        command.args([
-            "--quiet",
-            "--no-pager",
-            "--output=cat",
-            "--lines=15",
-            "--since=-1min",
-            "--unit",
-            unit,
-        ]);
+        // With `--since`, journalctl 252 would print the first lines instead of the last.
+        command.args(["--quiet", "--no-pager", "--output=cat", "--lines=15", "--unit", unit]);
 
         let output = command.output().map(|output| output.stdout).unwrap_or_default();
         for line in String::from_utf8_lossy(&output).lines() {
