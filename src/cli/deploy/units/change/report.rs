@@ -1,5 +1,7 @@
 //! Prints the prediction of a change.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
 use super::Change;
@@ -94,8 +96,10 @@ impl Change<'_> {
                 format!("{}: not in effect until systemctl restart {}", keys.join(", "), fate.unit)
             }
             Because::Keys(keys) => {
-                let keys: Vec<&str> =
-                    keys.iter().filter(|key| *key != "Hash").map(|key| self.name_of(fate, key)).collect();
+                // Two sections can have a key of the same name.
+                let mut seen = BTreeSet::new();
+                let names = keys.iter().filter(|key| *key != "Hash").map(|key| self.name_of(fate, key));
+                let keys: Vec<&str> = names.filter(|name| seen.insert(*name)).collect();
                 format!("{} differ{}", keys.join(", "), if keys.len() == 1 { "s" } else { "" })
             }
             Because::Follows { unit, key } if fate.what == What::Start => {
