@@ -238,3 +238,32 @@ async fn the_library_drains_a_child_and_resumes_it_when_the_call_is_dropped() {
     wait_for(&["drain", "resume"]).await;
     running.stop().await.expect("it stops");
 }
+
+#[test]
+fn the_instances_of_a_template_are_drained_one_at_a_time() {
+    let bed = Bed::up(&format!(
+        r#"id = "t"
+vars.release = "1"
+[[child]]
+id = "pool"
+strategy = "simple_one_for_one"
+[child.template]
+id = "w"
+command = ["sleep", "100${{release}}", "${{arg.n}}"]
+{DRAINED}"#
+    ));
+    bed.write("exposing", "");
+    for argument in ["n=1", "n=2"] {
+        bed.client_ok(&["start", "pool", "--arg", argument]);
+    }
+
+    let client = in_background(&bed, &["apply", "--var", "release=2"]);
+    bed.wait("the first turn", |bed| waits(bed).iter().any(|wait| wait["kind"] == "rolling_restart"));
+    wait_for_calls(&bed, "drain");
+
+    end_exposure(&bed);
+    let (succeeded, text) = finish(client);
+    assert!(succeeded, "{text}");
+    wait_for_calls(&bed, "drain drain");
+    bed.stop();
+}

@@ -355,7 +355,17 @@ impl Engine {
                 }
             }
         }
+
+        // The instances of a template take turns too, unless no other instance could serve meanwhile.
+        let serves = |child_index: &ChildIndex| {
+            let child = &self.child[*child_index];
+            child.worker().is_some() && child.state == ChildStatus::Up { ready: true }
+        };
+        let stays_pool = was.is_pool() && new.is_pool() && removed.is_empty();
+        let takes_turns = stays_pool && self.children(node_index).filter(serves).count() > 1;
+
         for child_index in self.children(node_index).filter(|child_index| !listed.contains(child_index)) {
+            let at = prospects.len();
             self.preview_child(
                 child_index,
                 &self.child[child_index].item.clone(),
@@ -363,6 +373,7 @@ impl Engine {
                 keys,
                 prospects,
             );
+            prospects[at].in_turn = takes_turns && changed.contains(&child_index) && serves(&child_index);
         }
     }
 
