@@ -23,6 +23,8 @@ pub(in crate::runtime) struct Service {
     pub is_busy: bool,
     /// When the probe that gave this answer began, or `None` if no answer counts yet.
     pub probed_at: Option<Time>,
+    /// Whether the first probe of this daemon has neither answered nor failed yet.
+    pub is_unprobed: bool,
     /// Whether the operation stops the service itself, so that its stop signal can wait for a pause.
     pub can_take_turns: bool,
 }
@@ -110,7 +112,9 @@ impl Wait {
                 self.paused.insert(path.to_owned());
             }
 
-            if now < self.deadline(service.max) {
+            // If `max` has expired while no daemon ran, only a probe can show whether work is interrupted.
+            let may_still_be_busy = service.is_unprobed && self.delayed_by.contains_key(path);
+            if now < self.deadline(service.max) || may_still_be_busy {
                 open.push((at, service));
             } else if service.is_busy && self.expired.insert(path.to_owned()) {
                 step.expired.push(at);
@@ -159,6 +163,7 @@ mod tests {
             max: Duration::from_secs(1),
             is_busy,
             probed_at,
+            is_unprobed: false,
             can_take_turns: false,
         }
     }
@@ -211,6 +216,22 @@ mod tests {
                 let answering = &mut services[(event & 1) as usize];
                 (answering.is_busy, answering.probed_at) = (event & 2 != 0, Some(Time(now)));
             }
+        }
+    }
+
+    #[test]
+    fn an_expiry_between_two_daemons_is_reported_if_the_service_is_still_busy() {
+        for is_busy in [false, true] {
+            let mut wait = Wait::new(Time(0));
+            wait.step(Time(0), &[service("a", true, 0)]);
+
+            let mut wait = wait.continued();
+            let unprobed = Service { is_unprobed: true, probed_at: None, ..service("a", false, 0) };
+            assert_eq!(wait.step(Time(2000), &[unprobed]).awaited, [0]);
+
+            let step = wait.step(Time(2001), &[service("a", is_busy, 1999)]);
+            assert!(step.awaited.is_empty());
+            assert_eq!(step.expired.len(), usize::from(is_busy));
         }
     }
 

@@ -234,7 +234,9 @@ impl Dispatcher {
 
             let deadline = planned.wait.deadline(service.max);
             let until = planned.requested.to_wall(deadline);
-            self.busy.wake_at(deadline);
+            if now < deadline {
+                self.busy.wake_at(deadline);
+            }
             self.busy.delays.entry(generation).or_insert_with(|| Delayed {
                 operation: what.clone(),
                 until: format::clock(until, clock::zone(until)),

@@ -230,6 +230,7 @@ impl Dispatcher {
             max: watched.busy.max,
             is_busy,
             probed_at: Some(probed_at).filter(|_| counts),
+            is_unprobed: watched.prober.is_some() && watched.answer.is_none() && watched.error.is_none(),
             can_take_turns: false,
         })
     }
