@@ -242,3 +242,24 @@ fn fifty_random_operations_cut_no_exposure() {
         println!("complete exposures: {exposures:?}");
     });
 }
+
+#[test]
+fn a_provider_records_the_work_that_it_cuts_on_another_host() {
+    in_a_network(|etcd| {
+        let site = Site::start(etcd);
+        let central = site.owner();
+        site.begin_long_exposures();
+        let (client, _) = begin_waiting(central, &["restart", "acs/manager"], 2);
+
+        for (antenna, name) in site.antennas.iter().zip(["dv01", "dv02"]) {
+            antenna.write("g.toml", &antenna.read("g.toml").replace("every =", "max = \"1s\", every ="));
+            // The result of the apply does not matter, because the restart may overtake it.
+            antenna.client(&["apply"]);
+
+            let text = format!("dv/camera on {name} is still busy");
+            central.wait("the event", |bed| events(bed).contains(&text));
+        }
+
+        expect_result(client, true);
+    });
+}

@@ -114,7 +114,8 @@ impl EventReader {
                 self.notes(path).is_over_mark = true;
                 tracker.note_crash(now, restarts_often(path, "it keeps growing past its memory mark"));
             }
-            (EventKind::OutOfMemory | EventKind::BusyExpired, _) => {
+            // Work that was cut on another host is a problem of that host.
+            (EventKind::OutOfMemory | EventKind::BusyExpired, _) if !event.flag("elsewhere") => {
                 let fault = Fault::new(path, kind.name(), false, format!("It was {}.", event.text));
                 tracker.note_event(now, self.with_deploy(fault.into()));
             }

@@ -112,14 +112,16 @@ impl Dispatcher {
                 }));
             }
 
-            // The dependent's host records and announces the loss, so only the client is told here.
+            // The dependent's host sends the alert. The event is recorded here too, because a client that has
+            // reconnected or follows a rolling restart receives only recorded events.
             for name in provided.order.expired(&planned.id).map(|name| printable(name)) {
                 if planned.expired_elsewhere.insert(name.clone()) {
                     let text = format!(
                         "{name} is still busy after its `busy.max`; {} interrupts its work",
                         planned.interruption
                     );
-                    planned.report(path, 0, EventKind::BusyExpired, text);
+                    let event = planned.report(path, 0, EventKind::BusyExpired, text);
+                    self.record.fact(event.with("elsewhere", true));
                 }
             }
         }
