@@ -607,7 +607,7 @@ async fn query_concurrently<
 
 /// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would replace.
 /// Returns `None` for a program that embeds woodward.
-async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
+pub(crate) async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
     let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let mut words = words.split(|byte| *byte == 0).skip(1);

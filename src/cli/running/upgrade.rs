@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use crate::control::client::{Client, Endpoint, encode};
+use crate::control::client::{Client, Endpoint, encode, replaceable_daemon_pid};
 use crate::control::message::Daemon;
 use crate::control::target::Target;
 use crate::os::clock;
@@ -73,7 +73,11 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             continue;
         };
         let trees = daemon.trees.join(", ");
-        if inode(Path::new(&format!("/proc/{}/exe", daemon.pid))).is_ok_and(|runs| runs != wanted) {
+
+        // The PID that the daemon reports is that of another process if it runs in another PID namespace.
+        let pid = client.wait(replaceable_daemon_pid(&endpoint.socket));
+        let running = pid.and_then(|pid| inode(Path::new(&format!("/proc/{pid}/exe"))).ok());
+        if running.is_some_and(|running| running != wanted) {
             let why = format!("{trees}: the keeper could not execute {}", file.display());
             left_out(cannot(why).hint("see the standard error of woodward run; the services are unaffected"));
             continue;
