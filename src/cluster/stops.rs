@@ -31,11 +31,7 @@ impl StopsFile {
         let copy = run.join("cluster-stops.json");
         let file = dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-stops.json")));
 
-        let source = file.as_ref().filter(|_| !has_lease).unwrap_or(&copy);
-        let known = read(source).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot read the stopped failover groups from {}", source.display());
-            Stops::new()
-        });
+        let known = load(file.as_ref().filter(|_| !has_lease).unwrap_or(&copy), &copy);
 
         let (stops, changes) = watch::channel(known);
         if let Some(file) = file {
@@ -54,9 +50,26 @@ impl StopsFile {
         }
 
         self.stops.send_replace(stops.clone());
-        if let Err(error) = atomic_file::replace_unsynced(&self.copy, encode(stops), atomic_file::ORDINARY) {
-            tracing::warn!(%error, "cannot copy the stopped failover groups to the run state");
-        }
+        write_copy(&self.copy, stops);
+    }
+}
+
+/// Reads the stops from `source`. A reboot has removed their copy, which the next daemon may need.
+fn load(source: &Path, copy: &Path) -> Stops {
+    let stops = read(source).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the stopped failover groups from {}", source.display());
+        Stops::new()
+    });
+
+    if source != copy && !stops.is_empty() {
+        write_copy(copy, &stops);
+    }
+    stops
+}
+
+fn write_copy(copy: &Path, stops: &Stops) {
+    if let Err(error) = atomic_file::replace_unsynced(copy, encode(stops), atomic_file::ORDINARY) {
+        tracing::warn!(%error, "cannot copy the stopped failover groups to the run state");
     }
 }
 
@@ -93,5 +106,22 @@ async fn write_changes(file: PathBuf, mut changes: watch::Receiver<Stops>, recor
             record.fact(FactLine::note(clock::wall(), 0, "", 0, "not_kept", text));
             record.keep();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_from_before_a_reboot_reaches_the_next_daemon() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("durable.json");
+        let copy = dir.path().join("copy.json");
+        let stops = Stops::from([(Name::from("core"), Epoch(7))]);
+        write(&file, &stops).unwrap();
+
+        assert_eq!(load(&file, &copy), stops);
+        assert_eq!(load(&copy, &copy), stops);
     }
 }
