@@ -62,7 +62,8 @@ impl Mail {
     /// Like [`Mail::tell`], for a move that changes the release.
     pub(super) fn announce_release(&self, fact: &Fact, change: &ReleaseChange) {
         let failover = self.update(|problems| problems.read(fact));
-        if let Some((monitor, event)) = self.0.monitor.get().zip(change.alert(failover)) {
+        let alert = change.alert(failover, &self.0.problems.locked().0.sources);
+        if let Some((monitor, event)) = self.0.monitor.get().zip(alert) {
             monitor.announce(event);
         }
     }

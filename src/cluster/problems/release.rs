@@ -51,7 +51,7 @@ impl ReleaseChange {
     }
 
     /// Adds the change to the alert about a failover. Other moves get one too, unless an operator chose the node.
-    pub(in crate::cluster) fn alert(&self, failover: Option<Finding>) -> Option<Finding> {
+    pub(in crate::cluster) fn alert(&self, failover: Option<Finding>, sources: &[Source]) -> Option<Finding> {
         if matches!(self.why, Why::Moved(_)) {
             return None;
         }
@@ -60,8 +60,9 @@ impl ReleaseChange {
         let mut alert = failover.unwrap_or_else(|| texts::failover(group, Some(from), to, why));
         alert.headline = Some(format!("{}, which has {}", alert.summary(), self.release()));
         if let Some(advice) = alert.advice.as_mut().filter(|_| self.comparison != Comparison::Newer) {
+            let source = sources.iter().find(|source| source.id == **group);
             advice.text =
-                format!("{} {}", texts::how_to_update(&update_command(None, false, to)), advice.text);
+                format!("{} {}", texts::how_to_update(&update_command(source, false, to)), advice.text);
         }
 
         Some(alert)
@@ -107,13 +108,32 @@ pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey
 
 /// Returns the command that updates `nodes`. Only a node that `is_current` knows the right variables.
 fn update_command(source: Option<&Source>, is_current: bool, nodes: &str) -> String {
-    let quote = |word: &str| shlex::try_quote(word).unwrap_or_default().into_owned();
     let file = source.and_then(|source| source.file.file_name()?.to_str()).unwrap_or("FILE");
 
     let mut command = format!("woodward apply {}", quote(file));
     for (name, value) in source.filter(|_| is_current).into_iter().flat_map(|source| &source.vars) {
-        command += &format!(" --var {name}={}", quote(&hide_value(name, value)));
+        command += &variable_option(name, value).unwrap_or_default();
     }
 
     format!("{command} -H {nodes}")
+}
+
+/// Returns `None` for a secret, because a pasted command would replace the secret with its mask.
+fn variable_option(name: &str, value: &str) -> Option<String> {
+    (hide_value(name, value) == value).then(|| format!(" --var {name}={}", quote(value)))
+}
+
+fn quote(word: &str) -> String {
+    shlex::try_quote(word).unwrap_or_default().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::variable_option;
+
+    #[test]
+    fn the_update_command_sets_no_secret_to_its_mask() {
+        assert_eq!(variable_option("release", "2").as_deref(), Some(" --var release=2"));
+        assert_eq!(variable_option("password", "hunter2"), None);
+    }
 }
