@@ -217,7 +217,8 @@ fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
             }
             (true, None, _) => parts.push(format!("{} has no lease", node.name)),
             (false, _, Some(silent)) => {
-                parts.push(format!("last heartbeat from {} seen {} ago, {term}", node.name, tenths(silent)));
+                let seen = format!("last heartbeat from {} seen {} ago", node.name, tenths(silent));
+                parts.push(if term.is_empty() { seen } else { format!("{seen}, {term}") });
             }
             (false, _, None) => {}
         }
