@@ -326,7 +326,9 @@ impl Dispatcher {
         let (tell, mut gone) = oneshot::channel();
         let mut tell = Some(tell);
         let sink = move |event| {
-            if let (ProcessEvent::Emptied, Some(tell)) = (event, tell.take()) {
+            if let ProcessEvent::Emptied = event
+                && let Some(tell) = tell.take()
+            {
                 // The task below holds the receiver for as long as the runtime exists.
                 let _ = tell.send(());
             }
