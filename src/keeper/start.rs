@@ -258,7 +258,8 @@ impl Starter {
             -(libc::ENOSYS as isize)
         };
         if lacks_clone3(pid) {
-            if std::mem::take(&mut self.clone3) && start.cgroup.is_some() {
+            // The fallback needs another job, in which the child joins its cgroup and resets the handlers.
+            if std::mem::take(&mut self.clone3) {
                 self.release(at);
                 return self.start(start, now);
             }
