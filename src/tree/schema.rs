@@ -73,7 +73,7 @@ fn kind_schema(kind: Kind) -> Value {
         Kind::Id => pattern("^[A-Za-z0-9_.:@-]+$"),
         Kind::Text | Kind::Path => text(),
         Kind::TcpAddress => pattern(":[0-9]+$"),
-        Kind::HttpAddress => pattern("^http://"),
+        Kind::HttpAddress => pattern("^https?://"),
         Kind::Corbaloc => pattern("^corbaloc:"),
         Kind::Boolean => any(vec![json!({ "type": "boolean" }), variable()]),
         Kind::OnlyTrue => json!({ "const": true }),
