@@ -99,6 +99,7 @@ fn format_heading(status: Status<'_>, looks: RenderContext) -> String {
         State::Up | State::Done if row.schedule().is_some() => reason,
         State::Up => append_reason(format!("up for {time}"), &reason),
         State::Done => append_reason(format!("done, {time} ago"), &reason),
+        State::Stopped if row.since.is_empty() => append_reason("stopped".to_owned(), &reason),
         State::Stopped => append_reason(format!("stopped for {time}"), &reason),
         State::Waiting | State::Starting | State::Backoff | State::Stopping | State::Parked => {
             format!("{reason}; for {time}")

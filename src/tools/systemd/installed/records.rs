@@ -231,7 +231,10 @@ fn record(node: &Node, unit: &UnitProperties, now: Moment) -> ChildState {
         Role::Service | Role::External => Kind::Service,
     };
     row.state = state;
-    row.since = rfc3339(now.to_wall(entered));
+    // systemd forgets the timestamps of a stopped unit when it unloads the unit.
+    if entered.0 > 0 || state != State::Stopped {
+        row.since = rfc3339(now.to_wall(entered));
+    }
     row.pid = unit.get("MainPID").parse().ok().filter(|pid| *pid != 0 && !node.is_supervisor());
     // systemd does not number the runs of a unit, but each one begins later than the last.
     row.generation = unit.number("InactiveExitTimestampMonotonic") / 1000;

@@ -114,12 +114,15 @@ impl Change<'_> {
             self.print_journal(unit);
         }
 
+        // The admission command may be about to park the service, so the message must not promise a retry.
+        let is_undecided = unmet.cause.state == State::Backoff;
+        let reason = if is_undecided { unmet.history() } else { unmet.describe(&unmet.child.path) };
+
         let unit = self.new.unit_of(&unmet.child.path).unwrap_or(self.new.root_unit());
         let hint = self.new.hint(unmet);
-        Failure::new(Code::Failed, format!("cannot start {unit}: {}", unmet.describe(&unmet.child.path)))
-            .hint(format!(
-                "the new units are installed; {hint}, then try again or go back to the previous release"
-            ))
+        Failure::new(Code::Failed, format!("cannot start {unit}: {reason}")).hint(format!(
+            "the new units are installed; {hint}, then try again or go back to the previous release"
+        ))
     }
 
     /// Prints the end of a unit's journal, which is the only record of how a restarted process exited.
