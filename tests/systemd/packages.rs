@@ -293,3 +293,10 @@ fn an_rpm_of_a_tree_requires_only_the_programs_that_packages_provide() {
     assert!(required.contains("systemd >= 252"), "{required}");
     assert!(text(&out).contains("no package provides /opt/site/server"), "{}", text(&out));
 }
+
+#[test]
+fn an_upgrade_never_deletes_a_modified_file() {
+    let host = Host::with_mounts("modified", &repository("units/package"), &[]);
+    let output = host.sh(include_str!("modified-files.sh"));
+    assert!(output.ends_with("new"), "{output}");
+}
