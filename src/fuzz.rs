@@ -54,6 +54,7 @@ pub fn unit_file(data: &[u8]) {
             None => files.last_mut().expect("there is a first file").1.extend(line),
         }
     }
+
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("/etc/systemd/system");
     for (name, text) in files.into_iter().filter(|(name, text)| name != "a.service" || !text.is_empty()) {
@@ -62,11 +63,13 @@ pub fn unit_file(data: &[u8]) {
             None => search_path.put(directory, name, Entry::Text(text.into())),
         }
     }
+
     let names: Vec<String> = search_path.units(directory).map(str::to_owned).collect();
     let graph = UnitGraph::new(&search_path, &names, Release(252));
     for finding in read::lint::lint(&graph) {
         assert!(finding.to_string().contains(finding.pitfall.name));
     }
+
     // The import would load the file of a time zone.
     let mut assignments = graph.units.iter().flat_map(|unit| &unit.loaded.assignments);
     if assignments.any(|line| line.key == "OnCalendar" && schedule::fuzz::names_a_zone(&line.value)) {

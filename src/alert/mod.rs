@@ -109,12 +109,14 @@ impl Tester {
             spawn(async move { transport.send(&notification, &mut Vec::new()).await })
         };
         let attempts: Vec<_> = self.transports.iter().map(start).collect();
+
         let failed = |why: &String| TestResult {
             channel: "settings".to_owned(),
             accepted: false,
             answer: why.clone(),
         };
         let mut results: Vec<TestResult> = self.invalid.iter().map(failed).collect();
+
         for ((transport, health), attempt) in self.transports.iter().zip(attempts) {
             let result = attempt.await;
             result.iter().for_each(|result| health.note(result.as_ref().err()));
@@ -127,6 +129,7 @@ impl Tester {
             };
             results.push(TestResult { channel: transport.name().to_owned(), accepted, answer });
         }
+
         results
     }
 

@@ -54,6 +54,7 @@ impl Server {
     /// Parses the setting `smtp`, and checks that the addresses in `settings` are fit for a mail server.
     pub(super) fn new(url: &str, settings: &Settings) -> Result<Server, String> {
         let address = Address::parse(url, ["smtp", "smtps"])?;
+
         let mut policy = None;
         let mut password = address.password.clone().map(Password::Given);
         for (name, value) in address.url.query_pairs() {
@@ -69,6 +70,7 @@ impl Server {
                 _ => return Err("it has an unknown option; the options are tls and password_file".to_owned()),
             }
         }
+
         let login = match (address.user.clone(), password) {
             (None, Some(_)) => {
                 return Err(
@@ -77,6 +79,7 @@ impl Server {
             }
             (user, password) => user.zip(password),
         };
+
         let (encryption, port) = match policy.as_deref() {
             _ if address.url.scheme() == "smtps" => (Encryption::Implicit, 465),
             None if login.is_none() => (Encryption::Unverified, 25),
@@ -87,10 +90,12 @@ impl Server {
             Some("off") => (Encryption::Off, 25),
             Some(_) => return Err("tls must be required, opportunistic or off".to_owned()),
         };
+
         for mailbox in settings.to.iter().chain(&settings.from) {
             bare_address(mailbox)
                 .map_err(|why| format!("{why}: a mail server needs addresses of the form NAME@HOST"))?;
         }
+
         let hello = Some(address.url.path().trim_matches('/').to_owned()).filter(|name| !name.is_empty());
         let hello = hello.unwrap_or_else(|| default_hello(&settings.node));
         Ok(Server { port: address.url.port().unwrap_or(port), host: address.host, hello, encryption, login })
@@ -197,6 +202,7 @@ pub(super) async fn send(
     let mut to = to.map_err(DeliveryError::Refused)?;
     to.retain(|to| !reached.iter().any(|known| **known == *to.to_string()));
     let sender = bare_address(&from).map_err(DeliveryError::Refused)?;
+
     // `sendmail` adds these headers, but a mail server need not, and later relays may reject mail without
     // them.
     let head = date_and_id_headers(clock::wall(), &me.node, sender.domain());
@@ -204,11 +210,13 @@ pub(super) async fn send(
     let envelope = |to: Vec<lettre::Address>| {
         Envelope::new(Some(sender.clone()), to).map_err(|error| DeliveryError::Refused(error.to_string()))
     };
+
     let copy = server.clone();
     let transport = spawn_blocking(move || copy.transport()).await;
     let transport = transport
         .map_err(|error| DeliveryError::Unreachable(error.to_string()))?
         .map_err(DeliveryError::Unreachable)?;
+
     let refusal = match transport.send_raw(&envelope(to.clone())?, text.as_bytes()).await {
         Ok(reply) => {
             let text = reply.message().collect::<Vec<_>>().join(" ");
@@ -217,6 +225,7 @@ pub(super) async fn send(
         Err(error) if error.is_permanent() || error.is_transient() => error,
         Err(error) => return Err(DeliveryError::Unreachable(server.explain(&error))),
     };
+
     let mut later = refusal.is_transient().then(|| refusal.to_string());
     let mut rejected = Vec::new();
     if to.len() > 1 {
@@ -232,6 +241,7 @@ pub(super) async fn send(
             }
         }
     }
+
     match later {
         None if !reached.is_empty() => {
             let accepted = format!("accepted for {}", reached.join(", "));

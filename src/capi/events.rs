@@ -51,10 +51,12 @@ impl Listeners {
         let mut recorded = record.facts("");
         let mut last = recorded.iter().rfind(|event| event.at < since).map_or(0, |event| event.seq);
         self.last_old_event.store(last, Ordering::Relaxed);
+
         let listeners = std::mem::take(&mut *lock(&self.registered));
         if listeners.is_empty() {
             return;
         }
+
         let runtime = tokio::runtime::Handle::current();
         let mut finished = self.finished.subscribe();
         let run = move || {
@@ -65,6 +67,7 @@ impl Listeners {
                         listeners.iter().for_each(|(listener, data)| deliver(&event, *listener, *data));
                     }
                 }
+
                 let next = runtime.block_on(async {
                     tokio::select! {
                         biased;
@@ -80,6 +83,7 @@ impl Listeners {
                 };
             }
         };
+
         match std::thread::Builder::new().name("woodward-events".to_owned()).spawn(run) {
             Ok(thread) => *lock(&self.thread) = Some(thread),
             Err(error) => {

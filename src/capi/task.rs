@@ -66,16 +66,19 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
     if free.available_permits() == 0 {
         context.status("waiting for its previous run to return");
     }
+
     let free = tokio::select! {
         free = free.acquire_owned() => free?,
         () = context.stopped() => return Ok(()),
     };
     context.status("");
+
     let (stop_pipe, ends) = io::pipe()?;
     let stop = Arc::new(StopFlag::default());
     let path = CString::new(context.path())?;
     let mut task = Task { context: context.clone(), path, stop: stop.clone(), stop_pipe, failure: None };
     let (result_sender, mut result) = oneshot::channel();
+
     // The guard also requests a stop if this future is dropped.
     let stop_guard = StopOnDrop(stop, Some(ends));
     let thread =
@@ -90,6 +93,7 @@ async fn run(context: Context, body: Body, data: Data, free: Arc<Semaphore>) -> 
         // The receiver is gone if the task was abandoned.
         let _ = result_sender.send(outcome.map_err(|why| task.failure.take().unwrap_or(why)));
     })?;
+
     let outcome = tokio::select! {
         returned = &mut result => returned?,
         () = context.stopped() => {

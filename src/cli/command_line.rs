@@ -42,6 +42,7 @@ impl CommandLine {
         let mut line = CommandLine::default();
         while let Some(arg) = args.pop_front() {
             let text = arg.to_string_lossy().into_owned();
+
             if text == "--" {
                 line.command = args.into();
                 break;
@@ -50,6 +51,7 @@ impl CommandLine {
                 line.operands.push(arg);
                 continue;
             }
+
             let is_long = text.starts_with("--");
             let (option, value) = match text.split_once('=') {
                 Some((option, value)) if is_long => (option, Some(value)),
@@ -59,6 +61,7 @@ impl CommandLine {
                     _ => (text.as_str(), None),
                 },
             };
+
             let alias = ALIASES.iter().find(|(alias, _)| *alias == option);
             let name = alias.map_or_else(|| option.strip_prefix("--").unwrap_or(option), |(_, name)| *name);
             let error = |what: &str| usage_error(format!("{option}: {what}"));
@@ -79,6 +82,7 @@ impl CommandLine {
             };
             line.options.push((name.to_owned(), value));
         }
+
         Ok(line)
     }
 

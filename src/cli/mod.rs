@@ -125,6 +125,7 @@ pub fn main() -> ExitCode {
         woodward_keeper::first::unblock();
         return stage::enter(args);
     }
+
     crate::os::memory::frugal();
     if let Some(code) = woodward_keeper::resume(crate::os::members) {
         return ExitCode::from(code);
@@ -133,6 +134,7 @@ pub fn main() -> ExitCode {
     if let Some(code) = supervisor::main() {
         return code;
     }
+
     let words = move_socket(with_generator_command(std::env::args_os()).collect());
     let parsed = parser_for(words.get(1)).try_get_matches_from(&words).and_then(|mut matches| {
         // The bridge reads the errors of the commands that it runs.
@@ -145,6 +147,7 @@ pub fn main() -> ExitCode {
         }
         Ok((Cli::from_arg_matches_mut(&mut matches)?, next))
     });
+
     let (cli, _gateway) = match parsed {
         Ok((_, hosts::Next::Exit(code))) => return code,
         Ok((cli, hosts::Next::RunHere(gateway))) => (cli, gateway),
@@ -153,6 +156,7 @@ pub fn main() -> ExitCode {
             return report_parse_error(&whole.err().unwrap_or(error), words.get(1..).unwrap_or_default());
         }
     };
+
     if !matches!(cli.command, Verb::Run(_)) {
         woodward_keeper::first::unblock();
     }
@@ -285,6 +289,7 @@ fn command() -> clap::Command {
 fn report_parse_error(error: &clap::Error, words: &[OsString]) -> ExitCode {
     report::use_json(words.iter().take_while(|word| *word != "--").any(|word| word == "--json"));
     let above = || leading_commands(words.iter().cloned());
+
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             report::print(&error.render().to_string());

@@ -157,6 +157,7 @@ fn trees(line: &mut CommandLine) -> Result<Trees, Failure> {
 fn parse_run(args: Arguments) -> Result<running::run::Args, Failure> {
     const TREE_OPTIONS: [&str; 5] = ["socket", "state", "var", "at", "set"];
     const COMMAND_OPTIONS: [&str; 5] = ["signals", "rewrite", "success", "grace", "parent-death"];
+
     let mut line =
         CommandLine::parse(args, &[&TREE_OPTIONS[..], &COMMAND_OPTIONS].concat(), &["init", "verbose"])?;
     let has_trees = !line.operands.is_empty() || line.has("init") || TREE_OPTIONS.iter().any(|o| line.has(o));
@@ -165,6 +166,7 @@ fn parse_run(args: Arguments) -> Result<running::run::Args, Failure> {
             "cannot read the command line: tree files and their options cannot be combined with -- COMMAND";
         return Err(Failure::usage(message).hint("woodward --help"));
     }
+
     Ok(running::run::Args {
         trees: trees(&mut line)?,
         socket: line.path("socket"),
@@ -392,9 +394,11 @@ fn control(
         let failure = Failure::usage("cannot read the command line: expected either PATH or --all");
         return Err(failure.hint(format!("woodward {command} PATH")));
     }
+
     let mut query = line.all("arg", control::act::parse_template_argument)?;
     control::act::check_template_selection(&selection, &query)?;
     query.extend(control::act::flags(["only", "save", "now"].map(|flag| (flag, line.has(flag)))));
+
     let args = RequestArgs {
         message: line.text("message"),
         no_wait: line.has("no-wait"),

@@ -44,6 +44,7 @@ impl Review for Changes {
                 "edit all affected tree files, then run `woodward apply` without a file",
             ));
         }
+
         for plan in proposed {
             let Some(new) = &plan.failover else { continue };
             self.check_nodes(&new.group)?;
@@ -55,6 +56,7 @@ impl Review for Changes {
                     "set up the protection that is missing, or remove policy = \"strict\" from [failover]",
                 ));
             }
+
             self.network.check_change(new).map_err(|error| {
                 refusal(&error, error.hint().unwrap_or("correct `address` or `gate` in [failover]"))
             })?;

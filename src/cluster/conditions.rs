@@ -28,6 +28,7 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
             if owner.node.as_ref() != Some(&view.me) || state.epoch != epoch || state.phase != Phase::Active {
                 continue;
             }
+
             let verdict = conditions.get_or_insert_with(|| dispatcher.conditions()).at(group);
             let trouble = verdict
                 .filter(|verdict| !matches!(verdict.condition, Condition::Healthy | Condition::Starting))
@@ -36,6 +37,7 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
             if cluster.trouble(group) == trouble {
                 continue;
             }
+
             // The requirements keep this write from undoing a newer state. If it fails, the next poll tries again.
             let transaction = Transaction {
                 conditions: vec![

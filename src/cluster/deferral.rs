@@ -50,6 +50,7 @@ pub(super) async fn prepare(
         }
         _ => (Who::default(), false),
     };
+
     let name = format!("+before_move-{group}");
     let interruption = Interruption { operation: Operation::Handover, path: group, who };
     let mut first = dispatcher.defer(interruption.clone(), now);
@@ -57,6 +58,7 @@ pub(super) async fn prepare(
     if before_move.is_empty() || matches!(why, Why::Stopped(_)) {
         return Ok(());
     }
+
     let done = command::run_all(&os, &name, &before_move, HOOK_TIMEOUT).await;
     done.map_err(|(command, why)| format!("before_move: {command}: {why}"))?;
     // A snapshot may have taken long enough for the next exposure to begin.

@@ -130,10 +130,12 @@ async fn switch_off_and_verify(os: &Os, node: &str, agent: &Agent) -> Result<(),
     let describe = |action: &str, ended: &Completed| {
         options.mask_secrets(&format!("action={action}: {}", ended.describe()))
     };
+
     let off = asked("off").await?;
     if off.status != ExitStatus::Code(0) {
         return Err(describe("off", &off));
     }
+
     let on = "the agent reported that it switched the node off, but the power is still on";
     let mut was_on = false;
     loop {

@@ -19,15 +19,18 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
     if pending.is_empty() {
         return;
     }
+
     let Some(plan) = means.dispatcher.plan_of(group) else { return };
     let position = |hooks: &PendingHooks| {
         let planned = hooks.path.split('#').next();
         plan.workers.iter().position(|worker| Some(worker.path.as_str()) == planned)
     };
     pending.sort_by_cached_key(position);
+
     let name = format!("+after_stop-{group}");
     let directory = means.os.tree_group(&name);
     let has_gate = plan.failover.as_ref().is_some_and(|failover| failover.gate);
+
     for mut hooks in pending.into_iter().rev() {
         let worker = position(&hooks).map(|at| &plan.workers[at]);
         let deadline = clock::now() + hooks.timeout();
@@ -44,6 +47,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 let ended = ended?;
                 if ended.status == ExitStatus::Code(0) { Ok(()) } else { Err(ended.describe()) }
             };
+
             if let Err(why) = attempt.await {
                 let why = crate::util::secrets::hide(&plan.secrets, &why);
                 let text = format!("the after_stop hook {} failed after the lease expired: {why}", hook[0]);
@@ -58,6 +62,7 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
                 ));
                 record.keep();
             }
+
             hooks.commands.remove(0);
             hooks.save(&means.run);
         }

@@ -147,6 +147,7 @@ impl AgentChecks {
         let view = self.view.load_full();
         let beats = view.seen.iter().any(|(of, sight)| **of == *node && matches!(sight, Sight::Fresh { .. }));
         let beats = beats || *self.me == *node;
+
         let mut asked = Vec::new();
         for (at, level) in fence::levels(node, &agents).into_iter().enumerate() {
             for agent in level {
@@ -167,6 +168,7 @@ impl AgentChecks {
                 }));
             }
         }
+
         let mut looks = Vec::new();
         for look in asked {
             looks.extend(look.await);

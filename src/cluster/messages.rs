@@ -144,6 +144,7 @@ pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> 
         line.with("node", node)
     };
     let name = |name: &Option<Name>| name.as_deref().map_or(Value::Null, Value::from);
+
     match event {
         Fact::TermOver { term, groups, why } => {
             let killed = format!("killed on this node because the lease ended (term {}): {why}", term.0);
@@ -219,6 +220,7 @@ mod tests {
             (line.number("epoch"), line.word("to"), line.word("node")),
             (Some(512), Some("h2"), Some("h2"))
         );
+
         let over = Fact::TermOver {
             term: Term(4),
             groups: vec!["acs".into(), "grid".into()],

@@ -157,12 +157,14 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
     let found = lease.found();
     let file = SavedFile::new(run.join("cluster.json"));
     let saved = file.read(os.keeper()).and_then(|saved| saved::with_valid_lease(saved, found.as_ref()));
+
     let after = found.map(|found| found.term).unwrap_or_default();
     if saved.is_none() && after != Term::default() {
         // The earlier lease may still be valid, but this daemon will not resume it.
         lease.end(after);
     }
     let after = after.max(file.last_term_since_boot());
+
     let held: HashMap<Name, &Held> =
         saved.iter().flat_map(|saved| &saved.groups).map(|held| (held.group.clone(), held)).collect();
     let mut directories = Vec::new();
@@ -182,11 +184,13 @@ pub async fn prepare(os: &Os, run: &Path, node: &Name, plans: &[Plan]) -> Result
         }
         directories.push((failover, directory));
     }
+
     let term = saved.as_ref().map(|saved| saved.term).unwrap_or_default();
     let network = open_network(run, &lease, term, &directories, &held)?;
     let (news_sender, news) = unbounded_channel();
     let groups = Groups::new(node, news_sender, going_on);
     groups.keep_hooks_in(run);
+
     let node = node.clone();
     let os = os.clone();
     let run = run.to_owned();
@@ -276,10 +280,12 @@ impl Prepared {
         let os = self.os.clone();
         let checks_dispatcher = dispatcher.clone();
         let checks_record = record.clone();
+
         let (refreshes, wanted) = unbounded_channel();
         let (task, view) = task::Task::new(self, dispatcher, record, store, mail);
         let looks = looks::AgentChecks::new(os, checks_dispatcher, checks_record, node.clone(), view.clone());
         let failsafe = task.failsafe_statuses();
+
         let handle = Handle {
             node,
             requests,

@@ -224,6 +224,7 @@ impl Network {
         let mut events = Vec::new();
         for (name, group) in groups {
             let Some(term) = group.term.filter(|_| !self.lease_left().is_zero()) else { continue };
+
             let mut renewals = group.presence.hidden();
             let mut announce = false;
             let addresses = group.presence.addresses().iter().zip(&mut group.address_states);
@@ -242,6 +243,7 @@ impl Network {
                     Err(problem) => events.push((name.clone(), watch.problem.insert(problem).clone())),
                 }
             }
+
             if announce {
                 spawn(group.presence.clone().announce());
             }
@@ -252,6 +254,7 @@ impl Network {
                 group.bound = Some(renewals);
             }
         }
+
         events
     }
 
@@ -265,6 +268,7 @@ impl Network {
         let text = |error: NetError| error.to_string();
         let mut taken = survey.take().map_or_else(AddressSnapshot::take, Ok).map_err(text)?;
         let condition = taken.state_of(address).map_err(text)?;
+
         let now = clock::lasting();
         if condition.has_host_address {
             watch.host_address_seen = Some(now);
@@ -272,6 +276,7 @@ impl Network {
         let waits = address.ip.is_ipv4()
             && !condition.has_host_address
             && watch.host_address_seen.is_some_and(|seen| now < seen + HOST_ADDRESS_TIMEOUT);
+
         let was_missing = condition.renewal.is_none();
         match condition.renewal {
             Some(renewal) if !waits && !condition.displaces_host_address => {
@@ -282,6 +287,7 @@ impl Network {
             Some(_) => address::remove(address).map_err(text)?,
             None => {}
         }
+
         if waits {
             return Err(format!(
                 "the virtual IP {address} stays down until the host's own address in that subnet is back"

@@ -180,11 +180,13 @@ impl GroupRunner {
         if !is_restart && !self.load_saved().await? {
             return Ok(None);
         }
+
         let file = token::place(&self.context.run, &self.group);
         token::write(&file, epoch.0)
             .map_err(|error| format!("cannot write the fencing token to {}: {error}", file.display()))?;
         let directory = self.context.os.tree_group(&self.group).ok_or("cgroups are not available")?;
         directory.make().map_err(|error| format!("cannot create its cgroup: {error}"))?;
+
         let end = Instant::now() + LINK_TIMEOUT;
         let renewals = loop {
             // An apply may change the addresses while this waits.
@@ -201,6 +203,7 @@ impl GroupRunner {
                 }
                 Err(_) => {}
             }
+
             match timeout(POLL_INTERVAL, self.messages.recv()).await {
                 Ok(Some(RunnerMessage::Stop { epoch })) => {
                     self.report_down(epoch, Down::Asked);
@@ -214,6 +217,7 @@ impl GroupRunner {
                 Ok(Some(RunnerMessage::Keep { .. } | RunnerMessage::Tree(_))) | Err(_) => {}
             }
         };
+
         // Only an operator can fix this, so the message includes the hint.
         self.context.lease.bind(&self.group, term, &renewals).map_err(|error| match error.hint() {
             Some(hint) => format!("{error}; {hint}"),
@@ -290,6 +294,7 @@ impl GroupRunner {
         let mut refused = None;
         // Resolves when the dependents on other hosts have stopped. They may need the addresses until then.
         let mut dependents: Option<oneshot::Receiver<()>> = None;
+
         loop {
             let message = tokio::select! {
                 biased;
@@ -300,6 +305,7 @@ impl GroupRunner {
                     continue;
                 }
             };
+
             match message {
                 RunnerMessage::Start { epoch, term } => self.pending_start = Some((epoch, term)),
                 RunnerMessage::Keep { epoch } => self.adopt_epoch(&mut tree, epoch),

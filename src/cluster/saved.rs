@@ -145,6 +145,7 @@ impl SavedFile {
         if words == self.written && !self.write_failed {
             return Ok(false);
         }
+
         let put = self.replace_file(words.as_ref()).or_else(|_| {
             // With a stale file, the next daemon would run groups that other nodes own by now; without a
             // file, it rejoins. On a full disk, removing the file also frees the space for the second
@@ -152,6 +153,7 @@ impl SavedFile {
             let _ = fs::remove_file(&self.path);
             self.replace_file(words.as_ref())
         });
+
         let was_lost = std::mem::replace(&mut self.write_failed, put.is_err());
         match put {
             Ok(()) => {

@@ -145,8 +145,10 @@ impl Task {
         let lasting = prepared.lease.found().is_some_and(|found| found.means.lengthens);
         let Prepared { node, os, lease, run, after, settings, saved, file, network, news, .. } = prepared;
         let config = Config { lasting, ..config(&node, &prepared.plans, after, &settings) };
+
         let notified = dispatcher.clone();
         lease.on_fired(move |_| notified.term_over());
+
         let names: Vec<Name> = config.groups.iter().map(|group| group.name.clone()).collect();
         let running: HashMap<Name, _> = saved
             .iter()
@@ -159,6 +161,7 @@ impl Task {
             }
             None => Cluster::new(config, now),
         };
+
         let (event_sender, event_receiver) = unbounded_channel();
         let (snapshot_sender, snapshot_receiver) = unbounded_channel();
         let keeper = os.keeper();
@@ -175,6 +178,7 @@ impl Task {
             run,
             events: event_sender.clone(),
         };
+
         let mut jobs = JoinSet::new();
         let failsafe = Failsafe::start(prepared.port, &record, &mut jobs);
         cluster.resume_failsafe(file.failsafe());
@@ -190,6 +194,7 @@ impl Task {
             jobs.spawn(runner);
             runners.insert(group, sender);
         }
+
         let view = Arc::new(ArcSwap::from_pointee(cluster.view()));
         let timing = Arc::new(ArcSwap::from_pointee(cluster.timing()));
         let is_cut_off = Arc::new(AtomicBool::new(false));
@@ -201,6 +206,7 @@ impl Task {
             view: view.clone(),
             timing: timing.clone(),
         }));
+
         let watch = StateWatch::new(store.clone());
         let task = Task {
             late_hooks_lock,
@@ -263,6 +269,7 @@ impl Task {
         self.check_links();
         self.mail.review(self.view.load_full(), Arc::default());
         self.handle_event(Event::Tick);
+
         let mut address_check = tokio::time::interval(ADDRESS_CHECK);
         address_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !self.has_left {
@@ -293,6 +300,7 @@ impl Task {
                 }
             }
         }
+
         // The daemon exits as soon as it has the response, which would kill hooks that are still running.
         let _idle = self.late_hooks_lock.write().await;
         for (_, asked) in self.requesters.drain() {
@@ -566,6 +574,7 @@ impl Task {
         if std::mem::replace(&mut self.read_in_progress, true) {
             return;
         }
+
         let store = self.store.clone();
         let read = self.snapshot_sender.clone();
         let record = self.record.clone();
@@ -594,6 +603,7 @@ impl Task {
                         tracing::info!(%error, "the cluster state has not been read from etcd")
                     }
                 }
+
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         });

@@ -120,6 +120,7 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
     let bed = harness().await;
     let options = bed.dir.path().join("options");
     std::fs::write(&options, "passwd=s3cret\n").expect("options");
+
     let hangs = Agent {
         within: Duration::from_millis(300),
         ..bed.agent("hangs", "echo $$ >$dir/hangs.pid; sleep 1000 & echo $! >>$dir/hangs.pid; sleep 1000")
@@ -128,6 +129,7 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
     let tells = Agent { options_file: Some(options), ..bed.agent("tells", "echo $(cat) >&2; exit 3") };
     let gone = Agent { command: vec!["/nowhere/fence_it".to_owned()], ..bed.agent("unused", "exit 0") };
     let agents = [hangs, lies, tells, gone];
+
     let mut why = String::new();
     for _ in 0..20 {
         why = fence(&bed.os, "h2", &agents).await.expect_err("none has done it");
@@ -136,6 +138,7 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
             break;
         }
     }
+
     assert!(why.contains("hangs: action=off: it did not finish in time"), "{why}");
     assert!(
         why.contains("lies: the agent reported that it switched the node off, but the power is still on"),
@@ -147,6 +150,7 @@ async fn a_hung_lying_or_missing_agent_fails_without_leaking_secrets() {
         "{why}"
     );
     assert!(why.contains("fence_it: action=off: exit 127"), "{why}");
+
     let pids = bed.read("hangs.pid");
     assert_eq!(pids.lines().count(), 2, "the hung agent and its child never ran");
     for pid in pids.lines() {
@@ -223,6 +227,7 @@ async fn a_move_is_mailed_and_posted() {
         bed.os.clone(),
     )
     .expect("all is in order");
+
     mail.tell(&moved());
     let text = bed.wait_for_file("mail").await;
     assert!(
@@ -232,6 +237,7 @@ async fn a_move_is_mailed_and_posted() {
     );
     assert!(text.contains("\nWhy:  it gave up: 3 restarts in 5s\n"), "{text}");
     assert_eq!(bed.read("args"), "-t -i\n");
+
     let (mut stream, _) = timeout(crate::wait::timeout(), listener.accept())
         .await
         .expect("a request arrives")

@@ -93,12 +93,14 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
         let assumed = Planned { can_reload: row.pid.is_some(), is_job: row.schedule().is_some() };
         known.copied().unwrap_or(assumed)
     };
+
     let can_reload =
         |row: &ChildState| row.kind != Kind::Supervisor && row.state == State::Up && plan_of(row).can_reload;
     let has_dependencies = |row: &ChildState| {
         let sibling = |id: &String| by_path.get(format!("{}/{id}", parent(&row.path)?).as_str());
         row.after.iter().filter_map(sibling).all(|needed| needed.is_as_planned() && !needed.manual)
     };
+
     // A start would run a job or a one-shot again, and a stopped instance is removed from its pool.
     let comes_back = |row: &ChildState| {
         row.state == State::Up
@@ -107,6 +109,7 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
             && !row.path.contains('#')
             && has_dependencies(row)
     };
+
     let above = |is_wanted: &dyn Fn(&ChildState) -> bool| -> HashSet<String> {
         let wanted = rows.iter().filter(|row| is_wanted(row));
         wanted
@@ -129,17 +132,20 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
         let is_supervisor = row.kind == Kind::Supervisor;
         let mut supervisors = ancestors(path).filter_map(|path| by_path.get(path));
         let is_supervised = supervisors.clone().all(|above| is_running(above));
+
         // A held supervisor starts no children.
         let is_frozen =
             is_supervisor && (row.held.is_some() || supervisors.any(|above| above.held.is_some()));
         let is_idle_job = is_job && row.state == State::Done;
         let is_down = matches!(row.state, State::Stopped | State::Parked | State::Done);
         let can_restart = row.state != State::Stopped && !is_idle_job && !(is_frozen && is_running(row));
+
         // A stop tells woodward that a service which has failed is no longer wanted.
         let is_left_down =
             row.state == State::Stopped && row.wanted != Wanted::Down && !row.has_exited_normally();
         let has_failed =
             row.state == State::Parked || is_supervised && is_left_down && parent(path).is_some();
+
         let rules = [
             ("start", is_supervised && (!is_running(row) || above_down.contains(path))),
             ("restart", is_supervised && can_restart),
@@ -149,11 +155,13 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
             ("hold", row.held.is_none()),
             ("release", row.held.is_some()),
         ];
+
         // A daemon exits with its last tree, so a stopped root cannot be started from here.
         let undoes_stop =
             comes_back(row) && parent(path).is_some() && !is_frozen && !above_altered.contains(path);
         let inverses = [("stop", "start", undoes_stop), ("hold", "release", row.held.is_none())];
         let exact = inverses.into_iter().filter(|(_, _, is_exact)| *is_exact);
+
         Offer {
             path: path.clone(),
             actions: rules
@@ -165,5 +173,6 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
             job: is_job,
         }
     };
+
     rows.iter().copied().filter(|row| is_within(&row.path, top)).map(offer).collect()
 }

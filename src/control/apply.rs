@@ -41,11 +41,13 @@ pub(super) async fn apply<H: DaemonApi>(
     let rollout = take_rollout(&mut params)?;
     let (mut terms, wait) = parse_terms(&peer, params)?;
     (terms.rollback, terms.rollout) = (rollback, rollout);
+
     if rollback && !wait {
         return Err(usage(
             "`rollback` cannot be combined with `no_wait`, because a rollback depends on the result",
         ));
     }
+
     let operation = match (undo, remove) {
         (false, _) if tree.is_some() => return Err(usage("`tree` needs `undo`")),
         (false, None) if save && !vars.is_empty() && unset.is_empty() => {
@@ -83,6 +85,7 @@ pub(super) async fn apply<H: DaemonApi>(
             ));
         }
     };
+
     submit(daemon, operation, terms, wait).await
 }
 

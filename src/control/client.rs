@@ -143,6 +143,7 @@ impl Client {
             nearest = nearest.or(found.nearest);
             all.extend(found.paths.into_iter().map(|path| (endpoint, path)));
         }
+
         // An exact match wins over paths that merely end with the same components.
         if let Some(at) = all.iter().position(|(_, path)| path == asked.trim_matches('/')) {
             return Ok(all.swap_remove(at));
@@ -305,11 +306,13 @@ impl Client {
                 });
             }
             drop(sender);
+
             while let Some(item) = receiver.recv().await {
                 line(&item?)?;
             }
             Ok(())
         };
+
         self.runtime.block_on(async { timeout(time, streaming).await.ok() })
     }
 
@@ -460,6 +463,7 @@ impl From<TransportError> for RequestError {
 impl RequestError {
     fn into_problem(self, socket: &Path) -> Problem {
         let socket = socket.display();
+
         match self {
             RequestError::Refused(problem) => problem,
             RequestError::Connect(error) if error.kind() == ErrorKind::PermissionDenied => Problem::new(
@@ -523,6 +527,7 @@ async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocket), Problem
             Err(miss) => silent.push(miss.into_problem(&socket)),
         }
     }
+
     for (at, one) in endpoints.iter().enumerate() {
         for other in &endpoints[at + 1..] {
             if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
@@ -533,6 +538,7 @@ async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocket), Problem
             }
         }
     }
+
     if !endpoints.is_empty() {
         // A daemon that denies access belongs to another user, and is ignored.
         silent.retain(|problem| problem.code == Code::TryAgain.number());
@@ -541,6 +547,7 @@ async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocket), Problem
     if let Some(problem) = together(silent) {
         return Err(problem);
     }
+
     let looked: Vec<String> = host.searched().iter().map(|dir| dir.display().to_string()).collect();
     let error = format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
     Err(Problem::with_code(Code::NoDaemon, error).hint(match others.first() {
@@ -580,6 +587,7 @@ async fn query_concurrently<
         let answer = ask(socket);
         asked.spawn(async move { (at, answer.await) });
     }
+
     let mut answers = BTreeMap::new();
     let mut until = None;
     loop {
@@ -594,6 +602,7 @@ async fn query_concurrently<
         }
         answers.insert(at, answer);
     }
+
     let mut all = Vec::new();
     for (at, socket) in sockets.into_iter().enumerate() {
         let answer = match answers.remove(&at) {
@@ -727,6 +736,7 @@ mod tests {
     #[test]
     fn changes_need_a_full_path_while_a_daemon_is_unresponsive() {
         use std::io::{Read, Write};
+
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("w.sock");
         let listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
@@ -737,6 +747,7 @@ mod tests {
                 let _ = write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{found}", found.len());
             }
         });
+
         let daemon = r#"{"woodward":"0.1.0","pid":1,"host":"h","started":"","trees":["shop"],"dropped":0}"#;
         let daemon: Daemon = serde_json::from_str(daemon).unwrap();
         let silent =
@@ -748,11 +759,13 @@ mod tests {
             silent,
             details: BTreeMap::new(),
         };
+
         let path = |found: Result<(&Endpoint, String), Problem>| found.map(|(_, path)| path);
         assert_eq!(path(client.locate("web")).unwrap(), "shop/web");
         assert_eq!(path(client.locate_to_change("shop/web")).unwrap(), "shop/web");
         let problem = path(client.locate_to_change("web")).unwrap_err();
         assert!(problem.hint.is_some_and(|hint| hint.contains("shop/web")), "{}", problem.error);
+
         client.silent = None;
         assert_eq!(path(client.locate_to_change("web")).unwrap(), "shop/web");
     }
@@ -761,6 +774,7 @@ mod tests {
     async fn discovery_finds_responsive_daemons_and_names_hung_ones() {
         use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, listen, socket};
         use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
         let dir = tempfile::tempdir().unwrap();
         let listener = tokio::net::UnixListener::bind(dir.path().join("b.sock")).unwrap();
         tokio::spawn(async move {
@@ -771,6 +785,7 @@ mod tests {
                 let _ = stream.write_all((head + daemon).as_bytes()).await;
             }
         });
+
         let _hangs = std::os::unix::net::UnixListener::bind(dir.path().join("a.sock")).unwrap();
         // This daemon has hung for so long that its listen backlog is full.
         let full = dir.path().join("c.sock");
@@ -781,6 +796,7 @@ mod tests {
         while let Ok(stream) = UnixStream::connect(&full).await {
             waiting.push(stream);
         }
+
         let runtime = vec![dir.path().to_owned()];
         let host = Host { uid: 0, runtime, named: true, others: Vec::new(), state: None };
         let Answers { endpoints, silent } = look(None, &host).await.unwrap();

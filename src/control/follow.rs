@@ -149,6 +149,7 @@ async fn forward_batches<T: Serialize>(
             next = receiver.recv() => next,
             () = sender.closed() => return,
         };
+
         loop {
             match next {
                 Ok(item) if wanted(&item) => batch.push(&*item),
@@ -162,6 +163,7 @@ async fn forward_batches<T: Serialize>(
                     return;
                 }
             }
+
             if batch.0.len() >= BATCH_SIZE {
                 break;
             }
@@ -172,6 +174,7 @@ async fn forward_batches<T: Serialize>(
                 Err(TryRecvError::Empty) => break,
             };
         }
+
         if !batch.0.is_empty() && sender.send(batch.take()).await.is_err() {
             return;
         }

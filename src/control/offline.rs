@@ -100,6 +100,7 @@ fn one_per_tree(trees: impl Iterator<Item = LastKnown>) -> Vec<LastKnown> {
             one.rows.iter().filter(|row| row.kind != Kind::Supervisor).map(|row| &*row.path).collect();
         other.rows.iter().any(|row| services.contains(&*row.path))
     };
+
     let mut all: Vec<LastKnown> = Vec::new();
     for mut tree in trees {
         let same = all.iter_mut().find(|known| root(known) == root(&tree) && is_same_tree(known, &tree));
@@ -107,6 +108,7 @@ fn one_per_tree(trees: impl Iterator<Item = LastKnown>) -> Vec<LastKnown> {
             all.push(tree);
             continue;
         };
+
         if tree.last_seen > latest.last_seen {
             std::mem::swap(latest, &mut tree);
         }
@@ -114,6 +116,7 @@ fn one_per_tree(trees: impl Iterator<Item = LastKnown>) -> Vec<LastKnown> {
             all.push(tree);
             continue;
         }
+
         let last_run = latest.all_events.split_off(latest.last_run_start);
         latest.all_events.extend(tree.all_events);
         latest.all_events.sort_by_key(|fact| fact.at);
@@ -410,6 +413,7 @@ impl LastKnown {
                 (None, State::Stopped | State::Done | State::Parked) => {}
             }
         }
+
         let up: Vec<String> =
             self.rows.iter().filter(|row| row.pid.is_some()).map(|row| row.path.clone()).collect();
         for row in self.rows.iter_mut().filter(|row| row.kind == Kind::Supervisor) {
@@ -443,6 +447,7 @@ pub fn replay_rows(facts: &[FactLine]) -> Vec<ChildState> {
         });
         row.apply_event(fact);
     }
+
     let mut rows: HashMap<&str, ChildState> =
         folded.into_iter().map(|(path, folded)| (path, folded.row)).collect();
     let mut children: HashMap<&str, Vec<&str>> = HashMap::new();
@@ -453,6 +458,7 @@ pub fn replay_rows(facts: &[FactLine]) -> Vec<ChildState> {
             None => tops.push(path),
         }
     }
+
     let mut sorted = Vec::with_capacity(rows.len());
     let mut stack: Vec<&str> = tops.into_iter().rev().collect();
     while let Some(path) = stack.pop() {
@@ -480,6 +486,7 @@ impl RowBuilder {
         row.generation = row.generation.max(fact.generation);
         let operator =
             || Some(Who { by: fact.word("by")?.to_owned(), text: fact.word("text").map(str::to_owned) });
+
         let state = match fact.event_kind() {
             EventKind::Starting => State::Starting,
             EventKind::Started => {
@@ -526,6 +533,7 @@ impl RowBuilder {
             }
             _ => return,
         };
+
         row.state = state;
         row.since = format::rfc3339(fact.at);
         if !matches!(state, State::Up | State::Starting | State::Stopping) {
@@ -588,6 +596,7 @@ mod tests {
             fact("t/g/b", 6, "ended", "ended: exit 1"),
             fact("t/g/b", 6, "restart", "one_for_one: restart 1"),
         ];
+
         let last = LastKnown::from_events(facts, None).unwrap();
         let seen: Vec<_> = last.rows.iter().map(|row| (row.path.as_str(), row.kind, row.state)).collect();
         assert_eq!(

@@ -148,6 +148,7 @@ impl Host {
             None => (self.run_state(id)?, self.state.clone().unwrap_or_default().join(id)),
         };
         let history = (state.is_some() || self.state.is_some()).then_some(history);
+
         Ok(Places {
             socket: match socket {
                 Some(socket) => socket.to_owned(),
@@ -269,6 +270,7 @@ impl Host {
     pub fn kept(&self, state: Option<&Path>) -> BTreeMap<String, Kept> {
         let mut found: BTreeMap<String, Kept> = BTreeMap::new();
         let name = |dir: &Path| Some(dir.file_name()?.to_str()?.to_owned());
+
         let (histories, below) = match (state, &self.state) {
             (Some(dir), _) => (entries(dir), "history"),
             (None, own) => (own.as_deref().map(entries).unwrap_or_default(), ""),
@@ -279,6 +281,7 @@ impl Host {
                 found.entry(id).or_default().history = Some(history);
             }
         }
+
         let (mut runs, below) = match state {
             Some(dir) => (entries(dir), "run"),
             None => (self.own_dirs().iter().flat_map(|dir| entries(dir)).collect(), ""),
@@ -295,6 +298,7 @@ impl Host {
                 found.entry(id).or_default().run.get_or_insert(run);
             }
         }
+
         found
     }
 

@@ -34,6 +34,7 @@ pub(super) async fn change<H: DaemonApi>(
     let group = params.take("group");
     let who = peer.requester(&mut params);
     params.finish()?;
+
     let runtime = server.daemon.handle()?;
     let result = match (action.as_str(), group) {
         ("add", Some(group)) => runtime.change_groups(&tree, GroupChange::Add(group), who).await,
@@ -55,6 +56,7 @@ pub(super) async fn change<H: DaemonApi>(
                 .hint("use add or remove with a group, or reload or shutdown without one"));
         }
     };
+
     result.map_err(|refusal| problem(refusal.failure))?;
     Ok(json(StatusCode::OK, &true))
 }

@@ -64,6 +64,7 @@ pub(super) async fn list<H: DaemonApi>(
     let number = params.parsed("number", "a number", |text| text.parse().ok())?;
     let with_removed = params.flag("removed")?;
     params.finish()?;
+
     let runtime = server.daemon.handle()?;
     let trees = match name {
         None if number.is_none() && with_removed => runtime.trees_with_revisions(),
@@ -74,6 +75,7 @@ pub(super) async fn list<H: DaemonApi>(
         Some(name) if runtime.has_revisions(&name) => vec![name],
         name => vec![resolve_tree(&server.daemon, name.as_deref())?],
     };
+
     let mut all = Vec::new();
     for tree in &trees {
         all.extend(runtime.revisions(tree, number).await);
@@ -84,6 +86,7 @@ pub(super) async fn list<H: DaemonApi>(
         return Err(Problem::with_code(Code::Usage, error)
             .hint(format!("list the revisions with woodward revisions {tree}")));
     }
+
     Ok(json(StatusCode::OK, &all))
 }
 
@@ -192,6 +195,7 @@ impl<H: DaemonApi> Relay<H> {
                     if event.kind == busy::DEFERRED {
                         self.deferred = event.path.split('/').next().map(str::to_owned);
                     }
+
                     self.send(&Step::Fact(event)).await;
                     if let Some(tree) = self.deferred.take_if(|_| !wait) {
                         self.trees.push(tree);
@@ -208,6 +212,7 @@ impl<H: DaemonApi> Relay<H> {
                     for event in events {
                         self.send(&Step::Fact(event)).await;
                     }
+
                     if !wait && !terms.dry {
                         break Ok(self.accept(&revisions, &terms).await);
                     }
@@ -216,11 +221,14 @@ impl<H: DaemonApi> Relay<H> {
                 Update::Output(tree, lines) => drop(self.output.insert(tree, lines)),
                 Update::Finished(result) => break result,
             }
+
             let Some(next) = self.next(&mut following).await else { return };
             update = next;
         };
+
         (self.rolls_back, self.is_paused) = (false, false);
         self.forward_queued_facts().await;
+
         let outcomes = match result {
             Ok(outcomes) => outcomes,
             Err(refusal) => vec![self.explain(refusal).await],

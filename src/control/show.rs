@@ -38,9 +38,11 @@ pub(super) async fn show<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let is_brief = params.flag("brief")?;
     params.finish()?;
+
     let path = resolve_one(&server.daemon, &asked)?;
     server.daemon.read_out(std::slice::from_ref(&path)).await;
     let children = server.daemon.states_around(&path);
+
     let own = children.iter().find(|child| child.path == path);
     let running = own.and_then(|row| Some((row.generation, row.pid?)));
     let daemon = server.daemon.clone();
@@ -49,6 +51,7 @@ pub(super) async fn show<H: DaemonApi>(
     // change to it.
     let memory =
         run_blocking(move || running.and_then(|(generation, pid)| daemon.memory(&of, generation, pid))).await;
+
     let plan = server.daemon.plan_excerpt(&path);
     let planned = plan.as_deref().and_then(|plan| ChildPlan::find(plan, &path));
     let record = &server.daemon;
@@ -73,6 +76,7 @@ pub(super) async fn show<H: DaemonApi>(
         goes_along: Vec::new(),
         stays_up: Vec::new(),
     };
+
     let worker = planned.as_ref().and_then(|planned| planned.worker);
     if let Some(busy) = worker.and_then(|worker| worker.busy.as_ref()) {
         let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
@@ -85,12 +89,14 @@ pub(super) async fn show<H: DaemonApi>(
             shown.settings.extend(command.map(|command| (key.to_owned(), command)));
         }
     }
+
     if let Some(hook) = worker.and_then(|worker| worker.before_kill.as_ref()) {
         let secrets = planned.as_ref().map_or(&[][..], |planned| planned.secrets);
         let command = crate::util::secrets::hide_arguments(secrets, &hook.command).join(" ");
         let within = crate::record::format::span(hook.within);
         shown.settings.push(("before_kill".to_owned(), format!("{command}, within {within}")));
     }
+
     if let Ok(runtime) = server.daemon.handle() {
         if let Some(row) = own.filter(|row| row.is_outdated) {
             describe_outdated(&mut shown, runtime.outdated_command(row.generation));
@@ -103,18 +109,22 @@ pub(super) async fn show<H: DaemonApi>(
         };
         shown.settings.extend(variables.into_iter().map(|text| ("variable".to_owned(), text)));
     }
+
     let has_console =
         planned.and_then(|planned| planned.worker).is_some_and(|worker| worker.console.is_some());
     if has_console && let Ok(runtime) = server.daemon.handle() {
         shown.settings.push(("console".to_owned(), runtime.describe_console(&path).await));
     }
+
     if is_brief {
         return Ok(json(StatusCode::OK, &shown));
     }
+
     let plan = server.daemon.plan_of(&path);
     shown.goes_along =
         siblings::without_held(&server.daemon, siblings::restarted_together(plan.as_deref(), &path));
     shown.stays_up = siblings::unaffected_dependents(plan.as_deref(), &path);
+
     let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), Moment::now());
     let rows: Vec<Status<'_>> = children
         .iter()
@@ -160,6 +170,7 @@ impl<'a> ChildPlan<'a> {
             description: described(path),
             secrets: &plan.secrets,
         };
+
         for id in ids {
             let child = match &planned.supervisor?.children {
                 Children::List(children) => children.iter().find(|child| *child.id == *id)?,
@@ -175,6 +186,7 @@ impl<'a> ChildPlan<'a> {
                 }
             };
         }
+
         Some(planned)
     }
 
@@ -191,6 +203,7 @@ impl<'a> ChildPlan<'a> {
         if let Some(link) = self.worker.and_then(|worker| worker.runbook.as_ref()) {
             say("runbook", link.clone());
         }
+
         if let Some(supervisor) = self.supervisor {
             let period = span(std::time::Duration::from_secs(supervisor.period.into()));
             say(
@@ -202,6 +215,7 @@ impl<'a> ChildPlan<'a> {
                 ),
             );
         }
+
         if let Some(child) = self.child {
             // An external child has no process, so it has no restart type, restart limit or stop timeout to show.
             let external = self.worker.and_then(External::of);
@@ -209,6 +223,7 @@ impl<'a> ChildPlan<'a> {
                 Some(external) => external.condition().into_iter().for_each(|text| say("ready", text)),
                 None => say("restart", restart_type_name(&child.restart)),
             }
+
             if let Kind::Worker(worker) = &child.kind {
                 if let Some(limit) = worker.limit.as_ref().filter(|_| external.is_none()) {
                     let period = span(std::time::Duration::from_secs(limit.period.into()));
@@ -228,6 +243,7 @@ impl<'a> ChildPlan<'a> {
                     say("ready", format!("{}{options}{}", fact::probe(probe), within.unwrap_or_default()));
                 }
             }
+
             if let Some((plan, health)) = self.worker.and_then(|plan| Some((plan, plan.health.as_ref()?))) {
                 say("checks", describe_health_check(health, plan.probing()));
             }
@@ -244,6 +260,7 @@ impl<'a> ChildPlan<'a> {
                     .map(|(name, source)| format!("{name} from {}", source.display()));
                 say("credentials", sources.collect::<Vec<_>>().join(", "));
             }
+
             if let Some(resources) = self.worker.map(|worker| &worker.resources) {
                 for limit in LIMITS.iter() {
                     let by_hand = set.iter().find(|(key, _)| key == limit.key);
@@ -259,6 +276,7 @@ impl<'a> ChildPlan<'a> {
                     say(limit.key, text);
                 }
             }
+
             if !child.after.is_empty() {
                 say("after", child.after.join(", "));
             }
@@ -274,6 +292,7 @@ impl<'a> ChildPlan<'a> {
                 },
             );
         }
+
         all
     }
 }

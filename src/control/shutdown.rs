@@ -20,6 +20,7 @@ pub(super) async fn shut_down<H: DaemonApi>(
 ) -> Result<Response, Problem> {
     let who = peer.requester(&mut params);
     params.finish()?;
+
     if server.upgrades.is_none() {
         let problem =
             Problem::with_code(Code::Usage, "cannot shut down: woodward is embedded in another program");
@@ -34,9 +35,11 @@ pub(super) async fn shut_down<H: DaemonApi>(
                 .hint(unit.command("stop"))
         })?;
     }
+
     let mut facts = server.daemon.follow_facts();
     // A cluster node hands its failover groups over before it stops anything.
     server.daemon.end(Some(who).filter(|_| server.cluster.is_none()));
+
     let (sender, response) = follow::json_lines_response();
     spawn(async move {
         loop {

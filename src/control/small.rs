@@ -98,6 +98,7 @@ async fn serve_connection(
         return write_response(stream, json(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE, &problem), false)
             .await;
     }
+
     let request = Request::parse(&String::from_utf8_lossy(&head));
     let accepts_chunks = request.accepts_chunks;
     let response = match Peer::of(&stream).authorize(access, &request.path, request.method != "GET").await {
@@ -116,6 +117,7 @@ async fn serve_connection(
         }
         Err(problem) => Err(problem),
     };
+
     write_response(stream, response.unwrap_or_else(|problem| problem_response(&problem)), accepts_chunks)
         .await
 }
@@ -136,6 +138,7 @@ async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Res
     let Request { method, path, params, .. } = request;
     let state = State(server);
     let segments: Vec<&str> = path.splitn(4, '/').collect();
+
     match (method.as_str(), segments.as_slice()) {
         ("GET", ["", "v1"]) => queries::about(state, params).await,
         ("GET", ["", "v1", "status"] | ["", "v1", "status", ""]) => {
@@ -186,6 +189,7 @@ async fn write_response(mut stream: UnixStream, response: Response, chunked: boo
         parts.status
     );
     stream.write_all(head.as_bytes()).await?;
+
     let mut receiver = match body {
         Body::Complete(bytes) => return stream.write_all(&bytes).await,
         Body::Stream(receiver) => receiver,

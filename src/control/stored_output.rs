@@ -24,6 +24,7 @@ pub(crate) fn find(
     let owner = state.and_then(|state| state.metadata().ok()).map(|state| state.uid());
     let journal_uid =
         Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
+
     let facts = || known.iter().flat_map(|last| &last.all_events);
     let starts = facts().filter(|fact| fact.has_kind(EventKind::Started) && fact.number("pid").is_some());
     let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
@@ -32,6 +33,7 @@ pub(crate) fn find(
         .values()
         .filter_map(|fact| fact.word("log_file"))
         .for_each(|name| *writers.entry(name).or_default() += 1);
+
     let selected = last_starts.values().filter(|fact| is_selected(&fact.path));
     let histories = host.kept(state);
     let stores = selected.map(|fact| {
@@ -57,6 +59,7 @@ pub(crate) fn find(
         }
     });
     let stores: Vec<Store> = stores.collect();
+
     let crashes = facts().filter(|fact| is_selected(&fact.path));
     // A failed start stores the same lines in two events, so only one event per generation counts.
     let by_generation = crashes.map(|fact| fact.last_lines());

@@ -160,6 +160,7 @@ impl Writer {
         let mut has_failed = false;
         let mut is_last = false;
         let mut rewrite_at = None;
+
         loop {
             let wanted = changes.borrow_and_update().clone();
             self.update_watches(&wanted);
@@ -179,6 +180,7 @@ impl Writer {
                     Some(Instant::now() + next_delay(&mut delay, &error))
                 }
             };
+
             if is_last {
                 return;
             }
@@ -222,6 +224,7 @@ impl Writer {
         let directory = self.directory.clone();
         let Directory { etcd, root, node, .. } = &*directory;
         let expiry = self.current_expiry(wanted).await?;
+
         let mut writes = Vec::new();
         let mut values = BTreeMap::new();
         let is_written = |key: &String, value: &String| {
@@ -236,6 +239,7 @@ impl Writer {
             }
             values.insert(key, Some(value));
         }
+
         for ((provider, child), claim) in &wanted.claims {
             let key = format!("{root}{}", claim_key(provider, node, child));
             let value = to_json(claim);
@@ -244,8 +248,10 @@ impl Writer {
             }
             values.insert(key, Some(value));
         }
+
         let unwanted = self.written.keys().filter(|key| !values.contains_key(*key));
         writes.extend(unwanted.map(|key| KeyWrite::Delete { key: key.clone() }));
+
         // If the request fails, these keys may exist nevertheless.
         self.written.extend(values.keys().map(|key| (key.clone(), None)));
         etcd.write_keys(&writes).await?;
@@ -303,6 +309,7 @@ async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rew
     let prefix = format!("{}{}", directory.root, topic.prefix());
     let mut delay = FIRST_RETRY_DELAY;
     let mut was_lost = false;
+
     loop {
         let began = Instant::now();
         let unconfirmed = Unconfirmed::default();
@@ -322,6 +329,7 @@ async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rew
                     (Update::Changed(topic.clone(), key, value), is_offer_gone)
                 }
             };
+
             dispatcher.update_directory(update);
             if may_have_lost_keys {
                 rewrite.notify_one();
@@ -340,6 +348,7 @@ async fn follow(directory: Arc<Directory>, topic: Topic, dispatcher: Handle, rew
         was_lost = true;
         directory.log_denial(&error, matches!(topic, Topic::Providers(_)));
         dispatcher.update_directory(Update::Lost(topic.clone(), error.to_string()));
+
         if began.elapsed() > MAX_REFUSED_DELAY {
             delay = FIRST_RETRY_DELAY;
         }

@@ -37,6 +37,7 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     if has_table && !in_any_session || woodward_keeper::served(&places.run).is_some() {
         return Ok(());
     }
+
     let mut processes = session_leaders();
     let mut supervised = HashSet::new();
     for daemon in processes.iter().filter_map(|pid| Daemon::read(*pid)) {
@@ -45,6 +46,7 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
             && daemon.run.parent().is_some_and(|dir| dir.ends_with("woodward"))
             && (has_same_history || daemon.run.starts_with("/run/user"));
         let has_same_state = is_same(Some(&daemon.run), Some(&places.run)) && shares(daemon.pid, "mnt");
+
         if (has_same_state || in_any_session && is_in_session) && !os::ends_within(daemon.keeper, DYING) {
             let pid = daemon.keeper;
             let run = daemon.run.display();
@@ -55,15 +57,18 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
         }
         supervised.extend(woodward_keeper::noted(&daemon.run).iter().map(|process| process.pid));
     }
+
     if has_table {
         return Ok(());
     }
+
     // The history may be a copy of that of another woodward, whose services must be left alone.
     processes.retain(|pid| !supervised.contains(pid) && !writes_to_a_running_woodward(*pid));
     let found = services(&processes, &places.run, places.history.as_deref());
     if found.is_empty() {
         return Ok(());
     }
+
     let run = places.run.display();
     let count = found.len();
     woodward_keeper::restore_table(&places.run, &found).map_err(|error| {
@@ -140,6 +145,7 @@ fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
         .collect();
     let pipes = fs::canonicalize(run).unwrap_or_else(|_| run.to_owned()).join("log");
     let booted = clock::wall().saturating_sub(clock::lasting().0);
+
     let mut best = HashMap::new();
     for &pid in leaders {
         let began = booted + clock::started(pid) * TICK;
@@ -149,6 +155,7 @@ fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
         let Some(path) = recorded.map(|fact| fact.path.clone()).or_else(|| pipe_owner(pid, &pipes)) else {
             continue;
         };
+
         // A process that is older than the last exit of its service was spared by a stop.
         if last
             .get(&path)
@@ -156,6 +163,7 @@ fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
         {
             continue;
         }
+
         let of_cgroup = os::restore_cgroup_location(run, &path, pid);
         let generation =
             recorded.map(|fact| fact.generation).or_else(|| generation_of(pid)).or(of_cgroup).unwrap_or(1);
@@ -164,6 +172,7 @@ fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
         let known = best.entry(path).or_insert(rank);
         *known = rank.max(*known);
     }
+
     let mut found: Vec<_> = best.into_iter().collect();
     found.sort_by_key(|(_, (.., Reverse(order)))| *order);
     found

@@ -49,6 +49,7 @@ pub(super) async fn prepare(
     let Some(first) = plans.iter().find(|plan| plan.failover.is_some()) else { return Ok(None) };
     let id = &first.tree.id;
     let wrong = |why: String| Failure::new(Code::Config, format!("cannot run {id}: {why}"));
+
     if let Some(at) = at {
         let why = format!("it has [failover], so it can only run as a whole and not as the subtree {at}");
         return Err(wrong(why).hint(
@@ -59,6 +60,7 @@ pub(super) async fn prepare(
         let why = "it has [failover], but the `etcd` setting is empty".to_owned();
         return Err(wrong(why).hint("set etcd = [\"http://10.0.0.1:2379\", ...] in woodward.toml"));
     }
+
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let node: Name = node_name(settings, &host, plans).into();
     if node.is_empty() || node.contains('/') {
@@ -66,12 +68,14 @@ pub(super) async fn prepare(
             wrong(format!("\"{node}\" is not a valid node name")).hint("set node = \"h1\" in woodward.toml")
         );
     }
+
     let beat = first.failover.as_ref().map_or(Timing::NORMAL, |failover| failover.timing).beat;
     let password_file = optional_path(&settings.etcd_password_file);
     let store = Etcd::open_with_password_file(etcd_settings(settings, beat)?, password_file)
         .map_err(|error| wrong(error.to_string()))?;
     let port = Port::new(&settings.failsafe_address, &settings.failsafe_key_file, &settings.cluster)
         .map_err(|(why, hint)| wrong(why).hint(hint))?;
+
     let prepared = cluster::prepare(os, run, &node, plans).await.map_err(|problem| {
         let failure = Failure::new(Code::NotPermitted, problem.to_string());
         problem.hint().map_or(failure.clone(), |hint| failure.hint(hint))
@@ -79,6 +83,7 @@ pub(super) async fn prepare(
     if !settings.watchdog_device.as_os_str().is_empty() {
         enable_watchdog(os, settings, first)?;
     }
+
     let watchdog = !settings.watchdog_device.as_os_str().is_empty();
     let site = crate::plan::failover::Site { members: settings.etcd.0.len(), watchdog };
     let prepared =

@@ -112,6 +112,7 @@ async fn daemon(mut args: Args) -> ExitCode {
     args.socket = crate::control::places::current_socket(&args.socket, &args.run);
     // If the limit cannot be raised, the daemon works with the current one.
     let _ = woodward_keeper::raise_descriptors();
+
     let connected = match os::channel() {
         Ok(channel) => {
             // The run directory may have been removed while the previous daemon ran. Without it no daemon
@@ -128,6 +129,7 @@ async fn daemon(mut args: Args) -> ExitCode {
             return failure.hint("start the daemon with woodward run").report();
         }
     };
+
     // Once the trees are running, a failure of this daemon must not stop them.
     let running = Cell::new(!os.found().is_empty());
     let record = OnceCell::new();
@@ -177,22 +179,26 @@ async fn supervise(
         capacity::warning(&plans).inspect(|warning| print_stderr(warning));
         trees::pinned_directory(&plans).inspect(|warning| print_stderr(warning));
     }
+
     let checked = check_settings(&args, read, is_successor)?;
     let settings = checked.settings;
     let group = checked.group;
     if !running {
         trees::check_strict_groups(&plans, &settings)?;
     }
+
     #[cfg(feature = "full")]
     let directory = directory::prepare(&plans, &settings, !running && !is_successor)?;
     let member = member::prepare(&plans, &settings, args.trees.at.as_deref(), os, &args.run).await?;
     let evict_within = settings.evict_within();
+
     let record = open_record(&args, &settings, os, opened_record, checked.refused)?;
     let second_socket = drop_in::SecondSocket::bind(&args, is_successor)?;
     let listener = listen(&args, group)?;
     if !is_successor {
         record.log_activity(Level::Info, &format!("supervisord started with pid {}", os.keeper()));
     }
+
     let file = args.run.join("notify");
     let is_confined = !settings.runtime_directory.as_os_str().is_empty();
     let notify = NotifyServer::open_confined(os, &file, is_confined, report_unauthorized(record.clone()));
@@ -210,11 +216,13 @@ async fn supervise(
         groups: member.as_ref().map_or_else(|| groups_from_external_token(&plans, &args.run), Member::groups),
         tasks: Tasks::default(),
     };
+
     #[cfg(feature = "full")]
     let (channels, alert_tester) =
         alerts::prepare(&settings, os, &kernel_config.record, member.as_ref(), checked.invalid_alerts)?;
     let (upgrades, upgrade_requests) = unbounded_channel();
     tracing::info!(found = os.found().len(), socket = %args.socket.display(), "the daemon has opened its event history and its control socket");
+
     trees_running.set(true);
     let has_no_tree = plans.is_empty();
     #[cfg(feature = "full")]
@@ -229,6 +237,7 @@ async fn supervise(
         // This daemon runs only to record the errors and to send the alerts.
         handle.shut_down(runtime::Who::default());
     }
+
     #[cfg(feature = "full")]
     let alerts = channels.watch(&settings, &handle, &args.run);
     let mut joined = member.map(|member| member.join(handle.clone(), handle.record().clone()));
@@ -237,6 +246,7 @@ async fn supervise(
     let directory = directory::connect(directory, &handle, cluster.clone());
     #[cfg(feature = "full")]
     let own_unit = OwnUnit::new(os.clone());
+
     let known = Arc::new((args.set.clone(), checked.said.clone()));
     let server_config = ServerConfig {
         group,
@@ -253,6 +263,7 @@ async fn supervise(
     };
     let second_server = second_socket.map(|socket| socket.serve(&handle, &server_config));
     let server = spawn(serve(handle.clone(), listener, server_config));
+
     let leave = cluster.map(|cluster| Box::pin(Joined::leave(cluster)));
     let signal_handler = handle_signals(handle.clone(), signals, os.clone(), args.trees.init, leave, known);
     spawn(trim_memory_after_changes(handle.clone()));
@@ -264,12 +275,14 @@ async fn supervise(
         os.notify(&[NotifyState::Stopping]);
         notify.close();
     }
+
     notifier.inspect(|task| task.abort());
     for server in second_server.into_iter().chain([server]) {
         server.abort();
         // Dropping the server removes its socket.
         let _ = server.await;
     }
+
     #[cfg(feature = "full")]
     if let DaemonExit::Code(_) = end {
         alerts.finish().await;
@@ -281,6 +294,7 @@ async fn supervise(
     if let DaemonExit::Code(_) = end {
         runtime::applied::erase_secrets(&args.run);
     }
+
     let code = finish(end, &handle, os).await;
     #[cfg(feature = "full")]
     own_unit.stop().await;
@@ -313,6 +327,7 @@ fn check_settings(
     let (loaded, settings_error) = choose_settings(args, read, is_successor)?;
     let settings = loaded.settings.clone();
     let mut refused = Vec::from_iter(settings_error.into_iter().chain(loaded.ignored().cloned()));
+
     let group = match socket_group(&settings) {
         Err(failure) if is_successor => {
             refused.push(failure.message);
@@ -327,6 +342,7 @@ fn check_settings(
         refused.extend(disabled.iter().cloned());
         (settings, loaded.ignored().cloned().chain(disabled).collect())
     };
+
     Ok(CheckedSettings {
         settings,
         said: loaded.said,

@@ -159,10 +159,12 @@ pub(super) async fn handle_signals(
             }
         };
     }
+
     handle.shut_down(Who { by: "a signal".to_owned(), text: None });
     if kill_requested {
         handle.kill_all();
     }
+
     let notice_timer = tokio::time::sleep(SLOW_SHUTDOWN_NOTICE);
     tokio::pin!(notice_timer);
     let mut notice_printed = false;
@@ -233,9 +235,11 @@ async fn apply_on_sighup(
         handle.record().fact(FactLine::note(clock::wall(), 0, "", 0, "signal", text));
         return handle.record().keep();
     }
+
     // systemd ignores a `RELOADING=1` whose timestamp is older than its signal.
     let now = NotifyState::monotonic_usec_now();
     os.notify(&[Some(NotifyState::Reloading), now.ok()].into_iter().flatten().collect::<Vec<_>>());
+
     let terms = Terms { who: Who { by: "SIGHUP".to_owned(), text: None }, ..Terms::default() };
     let mut following = handle.submit(Operation::Wanted(Wanted::File(None, Vec::new())), terms);
     let result = match following.switched().await {
@@ -245,6 +249,7 @@ async fn apply_on_sighup(
         }
         Err(refusal) => Err(refusal),
     };
+
     match result {
         Ok(outcomes) => {
             outcomes.iter().flat_map(|outcome| &outcome.failure).for_each(|it| print_stderr(&it.message))
@@ -257,6 +262,7 @@ async fn apply_on_sighup(
             handle.record().keep();
         }
     }
+
     let warned = spawn_blocking(move || warn_about_changed_settings(&known.0, &known.1));
     // The task only reads the settings files.
     let _ = warned.await;

@@ -73,6 +73,7 @@ pub(super) fn load_initial_trees(
             saved: Saved::resume(args.history.as_deref(), &args.run),
         });
     }
+
     let command = start_command(args, settings);
     let is_takeover =
         |earlier: &&Applied| running && earlier.was_started_by(&command, args.trees.at.as_deref());
@@ -90,6 +91,7 @@ pub(super) fn load_initial_trees(
         let saved = Saved::open(args.history.as_deref(), &args.run);
         return Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved });
     }
+
     let options = match earlier.as_ref().filter(|_| running) {
         Some(earlier) => Options { init: args.trees.init, at: args.trees.at.clone(), ..earlier.options() },
         None => trees::options(&args.trees),
@@ -117,9 +119,11 @@ pub(super) fn load_initial_trees(
             return fall_back_to_applied(earlier.filter(|_| running), failure, saved);
         }
     };
+
     if !running {
         plans.iter().try_for_each(|plan| saved.check_readable(&plan.tree.id))?;
     }
+
     let of = |((file, plan), vars): ((&PathBuf, &Plan), Vec<(String, String)>)| Source {
         id: plan.tree.id.to_string(),
         file: trees::absolute(file),
@@ -132,6 +136,7 @@ pub(super) fn load_initial_trees(
         Some(earlier) => applied.after(earlier, &plans),
         None => applied,
     };
+
     if let Err(e) = applied.keep() {
         let message = format!("cannot save the loaded configuration in {}: {e}", args.run.display());
         if !running {
@@ -141,6 +146,7 @@ pub(super) fn load_initial_trees(
         // files again.
         print_stderr(message);
     }
+
     Ok(InitialTrees { plans, warnings, applied, is_successor: running, saved })
 }
 

@@ -32,6 +32,7 @@ pub(super) async fn notify_service_manager(handle: Handle, os: Os) {
         if !settled {
             os.notify(&[NotifyState::ExtendTimeoutUsec(3 * EXTEND_INTERVAL.as_micros() as u32)]);
         }
+
         let fact = facts.recv();
         if settled {
             // A lagged receiver also means that something changed. Only a closed channel ends the loop.
@@ -42,6 +43,7 @@ pub(super) async fn notify_service_manager(handle: Handle, os: Os) {
             // Either an event or the timeout calls for a new notification.
             let _ = tokio::time::timeout(EXTEND_INTERVAL, fact).await;
         }
+
         tokio::time::sleep(STATUS_INTERVAL).await;
         facts = facts.resubscribe();
     }

@@ -62,6 +62,7 @@ pub(crate) fn read<'t>(
         all.extend(diagnostics);
         plans.extend(plan);
     }
+
     let errors = all.iter().filter(|d| d.severity == Severity::Error).count();
     let config = |message| Failure::new(Code::Config, message);
     if errors > 0 {
@@ -69,6 +70,7 @@ pub(crate) fn read<'t>(
         let s = if errors == 1 { "" } else { "s" };
         return Err(config(format!("cannot run: {errors} error{s}; nothing was started")));
     }
+
     for (n, plan) in plans.iter().enumerate() {
         if plans[..n].iter().any(|other| other.tree.id == plan.tree.id) {
             let message = format!("cannot run: two trees are called {}; nothing was started", plan.tree.id);
@@ -83,6 +85,7 @@ pub(crate) fn read<'t>(
             return Err(config(format!("{message}; nothing was started")));
         }
     }
+
     if let Some(wrong) = together::contradictions(&plans).first() {
         return Err(config(format!("cannot run: {wrong}; nothing was started")));
     }

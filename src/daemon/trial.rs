@@ -67,6 +67,7 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
         let why = "the services cannot be handed over without the system call pidfd_open (Linux 5.3)";
         return Err(cannot(why.to_owned()).hint("restart woodward instead, which also restarts the services"));
     }
+
     let path = file.to_owned();
     let open = move || {
         // Without this flag, opening a named pipe waits for a writer.
@@ -79,6 +80,7 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
     if !is_file {
         return Err(cannot("it is not a regular file".to_owned()).hint("nothing has changed"));
     }
+
     let (reader, writer) =
         nix::unistd::pipe2(OFlag::O_CLOEXEC | OFlag::O_NONBLOCK).map_err(|e| cannot(e.to_string()))?;
     // Execute the open file, so that a rename in the meantime cannot substitute another binary.
@@ -86,6 +88,7 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
     let name = (program.clone(), file.display().to_string());
     // An argument that is not UTF-8 may make the trial fail, but must not make this daemon panic.
     let arguments = std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned());
+
     let (sender, mut events) = tokio::sync::mpsc::unbounded_channel();
     let generation = clock::wall();
     os.launch(Launch {
@@ -112,6 +115,7 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
             let _ = sender.send(event);
         }),
     });
+
     let outcome = tokio::time::timeout(TIMEOUT, async {
         let mut status = None;
         loop {
@@ -128,9 +132,11 @@ pub async fn test_binary(file: &Path, os: &Os) -> Result<Successor, Problem> {
         os.kill(NAME, generation);
     }
     os.forget(NAME);
+
     let mut output = vec![0; 64 << 10];
     let length = File::from(reader).read(&mut output).unwrap_or(0);
     let output = String::from_utf8_lossy(&output[..length]).trim().to_owned();
+
     let ready = format!("{READY} {}", woodward_keeper::LANGUAGE);
     let why = match outcome {
         Err(_) => format!("its trial run did not finish within {} s", TIMEOUT.as_secs()),

@@ -132,6 +132,7 @@ async fn run<A: Actor>(
         () = task.stopped() => return Ok(()),
         slot = handle.occupy(task) => slot,
     };
+
     let (sender, mut events) = mpsc::unbounded_channel();
     let (observer, _) = ActorRuntime::spawn(None, Observer(sender), ()).await?;
     let _observer = KillOnDrop(observer.get_cell());
@@ -139,6 +140,7 @@ async fn run<A: Actor>(
     if task.is_aborted() {
         return Ok(());
     }
+
     let (actor, arguments) = create(task);
     let links = Arc::<Links>::default();
     let (actor, starting) = ActorRuntime::spawn_linked_instant(
@@ -149,12 +151,14 @@ async fn run<A: Actor>(
     )
     .map_err(explain_spawn_error)?;
     let cell = KillOnDrop(actor.get_cell());
+
     let life = async {
         // ractor's own text calls every failed start a panic.
         let running = starting.await?.map_err(|error| match error {
             SpawnErr::StartupFailed(cause) => cause,
             other => other.into(),
         })?;
+
         let outcome = loop {
             match events.recv().await {
                 Some(SupervisionEvent::ActorStarted(_)) => {
@@ -175,10 +179,12 @@ async fn run<A: Actor>(
                 None => break Err("the actor's ractor supervisor was stopped".into()),
             }
         };
+
         // ractor sends its report before it drops the actor and its state.
         running.await?;
         outcome
     };
+
     let relay = async {
         tokio::select! {
             biased;
@@ -194,11 +200,13 @@ async fn run<A: Actor>(
         cell.0.kill();
         std::future::pending().await
     };
+
     let outcome: Outcome = tokio::select! {
         outcome = life => outcome,
         outcome = relay => outcome,
     };
     slot.withdraw();
+
     let give_up = async {
         tokio::select! {
             biased;
@@ -221,6 +229,7 @@ async fn run<A: Actor>(
             drop(slot);
         });
     }
+
     // A kill that the supervisor requested is not a failure of the actor.
     if task.is_aborted() { Ok(()) } else { outcome }
 }

@@ -602,6 +602,7 @@ impl Control {
             Ok(_) => return Ok(()),
             Err(_) => "the tree is stopping".to_owned(),
         };
+
         Err(Refused { verb, path: path.to_owned(), why })
     }
 }

@@ -79,6 +79,7 @@ pub(super) fn assign_tasks(
 ) -> Result<(), BuildError> {
     let error = |path: &str, why: String| Err(BuildError { path: path.to_owned(), why });
     let paths = || plan.workers.iter().filter(|worker| worker.task).map(|worker| worker.path.as_str());
+
     for (child, body) in bodies {
         let found: Vec<&str> = paths().filter(|path| is_named(path, &child)).collect();
         match found[..] {
@@ -106,6 +107,7 @@ pub(super) fn assign_tasks(
             }
         }
     }
+
     let missing: Vec<&str> = paths().filter(|path| !tasks.contains(path)).collect();
     match missing[..] {
         [] => Ok(()),

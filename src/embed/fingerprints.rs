@@ -56,6 +56,7 @@ fn write(state: &Path, services: &BTreeMap<String, String>) -> io::Result<()> {
 fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
     let given: Vec<_> = worker.environment.iter().filter(|variable| !own.contains(*variable)).collect();
     let WorkerPlan { command, identity, working_directory, directories, stdin, sandbox, listen, .. } = worker;
+
     // The text of a released version must stay the same, or an upgrade would restart every service. Newer fields are
     // appended, and only if they are set.
     let Identity {
@@ -74,6 +75,7 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
         "Identity {{ user: {user:?}, group: {group:?}, supplementary_groups: {supplementary_groups:?}, umask: {umask:?}, \
          nice: {nice:?}, oom_score_adjust: {oom_score_adjust:?}, limits: {limits:?} }}"
     );
+
     let cpus = if cpu_affinity.is_empty() { String::new() } else { format!(" cpus {cpu_affinity:?}") };
     let scheduling =
         if *scheduling == Scheduling::default() { String::new() } else { format!(" {scheduling:?}") };

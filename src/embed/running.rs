@@ -228,6 +228,7 @@ fn run_thread(
             Ok(()) => Hosted::start(prepared, &mut directory, &owner, &ending).await,
             Err(error) => Err(io_error("start the tree")(error)),
         };
+
         let (tree, started) = match hosted {
             Ok(begun) => begun,
             Err(error) => {
@@ -236,11 +237,13 @@ fn run_thread(
                 return None;
             }
         };
+
         // If the receiver is gone, `unneeded` resolves at once.
         let _ = begun.send(Ok(started));
         let keeper = tree.os.keeper();
         tree.serve(outlives, unneeded, ending, &directory.path).await.then_some(keeper)
     });
+
     // Do not wait for threads that are blocked on a name server or a disk.
     runtime.shutdown_background();
     match keeper {

@@ -253,9 +253,11 @@ async fn a_task_that_misses_its_watchdog_or_health_checks_is_restarted() {
         crate::wait::timeout(),
     );
     let silent = silent.watchdog(short).shutdown(Shutdown::Time(short));
+
     let tree =
         Supervisor::new("t").intensity(1000, crate::wait::timeout()).child(silent).child(sick).child(late);
     let running = start(tree).await;
+
     // An event is recorded before the status shows its effect.
     for (path, why) in [("t/silent", "WATCHDOG=1"), ("t/sick", "no light")] {
         wait(&running, path, |running| row(running, path).restarts > 0).await;
@@ -277,6 +279,7 @@ async fn a_blocked_task_is_abandoned_without_delaying_supervision() {
         .child(silent.watchdog(Duration::from_millis(100)).shutdown(stop));
     let running = start(tree).await;
     let control = running.control();
+
     let looks_on = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
@@ -294,6 +297,7 @@ async fn a_blocked_task_is_abandoned_without_delaying_supervision() {
             }
         });
     });
+
     looks_on.join().unwrap();
     running.stop().await.unwrap();
 }
@@ -389,16 +393,19 @@ async fn the_program_supplies_the_tasks_and_checks_of_a_tree_file() {
         task.stopped().await;
         Ok(())
     };
+
     let running =
         read().task("poller", poller).check("ping", || async { Ok::<(), String>(()) }).start().await.unwrap();
     assert!(running.ready().await);
     assert_eq!(row(&running, "site/poller").kind, Kind::Task);
     running.stop().await.unwrap();
+
     let refused = |builder: Builder| async move { builder.start().await.map(drop).unwrap_err().to_string() };
     let missing = "cannot build site/poller: it is a task, but the program does not define it";
     assert_eq!(refused(read()).await, missing);
     let surplus = "cannot build site: the program defines a task \"pollen\" that is not in the tree; the tree has site/poller";
     assert_eq!(refused(read().task("pollen", poller)).await, surplus);
+
     std::fs::write(file.path(), "id = \"site\"\n[[child]]\nid = \"a\"\nkind = \"task\"\nuser = \"x\"\n")
         .unwrap();
     let error = Builder::read(file.path()).map(drop).unwrap_err().to_string();
@@ -427,6 +434,7 @@ async fn invalid_trees_are_not_started() {
             Ok(_) => panic!("started, but: {message}"),
         }
     }
+
     let t = || Supervisor::new("t");
     check(t().child(idle_task("a")).child(idle_task("a")), "cannot build t: two children are called \"a\"")
         .await;

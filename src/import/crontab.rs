@@ -63,6 +63,7 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
     let mut out = Imported::default();
     let mut wrong = Vec::new();
     let owner = if let Owner::Unknown = owner { guess_owner(asked, &lines, &mut out) } else { owner };
+
     let name = asked.id.clone().or_else(|| Some(asked.file.file_stem()?.to_string_lossy().into_owned()));
     let mut root = Node { id: id(&name.unwrap_or_else(|| "cron".to_owned())), ..Node::default() };
     root.comments.push("Generated from a crontab by `woodward import crontab`.".to_owned());
@@ -71,6 +72,7 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
         if let Owner::Unknown = owner { list(["HOME", "LOGNAME", "USER"]) } else { "false".into() };
     root.set("defaults.pass_environment", own_variables);
     root.set("defaults.stop", "{ kill = \"group\" }");
+
     let mut variables = BTreeMap::from([("PATH", "/usr/bin:/bin"), ("SHELL", "/bin/sh")]);
     let mut commands = Vec::new();
     // The assignments that no job has used yet, by name.
@@ -79,6 +81,7 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
         let why = "no job uses this value, because a variable applies only to the jobs below it".to_owned();
         out.notes.push(Remark { place: place.clone(), what: super::abbreviate(name), why });
     };
+
     for line in &lines {
         match line {
             Line::Variable { place, name, value } => {
@@ -104,12 +107,14 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
         }
     }
     unused.into_iter().for_each(|(name, place)| note_unused(&mut out, name, place));
+
     if root.children.is_empty() && wrong.is_empty() {
         wrong.push(format!("{shown}: the file has no jobs"));
     }
     if !wrong.is_empty() {
         return Err(wrong);
     }
+
     root.children.iter_mut().zip(names::of_jobs(&commands)).for_each(|(job, name)| job.id = name);
     for why in [
         "cron starts a job even while its previous run is going; the tree skips that run (see `overlap`)",
@@ -118,6 +123,7 @@ fn import_text(asked: &Asked, owner: Owner, text: &str) -> Result<Imported, Vec<
     ] {
         out.notes.push(Remark { place: shown.clone(), what: String::new(), why: why.to_owned() });
     }
+
     out.text = super::render_tree(&root);
     Ok(out)
 }
@@ -176,6 +182,7 @@ fn guess_owner(asked: &Asked, lines: &[Line<'_>], out: &mut Imported) -> Owner {
     let mut note = |place: &str, why: String| {
         out.notes.push(Remark { place: place.to_owned(), what: String::new(), why });
     };
+
     if directory.ends_with("cron.d") || (directory.ends_with("etc") && name == "crontab") {
         Owner::System
     } else if directory.starts_with("/var/spool/cron") {
@@ -216,17 +223,20 @@ fn convert(
         Owner::User(user) => (Some(&**user), entry.rest),
         Owner::Unknown => (None, entry.rest),
     };
+
     // cronie's `-n` only withholds the mail about a successful run.
     let (command, input) = split_input(rest.strip_prefix("-n ").map_or(rest, str::trim_start));
     if command.trim().is_empty() {
         let user = if let Owner::System = owner { ", a user" } else { "" };
         return Err(format!("expected NAME=VALUE, or five time fields{user} and a command"));
     }
+
     let mut note = |why: &str| {
         let what = super::abbreviate(&command);
         out.notes.push(Remark { place: entry.place.clone(), what, why: why.to_owned() });
     };
     commands.push(command.clone());
+
     let mut node = Node::default();
     node.set("kind", string("oneshot"));
     if entry.times == "@reboot" {
@@ -245,6 +255,7 @@ fn convert(
         }
         node.set("schedule", schedule(&times, variables)?);
     }
+
     let is_in_word = !rest[..rest.find('%').unwrap_or(0)].ends_with([' ', '\t']);
     let is_open = ['"', '\'', '`'].iter().any(|quote| command.matches(*quote).count() % 2 == 1);
     if input.is_some() && (is_open || (is_in_word && command.contains('+'))) {
@@ -252,6 +263,7 @@ fn convert(
             "the command ends at an unescaped `%`, as in cron; if it belongs to the command, as in `date +%F`, write `\\%`",
         );
     }
+
     let shell = variables.get("SHELL").copied().unwrap_or("/bin/sh");
     let script = if input.is_some() { WITH_INPUT } else { WITHOUT_INPUT };
     let script = if command.contains(">(") && !starts_background_process(&command) {
@@ -269,6 +281,7 @@ fn convert(
             None => list([shell, "-c", &command]),
         },
     );
+
     user.iter().for_each(|user| node.set("user", string(user)));
     let home = variables.get("HOME").map(|home| (*home).to_owned()).or_else(|| match user {
         Some(user) => home_of(user).filter(|home| Path::new(home).is_dir()),
@@ -279,6 +292,7 @@ fn convert(
     }
     node.set("working_directory", string(home.as_deref().unwrap_or("/")));
     node.set("environment", table(variables.iter().map(|(name, value)| (name, string(value)))));
+
     if starts_background_process(&command) {
         let why = "the job was imported, but its background processes are killed when it exits; \
                    a daemon must become a service that runs in the foreground";
@@ -330,6 +344,7 @@ fn standard_times(times: &str, seed: &str) -> Result<Vec<String>, String> {
     if fields.len() != 5 {
         return Ok(vec![times.to_owned()]);
     }
+
     let random = crc32fast::hash(seed.as_bytes());
     let rewritten = fields.iter().zip(RANGES).map(|(field, (least, most))| {
         // cron reads only the first three letters of a name.
@@ -339,6 +354,7 @@ fn standard_times(times: &str, seed: &str) -> Result<Vec<String>, String> {
             letters <= 3
         });
         let short: String = short.collect();
+
         let pick = |item: &str| {
             let (first, last) = item.split_once('~')?;
             let bound =
@@ -352,6 +368,7 @@ fn standard_times(times: &str, seed: &str) -> Result<Vec<String>, String> {
             .collect::<Vec<_>>()
             .join(",")
     });
+
     Ok(vec![rewritten.collect::<Vec<_>>().join(" ")])
 }
 

@@ -28,12 +28,14 @@ pub fn read_after(
     let mut known = earlier.clone();
     let mut expanded = 0;
     known.extend(environment.clone());
+
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
         let line = line.trim_start();
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
+
         let wrong = |what: &str| format!("line {}: {what}", number + 1);
         let line = line.strip_prefix("export ").unwrap_or(line);
         let (name, value) = match line.split_once(['=', ':']) {
@@ -49,6 +51,7 @@ pub fn read_after(
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c)) {
             return Err(wrong("no variable name before `=`"));
         }
+
         let fill =
             |text: &str| interpolation::interpolate(text, &known, &mut Vec::new()).map_err(|why| wrong(&why));
         let (value, is_same) = match value.chars().next() {
@@ -75,6 +78,7 @@ pub fn read_after(
                 (filled, is_same)
             }
         };
+
         // The value is kept twice.
         EXPANDED_SIZE.add(&mut expanded, 2 * value.len()).map_err(|exceeded| wrong(&exceeded.to_string()))?;
         if !environment.contains_key(name) {
@@ -82,6 +86,7 @@ pub fn read_after(
         }
         all.push(Variable { name: name.to_owned(), value, same_in_woodward: is_same && has_equals });
     }
+
     // The last assignment to a name wins.
     let mut names = BTreeSet::new();
     all.reverse();

@@ -17,11 +17,13 @@ pub fn expand_percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>)
             rest = after;
             continue;
         }
+
         let bad = || "a single % is not allowed: use %% for a percent sign".to_owned();
         let (name, after) = rest.strip_prefix('(').and_then(|rest| rest.split_once(')')).ok_or_else(bad)?;
         let end = after.find(|c: char| c.is_ascii_alphabetic()).ok_or_else(bad)?;
         let format = &after[..end];
         let kind = &after[end..=end];
+
         let value = value(name).ok_or_else(|| format!("cannot expand %({name})s: unknown name"))?;
         VALUE_SIZE.check(width(format).unwrap_or(0))?;
         out.push_str(
@@ -31,6 +33,7 @@ pub fn expand_percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>)
         VALUE_SIZE.check(out.len())?;
         rest = &after[end + 1..];
     }
+
     out.push_str(rest);
     VALUE_SIZE.check(out.len())?;
     Ok(out)

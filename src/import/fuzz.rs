@@ -34,6 +34,7 @@ pub(crate) fn ini(data: &[u8]) {
     for (key, entry) in sections.iter().flat_map(|section| &section.keys) {
         assert_eq!((key.trim(), entry.value.trim_end()), (&**key, &*entry.value));
     }
+
     // The import would look up the user in `~name`.
     if !errors.is_empty() || text.contains('~') {
         return;
@@ -44,6 +45,7 @@ pub(crate) fn ini(data: &[u8]) {
     {
         return;
     }
+
     let request = Asked {
         file: "/etc/s.conf".into(),
         id: None,

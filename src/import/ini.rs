@@ -41,12 +41,14 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
     let mut indent = 0;
     let mut positions: BTreeMap<String, usize> =
         sections.iter().enumerate().map(|(at, section)| (section.name.clone(), at)).collect();
+
     for (number, line) in text.lines().enumerate() {
         let place = format!("{name}:{}", number + 1);
         if let Err(exceeded) = ERRORS.check(errors.len()).and(CHILDREN.check(sections.len())) {
             errors.push(format!("{place}: {exceeded}"));
             return;
         }
+
         let (code, commented) = strip_comment(line);
         let value = code.trim();
         if value.is_empty() {
@@ -56,6 +58,7 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
             }
             continue;
         }
+
         let own = line.len() - line.trim_start().len();
         if own > indent
             && let Some(entry) = current_value(sections, section, key.as_deref())
@@ -64,6 +67,7 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
             entry.value.push_str(value);
             continue;
         }
+
         indent = own;
         if let Some(header) = value.strip_prefix('[').and_then(|rest| rest.rfind(']').map(|end| &rest[..end]))
         {
@@ -93,6 +97,7 @@ pub fn read(name: &str, file: usize, text: &str, sections: &mut Vec<Section>, er
             return;
         }
     }
+
     for entry in sections.iter_mut().flat_map(|section| section.keys.values_mut()) {
         entry.value.truncate(entry.value.trim_end().len());
     }

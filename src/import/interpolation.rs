@@ -13,6 +13,7 @@ pub fn interpolate(
 ) -> Result<String, String> {
     let mut out = String::new();
     let mut rest = text;
+
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
@@ -34,6 +35,7 @@ pub fn interpolate(
         }
         VALUE_SIZE.check(out.len())?;
     }
+
     out.push_str(rest);
     VALUE_SIZE.check(out.len())?;
     Ok(out)

@@ -39,10 +39,12 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     let mut out = Imported::default();
     let mut wrong = Vec::new();
     let too_much = |exceeded| vec![format!("{shown}: {exceeded}")];
+
     let types = parse_types(&text, &shown, &mut out)?;
     if types.is_empty() {
         wrong.push(format!("{shown}: the file has no NAME: COMMAND line"));
     }
+
     let directory = asked.directory();
     let stem = || directory.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let mut root = Node { id: id(&asked.id.clone().unwrap_or_else(stem)), ..Node::default() };
@@ -52,16 +54,19 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     )];
     root.comments
         .extend(out.left.iter().map(|left| super::skipped_comment(&left.place, &left.what, &left.why)));
+
     let variables = import_env_files(asked, foreman, &mut root, &mut out, &mut wrong);
     root.set("order", string("dependencies"));
     root.set("defaults.working_directory", string(&asked.path_in_tree(&directory)));
     root.set("defaults.stop", "{ kill = \"group\" }");
+
     let formation = parse_formation(&foreman.formation, &types).unwrap_or_else(|why| {
         wrong.push(why);
         BTreeMap::new()
     });
     let mut totals = Totals::default();
     totals.add_children(formation.values().map(|count| *count as usize).sum()).map_err(too_much)?;
+
     let configured = variables.get("PORT").or_else(|| asked.environment.get("PORT"));
     let first = foreman.port.map_or_else(|| parse_port(configured.map_or("", String::as_str)), Ok);
     let first = first.unwrap_or_else(|why| {
@@ -72,12 +77,14 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
         wrong.push(format!("{shown}: the first port, {first}, is above 65535; choose another with --port"));
         return Err(wrong);
     }
+
     let instance = |name: &str, number: u32| {
         id(&if formation.get(name) == Some(&1) { name.to_owned() } else { format!("{name}.{number}") })
     };
     let releases: Vec<String> = (1..=formation.get("release").copied().unwrap_or(0))
         .map(|number| instance("release", number))
         .collect();
+
     for (at, (name, command)) in types.iter().enumerate() {
         let count = formation.get(name).copied().unwrap_or(0);
         if count == 0 {
@@ -97,6 +104,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             } else {
                 node.after.clone_from(&releases);
             }
+
             let port = first + 100 * at as u32 + number - 1;
             node.set(
                 "environment",
@@ -106,6 +114,7 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
             root.children.push(node);
         }
     }
+
     if root.children.is_empty() && wrong.is_empty() {
         wrong.push(format!("{shown}: --formation gives every process type 0 instances"));
     }
@@ -131,6 +140,7 @@ fn parse_types<'a>(
         CHILDREN
             .check(types.len() + out.left.len() + 1)
             .map_err(|exceeded| vec![format!("{shown}: {exceeded}")])?;
+
         let named = |name: &str| {
             !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
         };
@@ -149,6 +159,7 @@ fn parse_types<'a>(
             }),
         }
     }
+
     // The last line with a given name wins.
     let mut names = BTreeSet::new();
     types.reverse();
@@ -182,6 +193,7 @@ fn import_env_files(
     } else {
         foreman.env.clone()
     };
+
     let mut all = BTreeMap::new();
     let mut plain = true;
     for file in &files {
@@ -200,6 +212,7 @@ fn import_env_files(
                         let place = format!("{}:{}", file.display(), number + 1);
                         out.notes.push(Remark { place, what: String::new(), why });
                     }
+
                     if pairs.iter().any(|(_, value)| value.is_empty()) && line.trim_end().ends_with('=') {
                         let why =
                             "this variable is set to an empty value, as in foreman; honcho leaves it unset"
@@ -215,6 +228,7 @@ fn import_env_files(
             Err(why) => wrong.push(why),
         }
     }
+
     let absolute =
         |file: &PathBuf| asked.path_in_tree(&std::path::absolute(file).unwrap_or_else(|_| file.clone()));
     if files.is_empty() {
@@ -228,6 +242,7 @@ fn import_env_files(
         let why = "woodward would parse parts of the file differently, so its values were copied into the tree file; if they are secret, restrict the tree file's permissions";
         out.notes.push(Remark { place: names.join(", "), what: String::new(), why: why.into() });
     }
+
     all
 }
 

@@ -165,6 +165,7 @@ impl Keeper {
                 kill_previous_daemon(&saved);
                 continue;
             }
+
             let slot = (at - 1) as u32;
             let (identity, process) = match saved.stage {
                 Stage::Idle => continue,
@@ -175,12 +176,14 @@ impl Keeper {
                 ),
                 Stage::Ended(_) | Stage::Failed(_) => (saved.identity, None),
             };
+
             let Some(entry) = self.table.define(slot, &saved.name) else { continue };
             entry.generation = saved.generation;
             entry.pid = identity.pid;
             entry.identity = identity;
             entry.start_order = saved.start_order;
             self.start_count = self.start_count.max(saved.start_order);
+
             let state = match (saved.stage, process) {
                 (Stage::Ended(status), _) => EntryState::Ended(status),
                 (Stage::Failed(failure), _) => EntryState::Failed(failure),
@@ -196,6 +199,7 @@ impl Keeper {
             self.reap(slot);
             if self.table.get(slot).is_some_and(|entry| entry.is_alive()) { alive += 1 } else { ended += 1 }
         }
+
         // Nothing waits for the adopted helpers other than hooks any more, so kill them now. Their children can
         // only be found while they are alive.
         let living =
@@ -224,15 +228,18 @@ impl Keeper {
         } else if !matches!(state, EntryState::Running | EntryState::Ended(_)) {
             return false;
         }
+
         let (Some(stat), Some(pidfd)) = (ProcStat::read(pid), sys::pidfd_open(pid)) else { return false };
         let data = ENTRY_EVENT | (generation & 0x0fff_ffff) << 32 | u64::from(slot);
         let Some(entry) = self.table.get_mut(slot) else { return false };
+
         if let Some(former) = entry.pidfd.take() {
             self.epoll.remove(former.as_raw_fd());
         }
         let _ = self.epoll.add(pidfd.as_raw_fd(), libc::EPOLLIN, data);
         entry.identity = ProcessIdentity::for_found(pid, &pidfd, &stat);
         (entry.pid, entry.pidfd) = (pid, Some(pidfd));
+
         self.table.set_state(slot, EntryState::Running);
         self.remove_from_fd_store(slot, generation);
         self.add_to_fd_store(slot);

@@ -76,6 +76,7 @@ impl Channel {
             lease: false,
             ping: false,
         };
+
         // Skip a phase that has nothing to report. Its message would be empty and never sent, so the phase
         // would never end.
         let after_descriptors = if lease.status().is_some() { Phase::Lease(0) } else { Phase::Entries(0) };
@@ -127,6 +128,7 @@ impl Channel {
             }
             Phase::Live => self.compose_changes(message, state, &mut composed),
         }
+
         composed
     }
 
@@ -140,6 +142,7 @@ impl Channel {
             message.report(&Report::Lease(standing));
             composed.lease = true;
         }
+
         while let Some(&(slot, generation)) = self.refused.get(composed.refused)
             && message.has_room()
         {
@@ -149,6 +152,7 @@ impl Channel {
             }
             composed.refused += 1;
         }
+
         while let Some(slot) = table.pending(composed.pending)
             && message.has_room()
         {
@@ -157,6 +161,7 @@ impl Channel {
             }
             composed.pending += 1;
         }
+
         if message.has_room() {
             for signal in (1..=64).filter(|s| signals >> (s - 1) & 1 == 1) {
                 message.report(&Report::Signalled { signal });
@@ -208,6 +213,7 @@ pub(crate) struct Received {
 pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, Closed> {
     let mut control = ControlBuffer([0; 64 + 4 * DESCRIPTORS]);
     let mut piece = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
+
     // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is new
     // and gets exactly one owner.
     unsafe {
@@ -216,6 +222,7 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
         head.msg_iovlen = 1;
         head.msg_control = control.0.as_mut_ptr().cast();
         head.msg_controllen = control.0.len() as _;
+
         let n = libc::recvmsg(fd, &mut head, libc::MSG_DONTWAIT | libc::MSG_CMSG_CLOEXEC);
         if n < 0 {
             let error = std::io::Error::last_os_error();
@@ -227,6 +234,7 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
                 _ => Err(Closed),
             };
         }
+
         let mut descriptors = Vec::new();
         let mut c = libc::CMSG_FIRSTHDR(&head);
         while !c.is_null() {
@@ -237,6 +245,7 @@ pub(crate) fn receive(fd: RawFd, buffer: &mut [u8]) -> Result<Option<Received>, 
             }
             c = libc::CMSG_NXTHDR(&head, c);
         }
+
         match n {
             0 => Err(Closed),
             _ if head.msg_flags & libc::MSG_TRUNC != 0 => Err(Closed),
@@ -262,6 +271,7 @@ pub(crate) fn send_to(
 ) -> Result<(), i32> {
     let mut control = ControlBuffer([0; 64 + 4 * DESCRIPTORS]);
     let mut piece = libc::iovec { iov_base: message.as_ptr().cast_mut().cast(), iov_len: message.len() };
+
     // SAFETY: a zeroed `msghdr` is valid. Its buffers outlive the call and are only read.
     let n = unsafe {
         let mut head: libc::msghdr = std::mem::zeroed();
@@ -271,6 +281,7 @@ pub(crate) fn send_to(
             head.msg_name = address.cast_mut().cast();
             head.msg_namelen = length;
         }
+
         if !descriptors.is_empty() {
             let length = size_of_val(descriptors) as u32;
             head.msg_control = control.0.as_mut_ptr().cast();
@@ -284,7 +295,9 @@ pub(crate) fn send_to(
                 data.add(i).write_unaligned(descriptor);
             }
         }
+
         libc::sendmsg(fd, &head, libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
     };
+
     if n >= 0 { Ok(()) } else { Err(std::io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)) }
 }

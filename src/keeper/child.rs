@@ -136,17 +136,20 @@ unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
             step!(Step::Limits, libc::SYS_prlimit64, 0, (*limit).resource, &raw const (*limit).soft, 0);
             i += 1;
         }
+
         if head.flags & HAS_NICE != 0 {
             step!(Step::Nice, libc::SYS_setpriority, libc::PRIO_PROCESS, 0, head.nice);
         }
         if head.flags & HAS_UMASK != 0 {
             raw(libc::SYS_umask, [head.umask as usize, 0, 0, 0, 0]);
         }
+
         if head.flags & HAS_IDS != 0 {
             step!(Step::Groups, libc::SYS_setgroups, head.groups, job.groups);
             step!(Step::Group, libc::SYS_setresgid, head.gid, head.gid, head.gid);
             step!(Step::User, libc::SYS_setresuid, head.uid, head.uid, head.uid);
         }
+
         if head.flags & BOUND != 0 {
             // This must follow the change of user, which would clear the setting. The signal is not sent if
             // the keeper has already died, so check the parent as well.
@@ -176,6 +179,7 @@ unsafe fn set_up_and_exec(job: &Job) -> Result<Infallible, Failed> {
         }
         let none = 0u64;
         raw(libc::SYS_rt_sigprocmask, [SIG_SETMASK, &raw const none as usize, 0, 8, 0]);
+
         let failed =
             raw(libc::SYS_execve, [job.program as usize, job.argv as usize, job.envp as usize, 0, 0]);
         Err((Step::Execute, -failed))
@@ -200,6 +204,7 @@ unsafe fn set_up_descriptors(job: &Job) -> Result<(), Failed> {
             step!(Step::Descriptors, libc::SYS_unshare, libc::CLONE_FILES);
         }
         raw(libc::SYS_close_range, [3, u32::MAX as usize, CLOSE_RANGE_CLOEXEC, 0, 0]);
+
         let mut i = 0;
         while i < 3 {
             let source = *job.stdio.as_ptr().add(i);
@@ -208,6 +213,7 @@ unsafe fn set_up_descriptors(job: &Job) -> Result<(), Failed> {
             }
             i += 1;
         }
+
         // Sources and targets both have low numbers and may overlap. So first copy all sources above the
         // targets, then copy each to its target.
         let mut moved = [0isize; EXTRAS];
@@ -218,6 +224,7 @@ unsafe fn set_up_descriptors(job: &Job) -> Result<(), Failed> {
             above = if target >= above { target + 1 } else { above };
             i += 1;
         }
+
         i = 0;
         while i < job.extra_count {
             let source = (*job.extras.as_ptr().add(i)).1;
@@ -225,6 +232,7 @@ unsafe fn set_up_descriptors(job: &Job) -> Result<(), Failed> {
                 step!(Step::Descriptors, libc::SYS_fcntl, source, libc::F_DUPFD_CLOEXEC, above);
             i += 1;
         }
+
         i = 0;
         while i < job.extra_count {
             let target = (*job.extras.as_ptr().add(i)).0;

@@ -47,6 +47,7 @@ impl Keeper {
         if right == LeaseState::Invalid {
             return self.table.set_state(slot, EntryState::Failed(NO_LEASE));
         }
+
         self.table.save_cloning(slot);
         let Some(entry) = self.table.get(slot) else { return };
         let Some(image) = &entry.image else { return };
@@ -64,6 +65,7 @@ impl Keeper {
             },
             now,
         );
+
         match started {
             Ok(child) => {
                 let data = ENTRY_EVENT | (waiting.generation & 0x0fff_ffff) << 32 | u64::from(slot);
@@ -71,6 +73,7 @@ impl Keeper {
                     // epoll will not report this exit, so the scan for orphans reaps the child.
                     sys::kill(child.pid, libc::SIGKILL, false);
                 }
+
                 self.owners[child.slot] = SlotOwner::Entry(slot);
                 self.start_count += 1;
                 if let Some(entry) = self.table.get_mut(slot) {
@@ -192,6 +195,7 @@ impl Keeper {
                 }
                 info.si_pid()
             };
+
             let known = self.table.iter().find(|(_, e)| e.is_alive() && e.pid == pid).map(|(slot, _)| slot);
             match (pid, known, &self.daemon.state) {
                 (0, ..) => return,

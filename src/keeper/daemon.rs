@@ -132,6 +132,7 @@ impl Keeper {
             self.daemon.state = DaemonState::Backoff { until: now + SECOND / 100 };
             return;
         }
+
         let Ok((mut ours, theirs)) = sys::channel() else { return self.schedule_daemon_restart(now, now) };
         self.move_above_windows(&mut ours);
         let extras = [(CHANNEL as u32, theirs)];
@@ -144,6 +145,7 @@ impl Keeper {
             extras: &extras,
             has_lease: false,
         };
+
         let born = sys::since_boot();
         match self.starter.start(&start, now) {
             Ok(mut child) => {
@@ -188,6 +190,7 @@ impl Keeper {
         let pid = *pid;
         let pidfd = pidfd.as_raw_fd();
         let starting = *starting;
+
         if let Some(slot) = starting {
             match self.take_start_outcome(slot) {
                 Some(outcome @ Err(_)) => return self.handle_daemon_start(outcome, now),
@@ -195,6 +198,7 @@ impl Keeper {
                 None => return,
             }
         }
+
         let Some(status) = try_wait(pidfd, pid) else { return };
         // The daemon has been reaped, so its PID may be reused and must not be signalled.
         let DaemonState::Alive { pidfd, since, .. } =
@@ -203,6 +207,7 @@ impl Keeper {
             return;
         };
         self.epoll.remove(pidfd.as_raw_fd());
+
         // Carry out the requests that the daemon sent before it exited.
         self.receive(now, usize::MAX);
         if self.daemon.exit_code.is_none()
@@ -216,6 +221,7 @@ impl Keeper {
             };
             log_line(&format!("the daemon exited ({how}) and is being restarted; services keep running"));
         }
+
         self.table.save_daemon(&ProcessIdentity::default());
         self.handle_daemon_exit(since, now);
     }
@@ -281,11 +287,13 @@ impl Keeper {
             if n <= 0 {
                 return;
             }
+
             let signal = info.ssi_signo as i32;
             if signal == libc::SIGCHLD {
                 self.orphans.due = self.orphans.due.or(Some(now + ORPHAN_REAP_DELAY));
                 continue;
             }
+
             if let DaemonState::HostProgram = self.daemon.state {
                 if signal == libc::SIGTERM
                     && self.daemon.channel.is_none()
@@ -300,6 +308,7 @@ impl Keeper {
             if signal == libc::SIGWINCH && info.ssi_code == libc::SI_KERNEL {
                 continue;
             }
+
             let bit = 1 << (signal - 1);
             self.daemon.pending_signals |= bit;
             if STOP_SIGNALS & bit != 0 && self.shutdown.stage == ShutdownStage::NotRequested {
@@ -379,6 +388,7 @@ impl Keeper {
         if self.init {
             return;
         }
+
         let is_thread = self.signals.is_none();
         match &mut self.cgroup_kill {
             Some(file) if without_daemon => {

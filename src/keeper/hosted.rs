@@ -77,6 +77,7 @@ pub fn host_with_stand_in(
         Ok(None) => return Err(TRY_AGAIN),
         Err(_) => return Err(1),
     };
+
     let door = host.keeps.then(|| listen(host.state)).transpose();
     match door.and_then(|door| Keeper::new_hosted(host.channel, door)) {
         Ok(mut keeper) => {
@@ -84,6 +85,7 @@ pub fn host_with_stand_in(
             // Move the lock above the starter's descriptor windows, so that a child that hangs in exec does
             // not keep it open.
             let _lock = lock.try_clone().unwrap_or(lock);
+
             ready();
             if keeper.run() == TRY_AGAIN {
                 kill_descendants();

@@ -277,6 +277,7 @@ impl<'a> ValidImage<'a> {
             oom_score_adjust: word(12)? as i32,
             stdin: word(13)?,
         };
+
         let checked = ValidImage { head, bytes };
         let within = |offset: u64| offset < bytes.len() as u64;
         let fits = head.version == VERSION

@@ -109,6 +109,7 @@ struct Init {
 pub fn supervise(command: Command) -> u8 {
     let ignored = first::ignored_at_exec();
     let blocked = first::block_all();
+
     // SAFETY: the pointers refer to local values, and no other thread is running.
     unsafe {
         let default = [0usize; 4];
@@ -122,6 +123,7 @@ pub fn supervise(command: Command) -> u8 {
             libc::prctl(libc::PR_SET_PDEATHSIG, libc::c_ulong::from(signal), 0, 0, 0);
         }
     }
+
     let terminal = Terminal::find();
     let pid = match start(&command, &terminal, blocked, ignored) {
         Ok(pid) => pid,
@@ -130,6 +132,7 @@ pub fn supervise(command: Command) -> u8 {
             return 1;
         }
     };
+
     // The command has inherited the descriptors and the working directory. Release them here, so that this
     // process keeps no pipe open and no file system busy. SAFETY: the path is a valid C string.
     unsafe {
@@ -194,6 +197,7 @@ impl Init {
                     Some(until.min(now + RETRY_DELAY))
                 }
             };
+
             if wake.is_none() {
                 // The next signal may be weeks away, so release memory first.
                 self.segments.give_back();
@@ -445,12 +449,14 @@ mod tests {
             let settings = std::ptr::null();
             let size = std::ptr::null();
             assert_eq!(libc::openpty(&mut master, &mut fd, name, settings, size), 0);
+
             let session = libc::fork();
             if session == 0 {
                 libc::setsid();
                 libc::ioctl(fd, libc::TIOCSCTTY, 0);
                 first::set_mask(u64::MAX);
                 let terminal = Terminal { fd: Some(fd), group: libc::getpgrp() };
+
                 let command = libc::fork();
                 if command == 0 {
                     libc::setpgid(0, 0);
@@ -460,10 +466,12 @@ mod tests {
                 libc::waitpid(command, &mut status, 0);
                 libc::_exit(exit_code(status));
             }
+
             libc::waitpid(session, &mut status, 0);
             libc::close(master);
             libc::close(fd);
         }
+
         assert_eq!(exit_code(status), 0);
     }
 }

@@ -215,6 +215,7 @@ impl Keeper {
             inherited = handed.inherited;
             handed
         });
+
         // After an upgrade there is nothing to collect: the previous binary received the fd store's
         // descriptors, and the exec closed them.
         let held = if handed.is_none() {
@@ -226,12 +227,14 @@ impl Keeper {
         // keep it open. This also enlarges the descriptor table, which is slow once a child shares it.
         let mut lock = OwnedFd::from(lock);
         sys::move_above(&mut lock, start::first_fd_above_windows(slots));
+
         // The other slots take a millisecond, so `run` adds them while the daemon is starting.
         let starter = Starter::new(1, inherited, true)?;
         let signals = open_signalfd(config.init)?;
         let mut keeper = Keeper::new(starter, slots)?;
         keeper.epoll.add(signals.as_raw_fd(), libc::EPOLLIN, SIGNAL_EVENT)?;
         keeper.signals = Some(signals);
+
         keeper.daemon.image = setup::daemon_image(config);
         keeper.notifier = config.notify.as_deref().and_then(|address| Notifier::new(address).ok());
         keeper.daemon.state = DaemonState::Backoff { until: 0 };
@@ -239,6 +242,7 @@ impl Keeper {
         keeper.enable_replacement(config, &inherited, File::from(lock));
         keeper.trim_at = Some(sys::now() + SECOND);
         keeper.systemd = SystemdState::new(sys::now());
+
         let stored: Vec<_> = held.iter().map(|held| (held.slot, held.generation)).collect();
         let mut held = held.into_iter().map(|held| held.pidfd).collect();
         keeper.watch_state_dir(&config.state);
@@ -261,6 +265,7 @@ impl Keeper {
                 "cannot save the process table, so a new keeper cannot take over the services if this keeper dies: {e}"
             )),
         }
+
         if handed.is_none() {
             keeper.sync_fd_store(&stored);
         }
@@ -274,6 +279,7 @@ impl Keeper {
             keeper.orphans.reaped = handed.orphans;
             keeper.restore_lease(handed.lease);
         }
+
         Ok(keeper)
     }
 
@@ -309,6 +315,7 @@ impl Keeper {
         let epoll = Epoll::new()?;
         let logs = LogPipes::new()?;
         epoll.add(logs.fd(), libc::EPOLLIN, LOGS_EVENT)?;
+
         let daemon = Daemon {
             image: Vec::new(),
             state: DaemonState::Gone,
@@ -319,6 +326,7 @@ impl Keeper {
             pending_signals: 0,
             unconfirmed_signals: 0,
         };
+
         Ok(Keeper {
             epoll,
             table: Table::new(),
@@ -359,19 +367,23 @@ impl Keeper {
         if let Err(e) = self.starter.grow_to(self.owners.len()) {
             log_line(&format!("cannot prepare for {} concurrent starts: {e}", self.owners.len()));
         }
+
         loop {
             if let Some(code) = self.exit_code_if_done() {
                 self.kill_leftovers();
                 self.close_lease();
                 return code;
             }
+
             let timeout = self.next_wakeup(now).map(|at| Duration::from_nanos(at.saturating_sub(now)));
             let n = self.epoll.wait(&mut events, timeout);
             self.enforce_lease();
             now = sys::now();
+
             for event in &events[..n] {
                 self.handle_event(event.u64, event.events, now);
             }
+
             self.poll_starts(now);
             self.start_queued(now);
             self.run_due_timers(now);
@@ -505,6 +517,7 @@ impl Keeper {
             if self.message.is_empty() {
                 return;
             }
+
             let mut descriptors = [0; DESCRIPTORS];
             let count = match channel.phase {
                 Phase::Hello => {
@@ -517,6 +530,7 @@ impl Keeper {
                 }
                 Phase::Lease(_) | Phase::Entries(_) | Phase::Live => 0,
             };
+
             match send(channel.fd.as_raw_fd(), self.message.bytes(), &descriptors[..count]) {
                 Ok(()) => {
                     self.table.mark_sent(composed.pending);

@@ -10,6 +10,7 @@ pub(crate) fn with_failing_syscalls<T: Send>(
     const LOAD: u16 = 0x20;
     const JUMP_EQUAL: u16 = 0x15;
     const RETURN: u16 = 0x06;
+
     let step = |code, jf, k| libc::sock_filter { code, jt: 0, jf, k };
     let mut filter = vec![step(LOAD, 0, 0)];
     for &(call, errno) in refused {
@@ -19,6 +20,7 @@ pub(crate) fn with_failing_syscalls<T: Send>(
         ]);
     }
     filter.push(step(RETURN, 0, libc::SECCOMP_RET_ALLOW));
+
     let changed = move || {
         let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
         // SAFETY: the call only reads `program` and its instructions. The filter applies only to this thread.

@@ -75,9 +75,11 @@ pub(crate) fn process_tree_among(
     let (own, parent) = unsafe { (libc::getpid(), libc::getppid()) };
     // SAFETY: the calls take no pointers.
     let sessions_of_ours = unsafe { [libc::getsid(0), libc::getsid(parent)] };
+
     let others = pids.filter(|pid| *pid > 1 && *pid != own && *pid != parent);
     let all: HashMap<i32, ProcStat> =
         others.filter_map(|pid| Some((pid, ProcStat::read(pid).filter(|stat| !stat.zombie)?))).collect();
+
     let mut found: HashSet<i32> = all
         .iter()
         .filter(|(pid, stat)| leaders.contains(&stat.session) || is_marked(**pid, marks))

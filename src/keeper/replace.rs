@@ -144,6 +144,7 @@ impl Keeper {
             items.put(tag, fd as u64, name);
             numbers.push(fd);
         };
+
         self.replace.lock.iter().for_each(|lock| keep(&mut items, Tag::Lock, lock.as_raw_fd(), b""));
         for n in 0.. {
             let Some((name, fd)) = self.held.get(n) else { break };
@@ -153,6 +154,7 @@ impl Keeper {
             keep(&mut items, Tag::Pipe, pipe, &slot.to_ne_bytes());
             keep(&mut items, Tag::Segment, segment, b"");
         }
+
         items.put(Tag::Orphans, self.orphans.reaped, b"");
         self.lease.hand_over(|piece| match piece {
             HandoverItem::Term(words) => items.put(Tag::Term, 0, words.map(u64::to_ne_bytes).as_flattened()),
@@ -165,6 +167,7 @@ impl Keeper {
                 keep(&mut items, Tag::Watchdog, fd, &timeout.to_ne_bytes())
             }
         });
+
         // SAFETY: the name is a valid C string, and the descriptor is new.
         let memory = sys::owned(unsafe { libc::memfd_create(c"keeper".as_ptr(), 0) })?;
         let mut memory = File::from(memory);
@@ -182,6 +185,7 @@ impl Keeper {
         let pointers = |all: &[CString]| -> Vec<*const libc::c_char> {
             all.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
         };
+
         numbers.iter().for_each(|&fd| sys::close_on_exec(fd, false));
         // SAFETY: the strings are NUL-terminated and the arrays are null-terminated. The process has only one
         // thread.
@@ -192,6 +196,7 @@ impl Keeper {
             let (arguments, environment) = (arguments.as_ptr(), environment.as_ptr());
             libc::syscall(libc::SYS_execveat, at, empty, arguments, environment, libc::AT_EMPTY_PATH);
         }
+
         let error = std::io::Error::last_os_error();
         numbers.iter().for_each(|&fd| sys::close_on_exec(fd, true));
         Err(error)
@@ -208,6 +213,7 @@ pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)
     if unsafe { libc::fcntl(number, libc::F_GETFD) } < 0 {
         return None;
     }
+
     // SAFETY: the descriptor is open, and the previous binary left it for this process. `ManuallyDrop` keeps
     // it open if it turns out not to be a handover file.
     let mut memory = std::mem::ManuallyDrop::new(unsafe { File::from_raw_fd(number) });
@@ -229,6 +235,7 @@ pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)
     };
     let mut lock = None;
     let mut pipe = None;
+
     for (tag, value, bytes) in items.iter() {
         // SAFETY: the previous binary left the descriptor open, and the file lists it only once.
         let fd = || unsafe { OwnedFd::from_raw_fd(value as RawFd) };
@@ -263,6 +270,7 @@ pub(crate) fn read_handover(members: Members) -> Option<(Config, File, Handover)
             None => {}
         }
     }
+
     *config.daemon.first_mut()? = CString::new(program.into_os_string().into_vec()).ok()?;
     Some((config, lock?, handed))
 }

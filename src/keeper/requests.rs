@@ -114,6 +114,7 @@ impl Keeper {
         if matches!(self.log_monitor, LogMonitor::Pinged) {
             self.log_monitor = LogMonitor::Paused { until: now + SECOND };
         }
+
         let mut descriptors = descriptors.into_iter();
         let mut records = Records::of(message).map_err(drop)?;
         while let Some((order, count)) = records.order().map_err(|Malformed| ())? {
@@ -128,6 +129,7 @@ impl Keeper {
                 return Err(());
             }
         }
+
         if lost || descriptors.len() == 0 { Ok(()) } else { Err(()) }
     }
 
@@ -229,6 +231,7 @@ impl Keeper {
                 self.shutdown.next_tick = Some(now + DAEMON_EXIT_TIMEOUT);
             }
         }
+
         Ok(())
     }
 

@@ -54,6 +54,7 @@ fn may_mount(namespaces: i32) -> bool {
     let none = c"none".as_ptr() as usize;
     let root = c"/".as_ptr() as usize;
     let slave = (libc::MS_REC | libc::MS_SLAVE) as usize;
+
     // SAFETY: the call takes no arguments.
     let own = unsafe { libc::geteuid() };
     // Root needs CAP_SETFCAP to write this mapping.
@@ -61,6 +62,7 @@ fn may_mount(namespaces: i32) -> bool {
     let text = format!("{own} {own} 1");
     let at = text.as_ptr() as usize;
     let length = text.len();
+
     // The child sends no SIGCHLD, so this program's other waits do not see it. SAFETY: the child is a copy of
     // this process that only makes raw system calls and exits.
     unsafe {
@@ -80,6 +82,7 @@ fn may_mount(namespaces: i32) -> bool {
                 sys::raw(libc::SYS_exit_group, [usize::from(!made), 0, 0, 0, 0]);
             }
         }
+
         let mut status = -1;
         child > 0 && libc::waitpid(child as i32, &mut status, libc::__WALL) == child as i32 && status == 0
     }

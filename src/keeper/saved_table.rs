@@ -109,9 +109,11 @@ impl Record {
             Stage::Ended(Status::Unknown) => (3, 2, 0),
             Stage::Failed(failure) => (4, failure.step as u8, failure.errno),
         };
+
         let mut name = [0; NAME + 1];
         let length = entry.name.len().min(NAME);
         name[..length].copy_from_slice(&entry.name[..length]);
+
         let ProcessIdentity { pid, inode, born } = entry.identity;
         let generation = entry.generation;
         let order = entry.start_order;
@@ -194,6 +196,7 @@ impl TableFile {
         let mut options = File::options();
         let file =
             options.read(true).write(true).create(true).truncate(false).open(TableFile::path(state))?;
+
         let header = header();
         let mut old = vec![0; header.len()];
         let same = file.metadata()?.len() == LENGTH as u64
@@ -206,6 +209,7 @@ impl TableFile {
             file.set_len(LENGTH as u64)?;
             file.write_all_at(&header, 0)?;
         }
+
         let protection = libc::PROT_READ | libc::PROT_WRITE;
         // SAFETY: this creates a new mapping. Stores go only to pages with reserved disk space.
         let base = unsafe {
@@ -214,6 +218,7 @@ impl TableFile {
         if base == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
+
         let mut tab = TableFile { base: base.cast(), file, reserved: 0, sequences: Vec::new() };
         let mut past = Vec::new();
         for (at, copies) in if stale { Vec::new() } else { found } {

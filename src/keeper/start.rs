@@ -208,6 +208,7 @@ impl Starter {
             .iter()
             .position(|s| s.since.is_none())
             .ok_or(Failure { step: Step::Prepare, errno: libc::EAGAIN })?;
+
         let null = self.null.as_raw_fd();
         let hush = self.open_stdin.as_raw_fd();
         let slot = &mut self.slots[at];
@@ -237,6 +238,7 @@ impl Starter {
         if let Some(fd) = start.cgroup.filter(|_| !self.clone3) {
             job.cgroup = copy_to_window(fd)?;
         }
+
         let highest = slot.window.iter().map(AsRawFd::as_raw_fd).max().unwrap_or(2);
         job.window_end = highest.max(null).max(hush) + 1;
         job.inherited = self.inherited;
@@ -251,6 +253,7 @@ impl Starter {
             (job.head.flags & crate::image::HAS_OOM != 0).then_some(job.head.oom_score_adjust);
         // SAFETY: the slot is free, so no child is reading the job.
         unsafe { job_address.write(job) };
+
         let mut pidfd: RawFd = -1;
         let mut pid = if self.clone3 {
             self.slots[at].clone3(&mut pidfd, start.cgroup)
@@ -269,6 +272,7 @@ impl Starter {
             self.release(at);
             return Err(Failure { step: Step::Clone, errno: -pid as i32 });
         }
+
         self.slots[at].since = Some(now);
         let pidfd = sys::owned(pidfd).map_err(Failure::at(Step::Clone))?;
         Ok(ClonedChild { pid: pid as i32, pidfd, slot: at, oom_score_adjust })
@@ -391,6 +395,7 @@ fn load_job(slot: &mut Slot, start: &StartRequest) -> Result<Job, Failure> {
             length
         }
     };
+
     let image = ValidImage::new(&buffer[..length]).ok_or(failure(libc::EBADMSG))?;
     let head = image.head;
     let limits = image.limits_at();
@@ -398,6 +403,7 @@ fn load_job(slot: &mut Slot, start: &StartRequest) -> Result<Job, Failure> {
     if head.flags & crate::image::BOUND != 0 && !start.has_lease {
         return Err(NO_LEASE);
     }
+
     let additions_at = length;
     let table_at = (length + start.additions.len()).next_multiple_of(8);
     let added = start.additions.iter().filter(|&&b| b == 0).count();
@@ -417,9 +423,11 @@ fn load_job(slot: &mut Slot, start: &StartRequest) -> Result<Job, Failure> {
             *place = pointer.to_ne_bytes();
         }
     };
+
     let mut offsets = image.strings().map(|o| o as usize);
     offsets.by_ref().take(head.arguments as usize).for_each(|o| put(Some(o)));
     put(None);
+
     let mut next = additions_at;
     let mut own_pid = None;
     for text in start.additions.split_inclusive(|&b| b == 0) {

@@ -29,6 +29,7 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
         Err(pid) => return Ok(Err(pid)),
     };
     let (mut tab, past) = TableFile::open(state)?;
+
     let alive = past.iter().filter(|(_, mark)| mark.stage == Stage::Alive);
     let running =
         alive.clone().filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.identity.exists()).count();
@@ -38,6 +39,7 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
         })
         .collect();
     left.sort_by_key(|(daemon, order, _)| (!daemon, std::cmp::Reverse(*order)));
+
     for (daemon, _, pidfd) in &left {
         sys::pidfd_signal(pidfd.as_raw_fd(), if *daemon { libc::SIGKILL } else { libc::SIGTERM }, false);
     }
@@ -48,11 +50,13 @@ pub fn sweep(state: &Path, within: Duration, rest: impl FnOnce()) -> io::Result<
             sys::pidfd_signal(pidfd.as_raw_fd(), libc::SIGKILL, true);
         }
     }
+
     rest();
     // Without cgroups or `pidfd_open`, the remaining processes are found by their sessions.
     let noted =
         past.iter().filter(|(at, mark)| *at != saved_table::DAEMON_INDEX && mark.stage == Stage::Alive);
     kill_sessions(noted.map(|(_, mark)| &mark.identity));
+
     for (at, mut mark) in past {
         mark.stage = Stage::Idle;
         tab.write(at, &mark);

@@ -56,6 +56,7 @@ pub(crate) unsafe fn clone_into(
             inlateout("rax") number as isize => result, in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d, in("r8") e,
             in("r12") argument, in("r13") entry, lateout("rcx") _, lateout("r11") _,
         );
+
         #[cfg(target_arch = "aarch64")]
         std::arch::asm!(
             "svc 0",
@@ -222,6 +223,7 @@ impl Epoll {
         let fd = self.fd();
         let at = events.as_mut_ptr();
         let length = events.len() as libc::c_int;
+
         // SAFETY: writes at most `length` events.
         let mut n = unsafe {
             libc::syscall(
@@ -234,6 +236,7 @@ impl Epoll {
                 8usize,
             )
         };
+
         // Old kernels lack this call, and old container runtimes block calls that they do not know.
         if n < 0 && matches!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
             let millis = timeout.map_or(-1, |t| t.as_micros().div_ceil(1000).min(1 << 30) as i32);

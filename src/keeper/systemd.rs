@@ -132,11 +132,13 @@ impl Keeper {
         if self.systemd.retry_at.is_some_and(|again| now < again) {
             return;
         }
+
         self.systemd.retry_at = None;
         if self.notifier.as_mut().is_some_and(|listener| !listener.flush()) {
             self.systemd.retry_at = Some(now + RETRY_DELAY);
             return;
         }
+
         while let Some(&(slot, generation, put)) = self.systemd.queue.front() {
             let Some(listener) = &self.notifier else { return self.systemd.queue.clear() };
             let name = format!("FDNAME={FD_NAME_PREFIX}{slot}-{generation}");
@@ -151,6 +153,7 @@ impl Keeper {
             } else {
                 listener.try_send(format!("FDSTOREREMOVE=1\n{name}").as_bytes(), None)
             };
+
             if !sent {
                 self.systemd.retry_at = Some(now + RETRY_DELAY);
                 return;

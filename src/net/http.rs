@@ -63,6 +63,7 @@ impl Place {
         if text.contains(|c: char| c.is_whitespace() || c.is_control()) {
             return Err("the URL contains whitespace or a control character".to_owned());
         }
+
         let (secure, rest) = match text.split_once("://") {
             Some(("http", rest)) => (false, rest),
             Some(("https", rest)) => (true, rest),
@@ -77,6 +78,7 @@ impl Place {
         if host.contains('@') {
             return Err(Place::HAS_LOGIN.to_owned());
         }
+
         let (host, given) = match host.strip_prefix('[') {
             Some(rest) => {
                 let (host, rest) = rest.split_once(']').ok_or("a bracket is not closed")?;
@@ -94,6 +96,7 @@ impl Place {
                 None => (host, None),
             },
         };
+
         let port = match given {
             Some(given) => {
                 given.parse().ok().filter(|port| *port > 0).ok_or(format!("{given} is not a port"))?
@@ -255,12 +258,14 @@ pub(crate) async fn tunnel(
         request = request.header(header::PROXY_AUTHORIZATION, authorization);
     }
     let request = request.body(Full::default()).map_err(|error| error.to_string())?;
+
     let failed = |error: hyper::Error| error_chain(&error);
     // Header names get their usual capitals, in case a proxy compares them exactly.
     let (sender, driver) =
         handshake(Builder::new().title_case_headers(true), stream).await.map_err(failed)?;
     let mut connection = Connection { sender, driver };
     let response = connection.sender.send_request(request).await.map_err(failed)?;
+
     let status = response.status();
     if !status.is_success() {
         let reason = response.extensions().get::<ReasonPhrase>();
@@ -270,6 +275,7 @@ pub(crate) async fn tunnel(
         };
         return Err(format!("it responded with {status}"));
     }
+
     // In TLS the client sends first, so hyper cannot have read anything from inside the tunnel.
     let upgraded = hyper::upgrade::on(response).await.map_err(failed)?;
     let parts =

@@ -222,6 +222,7 @@ mod tests {
         let files = vec![at("a"), at("b")];
         let read = files.clone();
         let renewed = Reloadable::open(files, |_| {}, move || read_pair(&read)).expect("they are whole");
+
         // The files are written in place, one after the other.
         for (name, text) in [("a", ""), ("a", "tw"), ("a", "two."), ("b", "tw")] {
             write(name, text);
@@ -229,15 +230,18 @@ mod tests {
         }
         write("b", "two.");
         wait_for_value(&renewed, "two.").await;
+
         // The files are replaced by renaming.
         for name in ["a", "b"] {
             write("new", "six.");
             fs::rename(at("new"), at(name)).expect("a file can be renamed");
         }
         wait_for_value(&renewed, "six.").await;
+
         // One file is missing for a while.
         fs::remove_file(at("a")).expect("a file can be removed");
         assert_eq!(*renewed.latest().await, "six.");
+
         // The files are symlinks into a directory symlink, which is then switched.
         for (version, text) in [("v1", "ten."), ("v2", "old.")] {
             fs::create_dir(at(version)).expect("a directory can be made");
@@ -251,6 +255,7 @@ mod tests {
             fs::rename(at("link"), at(name)).expect("a link can be renamed");
         }
         wait_for_value(&renewed, "ten.").await;
+
         symlink("v2", at("link")).expect("a link can be made");
         fs::rename(at("link"), at("..data")).expect("a link can be renamed");
         wait_for_value(&renewed, "old.").await;

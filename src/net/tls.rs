@@ -106,6 +106,7 @@ pub(crate) mod real {
                     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 }
             }
+
             let provider = Arc::new(ring::default_provider());
             let usual = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone());
             let standard = usual.build().map_err(|_| TlsError::Nobody)?;
@@ -114,6 +115,7 @@ pub(crate) mod real {
                 .map_err(|error| unusable(Path::new("ring"), error))?
                 .dangerous()
                 .with_custom_certificate_verifier(Arc::new(Verifier { standard, configured_cas }));
+
             let config = match (&files.certificate, &files.key) {
                 (Some(certificate), Some(key)) => {
                     let shown = certificates(certificate)?;

@@ -228,11 +228,13 @@ async fn a_failed_start_is_reported_with_its_reason() {
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).expect("its mode");
         file.to_string_lossy().into_owned()
     };
+
     let plain = file("plain", "x", 0o644);
     let orphaned = file("orphaned", "#!/no/such/interpreter -x\n", 0o755);
     let binary = file("binary", "\x01\x02", 0o755);
     // A file cannot be executed while any process has it open for writing.
     wait_for_pending_execs();
+
     let mut generation = 0;
     let mut check = async |change: &dyn Fn(&mut Program), message: &str| {
         generation += 1;
@@ -242,6 +244,7 @@ async fn a_failed_start_is_reported_with_its_reason() {
         assert_eq!(error.to_string(), message);
     };
     let command = |p: &mut Program, c: &str| p.command = vec![c.to_owned()];
+
     let absent = "no-such-program: not found in PATH (/usr/bin:/bin)";
     check(&|p| command(p, "no-such-program"), absent).await;
     check(&|p| command(p, "/no/such"), "/no/such: not found in /no").await;
@@ -249,10 +252,12 @@ async fn a_failed_start_is_reported_with_its_reason() {
     let interpreter = format!("{orphaned}: its interpreter /no/such/interpreter was not found");
     check(&|p| command(p, &orphaned), &interpreter).await;
     check(&|p| command(p, &binary), &format!("{binary}: Exec format error (os error 8)")).await;
+
     let directory = "working directory /no/such: No such file or directory (os error 2)";
     check(&|p| p.working_directory = Some("/no/such".into()), directory).await;
     let user = "user nobody-by-this-name: not known on this host";
     check(&|p| p.identity.user = Some("nobody-by-this-name".to_owned()), user).await;
+
     // The service still starts after all these failures.
     let mut events = bed.launch(program("t/a", &["true"]), 100);
     events.started().await;
@@ -378,6 +383,7 @@ async fn spared_processes_survive_a_new_daemon_and_their_cgroup_is_removed_later
 async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
     let bed = bed().await;
     let busy = "i=0; while [ $i -lt 200000 ]; do i=$((i + 1)); done; exit 1";
+
     for (path, script, kill, same) in [
         ("t/crash", busy, KillMode::Mixed, true),
         ("t/killed", &busy.replace("exit 1", "kill -9 $$"), KillMode::Mixed, true),
@@ -391,9 +397,11 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
         events.started().await;
         events.emptied().await;
         let before = bed.os.client.group(path, 1).expect("a cgroup");
+
         let begun = clock::now();
         let mut events = launch("exec sleep 1000", 2);
         let pid = events.started().await;
+
         let pressure = bed.os.pressure(path, 2);
         let has_stalls = std::fs::read("/proc/pressure/cpu").is_ok();
         assert_eq!(matches!(pressure, pressure::Pressure::Stall { .. }), has_stalls, "{path}: {pressure:?}");
@@ -404,19 +412,23 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
             let expected = if same { pressure::Source::Machine } else { pressure::Source::Group };
             assert_eq!(source, expected, "{path}");
         }
+
         let after = bed.os.client.group(path, 2).expect("a cgroup");
         assert_eq!(before == after, same, "{path}: {before:?}, {after:?}");
         assert!(bed.os.owns(path, 2, pid) && !bed.os.owns(path, 1, pid), "{path}");
+
         // Read the generation's time before the total, because its shell may still be using CPU.
         let own = bed.os.usage(path, 2, pid).cpu_us.expect("it has run");
         let stat = std::fs::read_to_string(after.directory().join("cpu.stat")).expect("version 2 has it");
         let all =
             stat.lines().find_map(|line| line.strip_prefix("usage_usec ")?.parse::<u64>().ok()).unwrap_or(0);
         assert!(!same || own < all / 2, "{path}: what the one before has used is not its: {own} of {all}");
+
         if path == "t/crash" {
             bed.os.move_to_legacy_layout();
             let group = cgroup::group_of(&pid.to_string()).expect("version 2");
             assert!(group.ends_with("/t/crash/2"), "where the first release looks: {group}");
+
             // The downgrade does not happen, so the next daemon is the current version.
             let cgroups = bed.os.client.cgroups.as_ref().expect("version 2");
             let found = cgroups.existing_groups(std::iter::once((path, 2)));
@@ -424,6 +436,7 @@ async fn a_generation_reuses_the_previous_cgroup_unless_processes_were_left() {
             // SAFETY: this kills a process that the test started.
             unsafe { libc::kill(pid, libc::SIGKILL) };
         }
+
         bed.os.kill(path, 2);
         events.emptied().await;
     }
@@ -753,6 +766,7 @@ async fn without_cgroups_a_notification_sent_before_the_start_report_is_delivere
     server.listen("t/a", 1, move |notice| {
         let _ = notify.send(notice);
     });
+
     let script = format!(
         "import socket, time\ns = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)\n\
          s.sendto(b'READY=1', '{}')\nprint('sent', flush=True)\ntime.sleep(1000)",
@@ -762,15 +776,18 @@ async fn without_cgroups_a_notification_sent_before_the_start_report_is_delivere
     let mut events = bed.launch_as(program("t/a", &["python3", "-c", &script]), 1, |launch| {
         launch.output = Some(Arc::new(writer));
     });
+
     // Block this thread, so that the notification is read before the keeper's report of the start.
     let mut word = [0; 4];
     nix::unistd::read(&reader, &mut word).expect("a pipe");
     assert_eq!(&word, b"sent");
     bed.os.client.notify_flush.get().expect("a server")("t/a");
     assert!(notices.try_recv().is_err(), "its sender is unknown");
+
     events.started().await;
     let notice = tokio::time::timeout(crate::wait::timeout(), notices.recv()).await;
     assert_eq!(notice.expect("in time"), Some(notify::Notice::Ready));
+
     bed.os.kill("t/a", 1);
     events.emptied().await;
 }

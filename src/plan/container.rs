@@ -145,6 +145,7 @@ pub fn is_engines(name: &str) -> bool {
         "XDG_",
         "_CONTAINERS_",
     ];
+
     NAMES.contains(&name) || PREFIXES.iter().any(|beginning| name.starts_with(beginning))
 }
 
@@ -201,6 +202,7 @@ impl Container {
         for command in std::iter::once(&mut plan.command).chain(&mut plan.command_on_restart) {
             *command = self.wrapper_command(&[], words.iter().cloned().chain(std::mem::take(command)));
         }
+
         let inside =
             |command: &mut Vec<String>| *command = self.wrapper_command(&["--exec"], std::mem::take(command));
         if let Some(Probe::Exec(command)) = &mut plan.ready {
@@ -212,6 +214,7 @@ impl Container {
         for command in plan.busy.iter_mut().flat_map(|busy| busy.commands_mut()) {
             inside(command);
         }
+
         let health = match plan.health.as_mut().map(|health| &mut health.check) {
             Some(Check::Probe(Probe::Exec(command))) => Some(command),
             _ => None,
@@ -222,7 +225,9 @@ impl Container {
         };
         let before_kill = plan.before_kill.as_mut().map(|hook| &mut hook.command);
         health.into_iter().chain(reload).chain(before_kill).chain(&mut plan.stop.command).for_each(inside);
+
         plan.after_stop.insert(0, self.wrapper_command(&["--end"], []));
+
         // The wrapper keeps woodward's own user. The runtime sets the user inside the container.
         plan.identity = Identity {
             nice: plan.identity.nice,
@@ -260,6 +265,7 @@ impl Container {
         if self.speaks {
             words.push(SPEAKS.to_owned());
         }
+
         let mut flag = |name: &str, value: &str| words.push(format!("--{name}={value}"));
         match &self.network {
             Some(network) => flag("network", network),
@@ -269,6 +275,7 @@ impl Container {
         self.ports.iter().for_each(|port| flag("publish", port));
         self.mounts.iter().for_each(|mount| flag("volume", mount));
         self.environment.iter().for_each(|variable| flag("env", variable));
+
         let Identity {
             user,
             group,
@@ -291,6 +298,7 @@ impl Container {
         umask.iter().for_each(|mask| flag("umask", &format!("{mask:04o}")));
         oom_score_adjust.iter().for_each(|score| flag("oom-score-adj", &score.to_string()));
         plan.working_directory.iter().for_each(|directory| flag("workdir", &encoding::from_path(directory)));
+
         let sandbox = &plan.sandbox;
         if sandbox.no_new_privileges {
             flag("security-opt", "no-new-privileges");
@@ -306,6 +314,7 @@ impl Container {
         if self.read_only || sandbox.strict.is_some() {
             words.push("--read-only".to_owned());
         }
+
         if plan.stdin != Stdin::Null {
             words.push("--interactive".to_owned());
         }

@@ -80,6 +80,7 @@ fn pass_through_supervisor(supervisor: &Supervisor, below: &str) -> Option<(Supe
     let (id, rest) = below.split_once('/').map_or((below, None), |(id, rest)| (id, Some(rest)));
     let Children::List(children) = &supervisor.children else { return None };
     let mut child = children.iter().find(|child| *child.id == *id)?.clone();
+
     let end = match (rest, &child.kind) {
         (None, kind) => kind.clone(),
         (Some(rest), Kind::Supervisor(inner)) => {
@@ -89,12 +90,14 @@ fn pass_through_supervisor(supervisor: &Supervisor, below: &str) -> Option<(Supe
         }
         (Some(_), Kind::Worker(_)) => return None,
     };
+
     // If the subtree can shut down normally, the tree's exit must distinguish that from giving up.
     let normal = matches!(&child.kind, Kind::Supervisor(inner) if inner.auto_shutdown != AutoShutdown::Never);
     child.restart = if normal { Restart::Transient } else { Restart::Permanent };
     child.significant = normal;
     child.after = Vec::new();
     child.backoff = None;
+
     let auto_shutdown = if normal { AutoShutdown::AnySignificant } else { AutoShutdown::Never };
     let passes_on = Supervisor {
         intensity: 0,

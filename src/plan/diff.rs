@@ -42,6 +42,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     if old == new {
         return Vec::new();
     }
+
     // Every field is listed, so that the compiler reports a new one. The methods of `ChangeList` compare
     // the fields that depend on each other.
     let WorkerPlan {
@@ -93,6 +94,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         failsafe: _,
         bound,
     } = old;
+
     let mut keys = ChangeList::default();
     keys.program(old, new);
     keys.identity(identity, &new.identity);
@@ -104,10 +106,12 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     for name in differing_names(old, new) {
         keys.push(true, &format!("environment.{name}"), effect_of("environment"));
     }
+
     keys.service(*before_start != new.before_start, "before_start");
     keys.service(*after_ready != new.after_ready, "after_ready");
     keys.service(*after_stop != new.after_stop, "after_stop");
     keys.service(*before_kill != new.before_kill, "before_kill");
+
     // A service gets `NOTIFY_SOCKET` when it starts.
     let notifies = |plan: &WorkerPlan| plan.busy.as_ref().is_some_and(|busy| busy.is_notified());
     if *busy != new.busy {
@@ -117,6 +121,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
             effect_of(if notifies(old) == notifies(new) { "busy" } else { "busy.notify" }),
         );
     }
+
     keys.service(
         *output != new.output || *log_file != new.log_file || *raw_output != new.raw_output,
         "output",
@@ -126,15 +131,18 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     keys.service(*log_rate_limit != new.log_rate_limit, "log_rate_limit");
     keys.service(*log_waits != new.log_waits, "log_overflow");
     keys.push(*supervisord != new.supervisord, "supervisord.conf", Effect::Restart);
+
     keys.service(old.ready_probe() != new.ready_probe(), "ready");
     keys.push(*bound != new.bound, "failover.isolate", Effect::Restart);
     keys.service(*listen != new.listen, "listen");
     keys.push(*lazy != new.lazy, "lazy", Effect::Restart);
     keys.push(*calm_ends != new.calm_ends && *lazy, "success_exit_status", Effect::Restart);
+
     keys.service(stop.command != new.stop.command, "stop.command");
     keys.service(*stop_wait != new.stop_wait, "stop.wait");
     keys.service(stop.signal != new.stop.signal, "stop.signal");
     keys.service(stop.kill != new.stop.kill, "stop.kill");
+
     keys.health(old, new);
     keys.service(*reload != new.reload, "reload");
     keys.limits(old, new);
@@ -294,6 +302,7 @@ impl ChangeList {
         self.service(*oom_score_adjust != new.oom_score_adjust, "oom_score_adjust");
         self.service(*limits != new.limits, "limits");
         self.service(*cpu_affinity != new.cpu_affinity, "cpu_affinity");
+
         let [old, new] = [*scheduling, new.scheduling].map(|super::scheduling::Scheduling { cpu, io }| {
             [
                 ("cpu_scheduling_policy", cpu.map(|cpu| cpu.policy)),

@@ -29,11 +29,13 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
     let failing: HashSet<&str> = failing.iter().map(String::as_str).collect();
     let mut workers = BTreeMap::new();
     collect_workers(&tree.root, &mut workers);
+
     let mut engine = Engine::new();
     let mut now = Time(0);
     let mut outcome = Outcome::default();
     let add = Verb::AddTree(Box::new(tree.clone()));
     let mut events = VecDeque::from([Event::Request { id: ReqId(0), path: tree.id.clone(), verb: add }]);
+
     for _ in 0..MAX_STEPS {
         let event = match (events.pop_front(), engine.next_deadline()) {
             (Some(event), _) => event,
@@ -43,6 +45,7 @@ pub fn outcome(tree: &spec::Tree, failing: &[String]) -> Option<Outcome> {
             }
             (None, _) => return Some(outcome),
         };
+
         let mut effects = Vec::new();
         engine.handle(now, event, &mut effects);
         for effect in effects {

@@ -102,9 +102,11 @@ impl Failover {
         if !self.strict {
             return Vec::new();
         }
+
         let mut splits = Vec::new();
         let fenced = self.group.fencing == Fencing::Required
             && self.group.nodes.iter().all(|node| self.agents.iter().any(|agent| agent.fences(node)));
+
         if site.members < 3 {
             let members = if site.members == 1 { "one member" } else { "two members" };
             let members = if site.members == 0 { "no member" } else { members };
@@ -112,12 +114,14 @@ impl Failover {
                 "etcd would be unavailable if one member failed: the `etcd` setting lists {members}, but at least three are needed"
             ));
         }
+
         if !fenced && !guarded {
             splits.push(
                 "a frozen node can resume and write to shared data before its keeper process kills the services: add a `woodward guard` to the tree, or set fencing = { policy = \"required\" } for every node"
                     .to_owned(),
             );
         }
+
         if !fenced && !site.watchdog {
             splits.push(
                 "if the keeper is suspended while the daemon is dead, nothing stops the services when another node takes over: set `watchdog_device`, or set fencing = { policy = \"required\" } for every node"
@@ -169,6 +173,7 @@ mod tests {
             within: Duration::from_secs(1),
             nodes: nodes.iter().map(|node| (*node).into()).collect(),
         };
+
         let mut failover = Failover {
             before_move: Vec::new(),
             group,
@@ -184,17 +189,21 @@ mod tests {
         let count = |failover: &Failover, guarded, members, watchdog| {
             failover.splits(guarded, Site { members, watchdog }).len()
         };
+
         assert_eq!(count(&failover, false, 1, false), 3);
         assert_eq!(count(&failover, true, 3, false), 1);
         assert_eq!(count(&failover, true, 3, true), 1, "half a second is too short for a watchdog");
+
         failover.timing = Timing::CALM;
         assert_eq!(count(&failover, true, 3, true), 0);
+
         failover.timing = Timing::NORMAL;
         failover.group.fencing = Fencing::Required;
         failover.agents = vec![agent(&["a"])];
         assert_eq!(count(&failover, false, 3, false), 2, "b cannot be fenced");
         failover.agents = vec![agent(&[])];
         assert_eq!(count(&failover, false, 3, false), 0);
+
         failover.strict = false;
         assert_eq!(count(&failover, false, 0, false), 0);
     }

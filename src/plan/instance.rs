@@ -55,6 +55,7 @@ fn substitute_arguments(
 ) -> String {
     let mut out = String::new();
     let mut rest = text;
+
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at..];
@@ -75,6 +76,7 @@ fn substitute_arguments(
             rest = &rest[1..];
         }
     }
+
     out + rest
 }
 
@@ -85,19 +87,23 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
         fill(&mut text);
         *path = encoding::to_path(&text);
     };
+
     plan.command.iter_mut().chain(plan.command_on_restart.iter_mut().flatten()).for_each(&mut *fill);
     let hooks = plan.before_start.iter_mut().chain(&mut plan.after_ready).chain(&mut plan.after_stop);
     hooks.flatten().chain(plan.stop.command.iter_mut().flatten()).for_each(&mut *fill);
     plan.before_kill.iter_mut().flat_map(|hook| &mut hook.command).for_each(&mut *fill);
     plan.console.iter_mut().flat_map(|console| &mut console.stop_input).for_each(&mut *fill);
+
     if plan.environment.iter().any(|(_, value)| value.contains("${")) {
         Arc::make_mut(&mut plan.environment).iter_mut().for_each(|(_, value)| fill(value));
     }
     plan.working_directory.iter_mut().chain(&mut plan.directories).for_each(|dir| path(dir, fill));
+
     let identity = &mut plan.identity;
     let log_file = &mut plan.log_file;
     let users = [&mut identity.user, &mut identity.group, &mut log_file.user, &mut log_file.group];
     users.into_iter().flatten().chain(&mut identity.supplementary_groups).for_each(&mut *fill);
+
     if let Output::File { file, .. } = &mut plan.output {
         path(file, fill);
     }
@@ -107,6 +113,7 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
             path(file, fill);
         }
     }
+
     plan.credentials.iter_mut().for_each(|(_, source)| path(source, fill));
     let sandbox = &mut plan.sandbox;
     sandbox
@@ -114,6 +121,7 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
         .iter_mut()
         .chain(sandbox.strict.iter_mut().flatten())
         .for_each(|dir| path(dir, fill));
+
     for listen in &mut plan.listen {
         listen.user.iter_mut().chain(&mut listen.group).for_each(&mut *fill);
         match &mut listen.address {
@@ -121,6 +129,7 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
             Address::Unix(file) => path(file, fill),
         }
     }
+
     match plan.health.as_mut().map(|health| &mut health.check) {
         Some(Check::Probe(asked)) => for_each_probe_string(asked, fill, &path),
         Some(Check::Fresh { path: file, .. }) => path(file, fill),
@@ -131,6 +140,7 @@ pub(crate) fn for_each_string(plan: &mut WorkerPlan, fill: &mut impl FnMut(&mut 
         options.headers.iter_mut().for_each(|(_, value)| fill(value));
         options.ca_file.iter_mut().for_each(|file| path(file, fill));
     }
+
     if let Some(Reload::Command(command)) = &mut plan.reload {
         command.iter_mut().for_each(&mut *fill);
     }

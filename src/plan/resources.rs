@@ -195,10 +195,12 @@ fn locate_controller(controller: Controller, groups: &str, mounts: &[Mount]) -> 
         let (Some(_), Some(names), Some(own)) = (fields.next(), fields.next(), fields.next()) else {
             continue;
         };
+
         let own = without_leaf(own);
         let place = |is: &dyn Fn(&Mount) -> bool| {
             mounts.iter().filter(|mount| is(mount)).find_map(|mount| mount.locate(own))
         };
+
         if names.is_empty() {
             let Some(dir) = place(&|mount| mount.file_system == "cgroup2") else { continue };
             // The cgroup of a login shell lacks most controllers, but root can enable them in its ancestors.
@@ -216,6 +218,7 @@ fn locate_controller(controller: Controller, groups: &str, mounts: &[Mount]) -> 
             }
         }
     }
+
     (Home::Nowhere, PathBuf::new())
 }
 

@@ -14,6 +14,7 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
     if !plans.iter().flat_map(|plan| &plan.workers).any(|worker| external::provider(worker).is_some()) {
         return Vec::new();
     }
+
     let mut graph = Graph::default();
     for plan in plans {
         let start = graph.add(Vec::new());
@@ -23,6 +24,7 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
         graph.offer(&tree, &plan.tree.id, ready);
         graph.add_children(&tree, &plan.tree.root, &plan.tree.id, start, ready);
     }
+
     let mut found = BTreeSet::new();
     for (step, (path, provider)) in &graph.externals {
         let tree = provider.split('/').next().unwrap_or_default();
@@ -47,6 +49,7 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
             None => {}
         }
     }
+
     found.extend(graph.cycles());
     found.into_iter().collect()
 }
@@ -95,6 +98,7 @@ impl Graph {
     ) {
         self.needs[ready].push(start);
         let Children::List(children) = &supervisor.children else { return };
+
         let steps: Vec<(usize, usize)> =
             children.iter().map(|_| (self.add(vec![start]), self.add(Vec::new()))).collect();
         let mut previous = None;
@@ -105,6 +109,7 @@ impl Graph {
             self.needs[child_start].extend(after.into_iter().map(|at| steps[at].1));
             self.needs[child_start].extend(previous.filter(|_| supervisor.order == Order::Listed));
             self.offer(tree, &path, child_ready);
+
             let is_manual = match &child.kind {
                 Kind::Supervisor(inner) => {
                     self.add_children(tree, inner, &path, child_start, child_ready);
@@ -117,6 +122,7 @@ impl Graph {
                     worker.manual
                 }
             };
+
             if !is_manual {
                 self.needs[ready].push(child_ready);
                 previous = Some(child_ready);
@@ -149,6 +155,7 @@ impl Graph {
         let blocked = self.blocked();
         let mut seen = vec![false; blocked.len()];
         let mut found = Vec::new();
+
         for first in (0..blocked.len()).filter(|&step| blocked[step]) {
             let mut trail = Vec::new();
             let mut step = first;
@@ -156,6 +163,7 @@ impl Graph {
                 trail.push(step);
                 step = self.needs[step].iter().copied().find(|&need| blocked[need]).unwrap_or(step);
             }
+
             let cycle = trail.into_iter().skip_while(|&on| on != step);
             let waits: Vec<&(String, String)> = cycle.filter_map(|on| self.externals.get(&on)).collect();
             let nexts = waits.iter().cycle().skip(1);
@@ -163,6 +171,7 @@ impl Graph {
                 format!("{path} waits for {provider}, which needs {next}")
             };
             let links: Vec<String> = waits.iter().copied().zip(nexts.copied()).map(link).collect();
+
             if !links.is_empty() {
                 found.push(format!(
                     "dependency cycle between hosts: {}\n\

@@ -11,6 +11,7 @@ use crate::util::values::durations;
 pub fn contradictions(plans: &[Plan]) -> Vec<String> {
     let groups: Vec<&Failover> = plans.iter().filter_map(|plan| plan.failover.as_ref()).collect();
     let mut wrong = Vec::new();
+
     for (n, second) in groups.iter().enumerate() {
         for first in &groups[..n] {
             let (a, b) = (&first.group.name, &second.group.name);
@@ -21,6 +22,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
                     format_timing(second)
                 ));
             }
+
             let twice = |address: &&super::failover::Address| {
                 first.addresses.iter().any(|other| other.ip == address.ip)
             };
@@ -29,6 +31,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
             }
         }
     }
+
     for (n, first) in groups.iter().enumerate() {
         let linked = colocated_groups(&groups, n);
         let together: Vec<&&Failover> = linked.iter().map(|at| &groups[*at]).collect();
@@ -36,6 +39,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
         if linked.first() != Some(&n) || linked.len() < 2 {
             continue;
         }
+
         for one in &together {
             for other in together.iter().filter(|other| one.group.apart.contains(&other.group.name)) {
                 wrong.push(format!(
@@ -44,6 +48,7 @@ pub fn contradictions(plans: &[Plan]) -> Vec<String> {
                 ));
             }
         }
+
         let shared = |node: &&woodward_engine::cluster::Name| {
             together.iter().all(|one| one.group.nodes.contains(node))
         };

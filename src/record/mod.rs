@@ -245,6 +245,7 @@ impl Record {
         let settings = &places.settings;
         let mut ledger = EventStore::new(settings);
         let (recent, earlier) = RecentEvents::open(&places.run, settings.memory_facts.0, &mut ledger);
+
         let inner = Arc::new(Inner {
             sinks: Arc::new(Sinks::start(&places, &logger, &back, drop_in)?),
             deliveries: Arc::default(),
@@ -265,11 +266,13 @@ impl Record {
             lines: broadcast::Sender::new(FOLLOWER_QUEUE),
         });
         let _ = back.0.set(Arc::downgrade(&inner));
+
         let follows = !earlier.is_empty();
         inner.sinks.catch_up_history(earlier);
         if let Some(os) = &inner.os {
             spawn(resume_after_keeper(os.clone(), Arc::downgrade(&inner.logger)));
         }
+
         let text =
             format!("daemon started, woodward {}, pid {}", crate::util::version::own(), std::process::id());
         let started = FactLine::note(clock::wall(), 0, "", 0, EventKind::DaemonStarted.name(), text);
@@ -597,6 +600,7 @@ impl Inner {
         if worker.output == Output::Null && !is_needed {
             return Ok(None);
         }
+
         let pipe = if name == Some(StreamName::Stderr) {
             StreamName::Stderr.pipe_name(path)
         } else {
@@ -607,12 +611,14 @@ impl Inner {
             source.set_ready_probe(worker.ready.as_ref());
             return Ok(Some(source.clone()));
         }
+
         let intake = PipeReader::new(LogPipe::open(&self.places.run, &pipe, self.os.as_ref())?);
         // If this fails, the keeper counts what it has to drop while no daemon is running.
         let _ = intake.pipe.set_waiting(worker.log_waits);
         let mut ring = Ring::new(self.places.settings.memory_lines.bytes());
         // If the old lines cannot be read, they are simply not shown.
         let _ = intake.restore(&mut ring, &streams.saved.remove(&pipe));
+
         streams.last_token += 1;
         let source = Arc::new(Source {
             path: Arc::from(path),
@@ -632,6 +638,7 @@ impl Inner {
         });
         source.set_ready_probe(worker.ready.as_ref());
         streams.by_path.insert(Arc::from(pipe), source.clone());
+
         let splitter =
             LineSplitter::new(source.clone(), self.sinks.clone(), self.lines.clone(), worker.log_rate_limit);
         self.logger.add(splitter);
@@ -641,11 +648,13 @@ impl Inner {
     fn record_event(&self, mut line: FactLine) {
         crate::util::secrets::hide_string(&mut line.text);
         line.fields.values_mut().for_each(crate::util::secrets::hide_json);
+
         if line.path.is_empty() {
             self.track_storage_problem(&line);
         }
         #[cfg(feature = "full")]
         self.tally.locked().count(&line, clock::now());
+
         let mut ledger = self.store.locked();
         line.seq = ledger.next_seq();
         let line = Arc::new(line);
@@ -657,6 +666,7 @@ impl Inner {
         if self.facts.receiver_count() > 0 {
             let _ = self.facts.send(line.clone());
         }
+
         let mut fresh = self.pending.locked();
         if fresh.facts.is_empty() {
             let usual = fresh.previous_size;

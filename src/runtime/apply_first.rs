@@ -74,6 +74,7 @@ fn due(
     let specs = children(&plan.tree);
     let by_path: HashMap<&str, &PathForecast> =
         forecast.paths.iter().map(|path| (&*path.path, path)).collect();
+
     let is_changed =
         |path: &PathForecast| differs.get(&path.path).copied().unwrap_or_else(|| is_changed(path));
     let is_oneshot = |path: &str| {
@@ -86,6 +87,7 @@ fn due(
             .get(path)
             .is_some_and(|found| found.what == What::Start || is_oneshot(path) && is_changed(found))
     };
+
     let mut left: Vec<&PathForecast> = forecast.paths.iter().collect();
     left.retain(|path| marked.contains(&*path.path) && is_changed(path) && path.generation == 0);
     let mut due: Vec<String> = Vec::new();
@@ -176,6 +178,7 @@ impl Handle {
             if attempt.proposal.purpose != Purpose::Files {
                 return Ok(forecast);
             }
+
             let is_running = |path: &&PathForecast| {
                 marked.contains(&*path.path) && is_changed(path) && path.generation != 0
             };
@@ -186,6 +189,7 @@ impl Handle {
             else {
                 return Ok(forecast);
             };
+
             self.changes.waiting_for(attempt.id, format!("an earlier run of {path} to finish"));
             if *self.changes.abort_signal(attempt.id).borrow() {
                 return Err(attempt.refused(path, "it was not started".to_owned()));
@@ -200,16 +204,19 @@ impl Handle {
         let worker = plan.workers.iter().find(|worker| worker.path == path);
         let kind = children(&plan.tree).get(path).map(|child| &child.kind);
         let (Some(worker), Some(spec::Kind::Worker(spec))) = (worker, kind) else { return Ok(()) };
+
         let mut abort = self.changes.abort_signal(id);
         if *abort.borrow_and_update() {
             return Err(attempt.refused(path, "it was not started".to_owned()));
         }
+
         self.changes.waiting_for(id, format!("{path} to finish; it was killed"));
         let (started, generation) = oneshot::channel();
         let (ended, mut end) = oneshot::channel();
         let step = ApplyStep::Run { plan: Arc::new(worker.clone()), started, ended };
         self.inbox.post(Input::ApplyStep(Box::new(step)));
         let generation = generation.await.map_err(|_| Refused::Closed)?;
+
         let record = |kind: &str, text: String| {
             let mut fact = FactLine::note(clock::wall(), 0, path, generation.0, kind, text).wanted_by(who);
             fact.fields.insert(KEY.to_owned(), true.into());
@@ -219,6 +226,7 @@ impl Handle {
             self.changes.notify(id, Update::Event(fact.with(FOLLOWED, revision.is_some())));
         };
         record("started_by_apply", "started before the apply changes anything (`apply_first`)".to_owned());
+
         let limit = spec.runtime_max.unwrap_or(Duration::MAX);
         let exited = tokio::select! {
             exit = &mut end => Ok(exit.map_err(|_| Refused::Closed)?),
@@ -230,6 +238,7 @@ impl Handle {
             // The one-shot of the next change must not overlap with this one.
             let _ = tokio::time::timeout(EXIT_TIMEOUT, end).await;
         }
+
         let is_success = |status| spec.ends.success.contains(&status);
         let why = match exited.and_then(|exit| exit) {
             Ok(Exit::Code(code)) if code == 0 || is_success(Status::Code(code)) => return Ok(()),

@@ -107,6 +107,7 @@ pub(crate) async fn run_with(
     fcntl(&write, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(|error| cannot(&error))?;
     let input = &input[..input.len().min(MAX_INPUT)];
     File::from(write).write_all(input).map_err(|error| cannot(&error))?;
+
     // A launch can pass only descriptors from 3 up, so a shell moves descriptor 3 to standard input and then
     // executes the command.
     let script = ["/bin/sh", "-c", "exec \"$@\" <&3 3<&-", "sh"].map(str::to_owned);
@@ -154,6 +155,7 @@ pub(crate) async fn run_program(
             let _ = sender.send(event);
         }),
     });
+
     let mut kept = OutputTail::default();
     let mut piece = [0; 4096];
     let mut open = true;
@@ -173,6 +175,7 @@ pub(crate) async fn run_program(
                 continue;
             }
         };
+
         match event {
             Some(ProcessEvent::Failed(error)) => {
                 os.forget(name);
@@ -187,6 +190,7 @@ pub(crate) async fn run_program(
             Some(ProcessEvent::Started { .. }) => {}
         }
     };
+
     if end.is_err() {
         os.kill(name, generation);
         let gone = async { while !matches!(events.recv().await, Some(ProcessEvent::Emptied) | None) {} };
@@ -194,6 +198,7 @@ pub(crate) async fn run_program(
         let _ = timeout(KILL_TIMEOUT, gone).await;
     }
     os.forget(name);
+
     // Read the pipe directly, because tokio may not have noticed the last output yet.
     let rest = output.into_nonblocking_fd().map_err(|error| cannot(&error))?;
     read_buffered(&rest, |piece| {

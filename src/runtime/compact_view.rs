@@ -146,10 +146,12 @@ impl CompactView {
         let mut outside = HashSet::new();
         let mut with_children = HashSet::new();
         let mut next = 0;
+
         while let Some(row) = found.get(next).map(|&at| self.at(at)) {
             next += 1;
             let above = parent(row.path()).filter(|above| !is_within(above, top));
             let mut needed = Vec::from_iter(above.and_then(|above| paths.position(above)));
+
             // Most rows are plainly up, and are not worth expanding.
             if !matches!(row, CompactRow::Plain(row) if row.state == State::Up) {
                 for input in condition::inputs(&row.expand()) {
@@ -162,10 +164,12 @@ impl CompactView {
                     }
                 }
             }
+
             found.extend(
                 needed.into_iter().filter(|&at| !is_within(self.at(at).path(), top) && outside.insert(at)),
             );
         }
+
         found.sort_unstable();
         found
     }

@@ -217,6 +217,7 @@ impl Faults {
         self.check_allowed()?;
         let name = fault.kind.name();
         let path = &fault.path;
+
         if fault.kind == Kind::Daemon {
             spawn(async {
                 tokio::time::sleep(REPLY_DELAY).await;
@@ -229,11 +230,13 @@ impl Faults {
                 format!("SIGKILL to the daemon, pid {}", std::process::id()),
             ));
         }
+
         let up = row.filter(|row| row.state == State::Up).and_then(|row| Some((row.generation, row.pid?)));
         let (generation, pid) = up.ok_or_else(|| FaultError::NotUp(name, path.clone()))?;
         if self.is_busy(path) {
             return Err(FaultError::Busy(name, path.clone()));
         }
+
         let failed = |error: io::Error| FaultError::Failed(name, path.clone(), error.to_string());
         let kill = || self.0.os.signal(path, generation, Role::Main, libc::SIGKILL, Scope::Main);
         let time = fault.time.min(LONGEST);
@@ -281,6 +284,7 @@ impl Faults {
             }
             Kind::Daemon => unreachable!("a fault of the daemon has no target and is handled above"),
         };
+
         Ok(self.record_injection(fault, generation, text))
     }
 

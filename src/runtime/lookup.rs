@@ -95,6 +95,7 @@ impl Handle {
     pub(crate) fn status_json(&self, top: &str, encoding: Encoding) -> Vec<u8> {
         let whole = self.view.load_full();
         let view = if top.is_empty() { whole.clone() } else { Arc::new(whole.select(whole.around(top))) };
+
         // An instance is planned by its template, which is beside it.
         let pool = parent(top).filter(|above| whole.row(above).is_some_and(|row| is_pool(&row)));
         let plans = self.plans.load_full();
@@ -102,6 +103,7 @@ impl Handle {
             .iter()
             .flat_map(|plan| plan.workers_within(pool.unwrap_or(top)).map(|worker| (&**plan, worker)))
             .collect();
+
         let external = |(_, worker): &(&RunningPlan, &WorkerRef)| {
             let provider = worker.external()?.provider.clone();
             let status = ExternalStatus { external: true, provider, ..ExternalStatus::default() };
@@ -115,6 +117,7 @@ impl Handle {
         for wait in self.open_waits() {
             externals.entry(wait.path.clone()).or_default().waits.push(wait);
         }
+
         let dropped = self.record.dropped_within(top);
         let dropped = |path: &str| dropped.get(path).copied().unwrap_or(0);
         if self.clock_jump().is_some() {

@@ -121,6 +121,7 @@ impl Handle {
         if command.is_empty() || command.iter().any(|word| word.contains('\0')) {
             return Err(cannot(Code::Usage, "the command is empty or contains a NUL byte"));
         }
+
         let service =
             self.find_service(path).await?.ok_or_else(|| cannot(Code::Usage, "it is not a service"))?;
         if service.plan.task {
@@ -135,6 +136,7 @@ impl Handle {
         let Some(worker) = service.worker.filter(|worker| worker.pid().is_some()) else {
             return Err(cannot(Code::Failed, "it is not running").hint(format!("woodward status {path}")));
         };
+
         Execution::start(worker, command, terminal, self.operator(path, who))
             .map_err(|error| cannot(Code::TryAgain, &error.to_string()))
     }

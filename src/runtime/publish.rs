@@ -179,12 +179,14 @@ impl Publisher {
             self.refresh_at = None;
             self.changed.extend(self.decaying.drain());
         }
+
         self.take_engine_changes(engine);
         let mut moved = std::mem::replace(&mut self.invalid_trees, invalid.len()) != invalid.len();
         moved |= std::mem::take(&mut self.is_reordered);
         if self.changed.is_empty() && !moved {
             return;
         }
+
         let mut changed = std::mem::take(&mut self.changed);
         changed.sort();
         changed.dedup();
@@ -197,6 +199,7 @@ impl Publisher {
                     + Duration::from_secs(1);
                 self.refresh_at = Some(self.refresh_at.map_or(again, |at| at.min(again)));
             }
+
             let Some(&at) = self.positions.get(&id) else {
                 moved |= row.is_some();
                 continue;
@@ -213,9 +216,11 @@ impl Publisher {
             }
         }
         self.changed = changed;
+
         if moved {
             self.lay_out(engine, invalid, print);
         }
+
         self.version += 1;
         let version = self.version;
         let started = self.started.clone();

@@ -56,6 +56,7 @@ impl Annotations {
             Some(worker) => worker.limit,
             None => table.supervisor_budget(&path),
         };
+
         let kind = match worker {
             None => Kind::Supervisor,
             Some(worker) if worker.plan.task => Kind::Task,
@@ -69,6 +70,7 @@ impl Annotations {
             State::Parked if row.stopped_by_hand && path.contains('/') => State::Stopped,
             state => state,
         };
+
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
         let external = worker.and_then(|worker| worker.plan.external());
         let condition = || condition.map(probe).or_else(|| external?.condition());
@@ -83,6 +85,7 @@ impl Annotations {
             view::State::Waiting => row.waits_for.map(|id| engine.path(id)),
             _ => None,
         };
+
         let moment = Moment::now();
         let after = table.after(&path);
         let is_listening =
@@ -113,6 +116,7 @@ impl Annotations {
                 state,
             });
         }
+
         let held = row
             .hold
             .map(|hold| held(hold, annotation.and_then(|annotation| annotation.operator.as_ref()), moment));
@@ -139,6 +143,7 @@ impl Annotations {
             }
             change => change.as_ref().map(Cause::to_string),
         };
+
         let obstacle = match (state, external.map(|external| &external.device)) {
             (State::Waiting, _) => waits_for.clone().map(|path| Cause::WaitingFor { path }),
             (State::Starting, Some(Some(device))) => {

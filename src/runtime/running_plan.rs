@@ -58,6 +58,7 @@ impl RunningPlan {
         let mut workers = Vec::new();
         let mut supervisor = &mut tree.root;
         let mut list = self.children.as_deref();
+
         for id in path.split('/').skip(1) {
             let listed = list.and_then(|list| list.find(id));
             let child = match (&mut supervisor.children, listed) {
@@ -79,6 +80,7 @@ impl RunningPlan {
                 }
             }
         }
+
         Plan {
             tree,
             workers,
@@ -346,17 +348,20 @@ mod tests {
             id = "w"
             command = "sleep ${arg.n}"
         "#;
+
         let file = tempfile::NamedTempFile::new().expect("a file can be made");
         std::fs::write(file.path(), text).expect("it can be written");
         let plan = crate::tree::load(file.path(), &Default::default()).expect("it is a tree").0;
         let running = RunningPlan::new(plan.clone());
         let whole = running.to_plan();
         assert_eq!((&whole.tree, &whole.workers), (&plan.tree, &plan.workers));
+
         let [a, b, c, d, _] = running.workers.as_slice() else { panic!("five workers") };
         let common = |one: &WorkerRef, other: &WorkerRef| Arc::ptr_eq(&one.common, &other.common);
         assert!(common(a, b) && common(a, c) && !common(a, d));
         let children = &running.children.as_ref().expect("the root has a list").children;
         assert!(Arc::ptr_eq(&children[0].common, &children[1].common));
+
         for (path, key) in [("t/b", 1), ("t/group/d", 3), ("t/pool/w#7", 4)] {
             assert_eq!(running.excerpt(path).workers, plan.workers[key..=key], "{path}");
         }

@@ -33,18 +33,21 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
     if let Some((key, _)) = set.values.iter().find(|(key, _)| !known.contains(&key.as_str())) {
         return Err(format!("`{key}` cannot change while a service runs; these can: {}", known.join(", ")));
     }
+
     let mut root: Table =
         layer.parse().map_err(|error| format!("its layer (drop-in file) cannot be read: {error}"))?;
     let mut ids = set.path.split('/').skip(1).peekable();
     if ids.peek().is_none() {
         return Err("a tree has no limits of its own; set them on one of its services".to_owned());
     }
+
     let mut at = &mut root;
     for id in ids {
         let children = at.entry("child").or_insert_with(|| Value::Array(Vec::new()));
         let Value::Array(children) = children else {
             return Err("its layer (drop-in file) has no list of children".to_owned());
         };
+
         let is = |child: &Value| child.get("id").and_then(Value::as_str) == Some(id);
         let place = children.iter().position(is).unwrap_or_else(|| {
             children.push(Value::Table(Table::from_iter([("id".to_owned(), Value::from(id))])));
@@ -55,6 +58,7 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
         };
         at = child;
     }
+
     for (key, value) in &set.values {
         match value.parse::<i64>() {
             _ if value.is_empty() => drop(at.remove(key)),
@@ -62,6 +66,7 @@ pub fn put(layer: &str, set: &Set) -> Result<String, String> {
             Err(_) => drop(at.insert(key.clone(), Value::String(value.clone()))),
         }
     }
+
     prune(&mut root);
     Ok(root.to_string())
 }

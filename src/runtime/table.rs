@@ -333,6 +333,7 @@ impl WorkerTable {
             let ids = child.after.iter().map(|id| id.to_string()).collect();
             self.after.insert(format!("{above}/{}", child.id).into(), ids);
         }
+
         match &child.kind {
             spec::Kind::Supervisor(supervisor) => {
                 self.index_supervisor(&format!("{above}/{}", child.id), supervisor, neighbours);
@@ -352,6 +353,7 @@ impl WorkerTable {
                     spec::Shutdown::Time(time) => Some(time),
                     spec::Shutdown::Infinity => None,
                 };
+
                 let within = worker.ready.within;
                 let settle = worker.ready.settle;
                 let terms = WorkerPolicy { limit, shutdown, within, settle, restart: child.restart };
@@ -599,6 +601,7 @@ mod tests {
         };
         let text = format!("id = \"t\"\n{}{}", child("a", "transient"), child("b", "permanent"));
         let table = table(&text);
+
         let row = |path, reason| view::Row {
             path: PathId(1),
             parent: None,
@@ -616,6 +619,7 @@ mod tests {
             waits_for: None,
             used: 0,
         };
+
         let normal = Some(Reason::Normal);
         assert!(table.has_completed(&row("t/a", normal)));
         assert!(!table.has_completed(&view::Row { stopped_by_hand: true, ..row("t/a", normal) }));

@@ -84,6 +84,7 @@ impl<'a> RowIndex<'a> {
                 State::Up | State::Done | State::Backoff => break,
             };
         }
+
         Blocker::InTransition(row)
     }
 

@@ -35,8 +35,10 @@ impl Groups {
                 "hosts: expected a table such as [hosts] antennas = [\"dv01\"]".to_owned(),
             )];
         };
+
         let mut groups: Vec<_> = table.iter().collect();
         groups.sort_by_key(|(name, _)| name.span().start);
+
         let mut errors = Vec::new();
         for (key, list) in groups {
             let name: &str = key.get_ref();
@@ -55,6 +57,7 @@ impl Groups {
                     hosts.iter().try_for_each(check).map(|()| hosts.clone())
                 }
             };
+
             match hosts {
                 Ok(hosts) => self.set(name, hosts),
                 Err(why) => errors.push((key.span().start, format!("hosts.{name}: {why}"))),

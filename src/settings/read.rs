@@ -230,6 +230,7 @@ fn read_file(
             return None;
         }
     };
+
     let text = match encoding::decode(&bytes) {
         Ok(text) => text,
         Err(why) => {
@@ -237,6 +238,7 @@ fn read_file(
             return None;
         }
     };
+
     let (table, errors) = DeTable::parse_recoverable(&text);
     let place = |at: usize| {
         let before = &text[..at.min(text.len())];
@@ -244,6 +246,7 @@ fn read_file(
         let column = before.rsplit('\n').next().map_or(0, |last| last.chars().count()) + 1;
         (line, column)
     };
+
     if let Err(exceeded) = ERRORS.check(errors.len().max(table.get_ref().len())) {
         wrong.push(format!("{name}: error: cannot read it: {exceeded}"));
         return None;
@@ -259,6 +262,7 @@ fn read_file(
         // After a syntax error, the other values in the file cannot be trusted.
         return None;
     }
+
     let mut entries: Vec<_> = table.get_ref().iter().collect();
     entries.sort_by_key(|(key, _)| key.span().start);
     let mut layer = Layer::default();
@@ -272,6 +276,7 @@ fn read_file(
             }
             continue;
         }
+
         let known = keys::find(key).ok_or_else(|| unknown_key_message(key));
         let value = known.and_then(|known| {
             let text = match value.get_ref() {
@@ -294,11 +299,13 @@ fn read_file(
                 }
                 _ => return Err(format!("{key}: wrong type of value; allowed: {}", known.takes.allowed())),
             };
+
             if encoding::has_raw_bytes(&text) {
                 return Err(format!("{key}: the value is not valid UTF-8; save the file as UTF-8"));
             }
             known.check(&text).map(|()| text).map_err(|why| format!("{key}: {why}"))
         });
+
         match value {
             Ok(value) => layer.0.push(setting(key, &value, &format!("{name}:{line}"))),
             Err(why) => wrong.invalid(key, &format!("{name}:{line}:{column}"), &why),

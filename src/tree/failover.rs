@@ -33,6 +33,7 @@ pub(super) fn read(
         }
         return None;
     };
+
     let written = entry.value.table()?;
     let failover = settings.table("failover")?;
     if !cfg!(feature = "full") {
@@ -40,6 +41,7 @@ pub(super) fn read(
         vars.report.error(entry.key_span, message).hint("use the full build of woodward");
         return None;
     }
+
     let pacemaker = failover.keyword("engine") == Some("pacemaker");
     for key in ETCD_ONLY_KEYS.iter().filter(|_| pacemaker) {
         if let Some(span) = failover.span(key) {
@@ -55,6 +57,7 @@ pub(super) fn read(
         vars.report.warning(span, message);
     }
     check_exhausted(vars, tree, settings, id);
+
     let mut reading = FailoverReader { vars, written, settings: failover };
     let nodes = reading.names("nodes", "a node");
     match failover.span("nodes") {
@@ -68,12 +71,14 @@ pub(super) fn read(
         }
         _ => {}
     }
+
     let with = reading.other_groups("with", id);
     let apart = reading.other_groups("apart", id);
     if let Some((n, name)) = apart.iter().enumerate().find(|(_, name)| with.contains(name)) {
         let span = reading.element_span("apart", n, apart.len());
         reading.vars.report.error(span, format!("{id} lists {name} in both `with` and `apart`"));
     }
+
     let (fencing, agents) = reading.fencing(&nodes);
     let (failback, probe) = reading.failback();
     let before_move = settings.commands("before_move");
@@ -243,6 +248,7 @@ impl FailoverReader<'_> {
         let Some(span) = self.settings.span("fencing").filter(|_| !tables.is_empty()) else {
             return (Fencing::None, Vec::new());
         };
+
         let mut agents = Vec::new();
         let mut policies: Vec<&str> = Vec::new();
         for table in tables {
@@ -256,6 +262,7 @@ impl FailoverReader<'_> {
                 }
                 continue;
             };
+
             let named = table.strings("nodes").unwrap_or_default();
             if let Some(stranger) = named.iter().find(|name| !nodes.iter().any(|node| **node == **name)) {
                 let at = table.span("nodes").unwrap_or(span);
@@ -264,6 +271,7 @@ impl FailoverReader<'_> {
                     format!("a fence agent lists the node {stranger}, which is not in the tree's `nodes`"),
                 );
             }
+
             let options_file = table.text("options_file").map(|path| {
                 let dir = self.vars.report.sources.file(span.file).dir.clone();
                 self.vars
@@ -281,10 +289,12 @@ impl FailoverReader<'_> {
                 reboot: table.keyword("action") == Some("reboot"),
             });
         }
+
         if policies.len() > 1 {
             let message = "the fencing agents differ in `policy`, which decides whether another node takes over when fencing fails";
             self.vars.report.error(span, message).hint("use the same policy for all agents of a tree");
         }
+
         let required = policies.first().is_none_or(|policy| *policy == "required");
         let forgotten = nodes.iter().find(|node| !agents.iter().any(|agent| agent.fences(node)));
         if let Some(node) = forgotten.filter(|_| required && !agents.is_empty()) {

@@ -194,11 +194,13 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     vars.report.strict = options.strict;
     vars.relocation = options.dir.as_ref().map(|dir| Relocation::new(path, dir));
     vars.environment.clone_from(&options.environment);
+
     let scope = vars.new_scope();
     let tree = syntax::layers::read_tree(&mut vars, path, scope, None);
     let mut reader = Reader::new(vars, options.environment.clone());
     reader.written = (record == Record::Written).then(Vec::new);
     reader.child_keys = (record == Record::Unformatted).then(Vec::new);
+
     let mut known = Vec::new();
     let tree = tree.and_then(|tree| {
         checks::rules::check_as_written(
@@ -212,9 +214,11 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
         known = root_variables(&mut reader.vars, scope);
         plan_root(&mut reader, &tree, id, options)
     });
+
     checks::rules::report_unknown_siblings(&mut reader);
     sockets::twice(&mut reader);
     let failed = reader.report().errors() > 0;
+
     let Reader { mut vars, mut workers, supervisors, left_out, written, child_keys, environments, .. } =
         reader;
     if let Some(packaged) = packaged::Packaged::read(path, &options.files) {
@@ -222,6 +226,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     }
     // A plan stays in memory as long as its tree runs.
     workers.shrink_to_fit();
+
     let version = vars.report.sources.version();
     let plan = tree.filter(|_| !failed).map(|(tree, mut failover, before_apply)| Plan {
         before_apply,
@@ -237,6 +242,7 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
     });
     let mut plan = plan.and_then(|plan| select_subtree(plan, options.at.as_deref(), &mut vars));
     plan.iter_mut().for_each(Plan::bind_to_keeper);
+
     let mut written = written.unwrap_or_default();
     let (sources, mut diagnostics) = std::mem::take(&mut vars.report).finish();
     let mut secrets = vars.used_secrets();
@@ -246,10 +252,12 @@ fn read_with(mut vars: Variables, path: &Path, options: &Options, record: Record
         // A very short value would match unrelated text.
         secrets.extend(text.filter(|text| text.len() >= 4));
     }
+
     diagnostics.iter_mut().for_each(|diagnostic| diagnostic.message = hide(&secrets, &diagnostic.message));
     diagnostics.iter_mut().for_each(offer_to_discard_overrides);
     known.iter_mut().for_each(|known| known.value = hide(&secrets, &known.value));
     syntax::written_keys::hide_secrets(&mut written, &secrets);
+
     let keys = TreeKeys { children: child_keys.unwrap_or_default(), sources, secrets: secrets.clone() };
     if let Some(plan) = &mut plan {
         secrets.extend(environments.secrets());
@@ -336,6 +344,7 @@ fn override_variable(
             .maybe_hint(hint);
         return;
     }
+
     let like = match tree
         .get("vars")
         .and_then(Value::table)
@@ -415,6 +424,7 @@ fn plan_root(
     );
     let otp = settings.keyword("semantics") == Some("otp");
     reader.record_keys(|| ChildKeys::new(&id, settings.clone(), keys::AT_ROOT, otp));
+
     let level = Level {
         path: id.clone(),
         items: Vec::new(),
@@ -424,6 +434,7 @@ fn plan_root(
     };
     reader.check_size(tree, &level);
     let root = reader.supervisor(tree, &settings, &level);
+
     if options.init && !reader.vars.is_converted && settings.duration("shutdown").is_none() {
         let message = format!(
             "{id} has no `shutdown`: an init process that does not stop in time is killed along with all its services"
@@ -433,12 +444,14 @@ fn plan_root(
             .warning(tree.span, message)
             .hint("set shutdown = \"8s\" (docker waits 10 s, kubernetes 30 s)");
     }
+
     let failover = failover::read(&mut reader.vars, tree, &settings, &id);
     if failover.is_some() {
         service::contained::reject_docker_in_failover(reader, tree);
         let failsafe = failover::is_failsafe(&settings);
         reader.workers.iter_mut().for_each(|worker| worker.failsafe = failsafe);
     }
+
     let seed = jitter_seed(&[&id, &options.host]);
     let tree = spec::Tree { id: id.into(), root, shutdown: settings.duration("shutdown"), seed };
     Some((tree, failover, settings.commands("before_apply")))

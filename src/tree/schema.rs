@@ -18,6 +18,7 @@ pub fn schema() -> String {
     for (name, keys, required) in places {
         definitions.insert(name.to_owned(), table_schema(keys, required));
     }
+
     // Services and supervisors share many keys, so an editor can only tell them apart by the keys that define
     // what runs.
     let mut runs: Vec<Value> = PROGRAM_KEYS.iter().map(|key| json!({ "required": [key] })).collect();
@@ -31,12 +32,14 @@ pub fn schema() -> String {
         "else": { "$ref": "#/definitions/supervisor" },
     });
     definitions.insert("child".to_owned(), child);
+
     let mut root = table_schema(keys::AT_ROOT, &["id"]);
     if let Some(root) = root.as_object_mut() {
         root.insert("$schema".to_owned(), json!("http://json-schema.org/draft-07/schema#"));
         root.insert("title".to_owned(), json!("A woodward tree file"));
         root.insert("definitions".to_owned(), Value::Object(definitions));
     }
+
     // Printing a value made of maps and strings cannot fail.
     serde_json::to_string_pretty(&root).unwrap_or_default() + "\n"
 }
@@ -69,6 +72,7 @@ fn kind_schema(kind: Kind) -> Value {
         || vec![text(), json!({ "type": "integer" }), json!({ "type": "boolean" }), strings()];
     const DURATION: &str = r"^([0-9.]+ *[a-zA-Zµ]+ *)+$";
     const SIZE: &str = "^[0-9.]+ *[KMGTPEkmgtpe]?i?[Bb]?$";
+
     match kind {
         Kind::Id => pattern("^[A-Za-z0-9_.:@-]+$"),
         Kind::Text | Kind::Path => text(),

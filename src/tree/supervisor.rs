@@ -26,6 +26,7 @@ pub fn spec(
 ) -> spec::Supervisor {
     let strategy = settings.keyword("strategy").and_then(Strategy::named).unwrap_or(Strategy::OneForOne);
     check_children_match_strategy(vars, written, strategy, path);
+
     let (intensity, period) = limit_defaults(otp);
     let initial_start = match settings.keyword("initial_start") {
         Some("fail") => InitialStart::Fail,
@@ -33,6 +34,7 @@ pub fn spec(
         None if otp => InitialStart::Fail,
         None => InitialStart::Retry,
     };
+
     let root = !path.contains('/');
     let group = root && settings.table("failover").is_some();
     let exhausted = match settings.keyword("exhausted") {
@@ -49,10 +51,12 @@ pub fn spec(
         _ if root => Exhausted::Exit,
         _ => Exhausted::Escalate,
     };
+
     let retry_after = settings.duration("retry_after");
     if let Some(span) = settings.span("retry_after").filter(|_| exhausted != Exhausted::Park) {
         vars.report.error(span, "`retry_after` has no effect without `exhausted = \"park\"`");
     }
+
     spec::Supervisor {
         strategy,
         intensity: settings.integer("intensity").unwrap_or(intensity),
@@ -147,6 +151,7 @@ fn check_children_match_strategy(vars: &mut Variables, written: &Table, strategy
         }
         return;
     }
+
     if let Some(child) = child {
         vars.report
             .error(child.key_span, "simple_one_for_one takes a template instead of children")

@@ -36,6 +36,7 @@ pub fn format_detail(
     let Some(Status { row, verdict }) = status else {
         return format!("{}: not present; a temporary service is removed once it has finished\n", shown.path);
     };
+
     let mut out = if subtree.is_empty() {
         format_heading(Status { row, verdict }, looks)
     } else {
@@ -49,6 +50,7 @@ pub fn format_detail(
             out.push_str(&format!("  {name:<width$}{line}\n", width = VALUE_COLUMN - 2));
         }
     };
+
     match verdict.condition {
         Condition::Healthy => key("condition", verdict.condition.name()),
         condition => key("condition", &format!("{}: {}", condition.name(), page::clause(&verdict.reason))),
@@ -62,6 +64,7 @@ pub fn format_detail(
             key("next run", &format::stamp(due, (looks.zone)(due)));
         }
     }
+
     if let Some(pid) = row.pid {
         key("pid", &format!("{pid}, generation {}", row.generation));
     }
@@ -81,6 +84,7 @@ pub fn format_detail(
     if let Some(text) = &row.status_text {
         key("status", &format!("\"{text}\""));
     }
+
     if row.kind != Kind::Supervisor {
         key("restarts", &row.restarts.to_string());
         out.push_str(&format_runs(&shown.runs, looks));
@@ -195,6 +199,7 @@ mod tests {
             ended: ended.map(|ended| NOW - ended),
             how: how.map(str::to_owned),
         };
+
         Shown {
             path: "acs/manager".to_owned(),
             rows: vec![Row {

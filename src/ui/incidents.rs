@@ -53,6 +53,7 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
     };
     let of =
         |path: &str, text: &str| if path.is_empty() { text.to_owned() } else { format!("{path}: {text}") };
+
     let colour = match (incident.kind, incident.ended) {
         (Kind::Operator, _) => Colour::Cyan,
         (_, None) => Colour::BoldRed,
@@ -65,6 +66,7 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
     if incident.affected_count > 0 && incident.affected != incident.down {
         row("", &format!("also affected: {}", names(&incident.affected, incident.affected_count)), None);
     }
+
     let escalations = incident.escalations.iter().map(|step| {
         if step.path == incident.path {
             (step.at, step.text.clone())
@@ -78,11 +80,13 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
         let comment = action.text.as_ref().map(|text| format!(": \"{text}\"")).unwrap_or_default();
         (action.at, format!("{} {} by {}{comment}", action.action, action.path, action.by))
     });
+
     let mut steps: Vec<(u64, String)> = escalations.chain(actions).collect();
     steps.sort_by_key(|(at, _)| *at);
     for (at, text) in steps {
         row("", &format!("{}  {text}", time(at)), None);
     }
+
     for line in &incident.lines {
         row("", &format!("{} {}", style.vertical_line(), line.text), Some(Colour::Dim));
     }

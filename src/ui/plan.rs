@@ -49,6 +49,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
         by_crash_tolerance: BTreeMap::new(),
         dependents: Vec::new(),
     };
+
     drawing.write_heading(variables);
     drawing.write_row(["wave", "child", "ready when", "within", "a crash restarts"], 0);
     drawing.write_children(&plan.tree.root, &plan.tree.id, 0);
@@ -58,6 +59,7 @@ pub fn tree(plan: &Plan, variables: &[Known], style: Style) -> String {
     drawing.write_shared_failures();
     drawing.write_consoles();
     drawing.write_before_kill();
+
     drawing.write_each("if unhealthy", |worker| worker.probing().describe_action());
     drawing.write_each("CORBA calls", |worker| {
         worker.probing().health_operation.clone().or_else(|| worker.probing().ready_operation.clone())
@@ -135,6 +137,7 @@ impl PlanFormatter<'_> {
         let groups = outline::groups(supervisor);
         let mut order: Vec<usize> = (0..children.len()).collect();
         order.sort_by_key(|at| waves[*at]);
+
         for at in order {
             let child = &children[at];
             let child_path = format!("{path}/{}", child.id);
@@ -147,6 +150,7 @@ impl PlanFormatter<'_> {
             if supervisor.contains_failures && restarts && !child.after.is_empty() {
                 self.dependents.push(child.id.to_string());
             }
+
             let drags = describe_crash_effect(supervisor, &groups[at], at, path);
             match &child.kind {
                 Kind::Worker(_) => {
@@ -172,6 +176,7 @@ impl PlanFormatter<'_> {
                 }
             }
         }
+
         let here = |left: &&crate::plan::LeftOut| {
             left.path.rsplit_once('/').is_some_and(|(parent, _)| parent == path)
         };
@@ -366,6 +371,7 @@ fn describe_crash_effect(supervisor: &Supervisor, group: &[usize], at: usize, pa
     let names = |group: &mut dyn Iterator<Item = &usize>| {
         group.map(|at| children[*at].id.to_string()).collect::<Vec<_>>().join(", ")
     };
+
     let stopped = names(&mut group.iter().filter(|other| **other != at && temporary(other)));
     let mut text = match group.iter().filter(|at| !temporary(at)).count() {
         _ if temporary(&at) => return "nothing".to_owned(),
@@ -376,6 +382,7 @@ fn describe_crash_effect(supervisor: &Supervisor, group: &[usize], at: usize, pa
     if !stopped.is_empty() {
         text += &format!("; stops {stopped}");
     }
+
     if let Kind::Worker(worker) = &child.kind
         && let Some(limit) = &worker.limit
     {
@@ -396,6 +403,7 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
     if spec.oneshot {
         return "completed".to_owned();
     }
+
     let is_task = worker.is_some_and(|worker| worker.task);
     let mut text = match worker.and_then(|worker| worker.ready.as_ref()) {
         None if is_task => "started".to_owned(),
@@ -412,6 +420,7 @@ pub(crate) fn ready_when(worker: Option<&WorkerPlan>, child: &Child, secrets: &[
         Some(Probe::Notify) => "notify".to_owned(),
         Some(Probe::Fd(number)) => format!("newline on {number}"),
     };
+
     if spec.is_external() {
         text.insert_str(0, "external: ");
     } else if is_task {

@@ -50,10 +50,12 @@ pub fn degraded_cluster() -> Sheet {
         why_not: why_not.iter().map(|why| (*why).to_owned()).collect(),
         avoided: None,
     };
+
     let mut acs =
         part("acs", Some("gas02"), 512, Some("active"), 252_000, "its node was dead: no heartbeat for 3s");
     acs.from = Some("gas01".to_owned());
     acs.candidates = vec![candidate("gas01", &["sends no heartbeats"]), candidate("gas02", &[])];
+
     let mut integral = part(
         "integral",
         None,
@@ -73,6 +75,7 @@ pub fn degraded_cluster() -> Sheet {
             ..candidate("gas03", &["gave up there: broker: exit 1, 6 times in 10m"])
         },
     ];
+
     let grid = part("grid", Some("gas03"), 519, Some("starting"), 2000, "moved by ana: \"disk of gas02\"");
     let mut third = node("gas03", Seen::Alive, Some(120), &["grid"]);
     third.drained = Some(Word { by: "ana".to_owned(), text: Some("new memory".to_owned()) });
@@ -81,6 +84,7 @@ pub fn degraded_cluster() -> Sheet {
         leads,
         fault: fault.map(str::to_owned),
     };
+
     Sheet {
         engine: None,
         cluster: "woodward".to_owned(),

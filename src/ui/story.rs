@@ -60,6 +60,7 @@ impl HistoryReplay {
             let _ = writeln!(text, "{day}");
             self.day = day;
         }
+
         let clock = format::clock_ms(fact.at, zone);
         let incident = match fact.incident {
             0 => String::new(),
@@ -70,6 +71,7 @@ impl HistoryReplay {
         if fact.path.is_empty() {
             return text;
         }
+
         let row = self.rows.entry(fact.path.clone()).or_insert_with(|| RowBuilder::new(&fact.path));
         let now = |folded: &RowBuilder| (folded.row.state, folded.row.generation);
         let before = Some(now(row)).filter(|(_, generation)| *generation > 0);
@@ -117,9 +119,11 @@ mod tests {
             fact("t/a", 2, "ready", "ready"),
             fact("t/a", 2, "ended", "ended: exit 1"),
         ];
+
         let mut story = HistoryReplay::new(|_| 0);
         let mut text: String = facts.iter().map(|fact| story.step(fact, facts.len())).collect();
         text.push_str(&story.summary());
+
         insta::assert_snapshot!(text, @r"
         2026-11-21
         1/4  03:13:21.000  woodward  daemon started

@@ -140,6 +140,7 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
     let mut length = 0;
+
     for word in text.split_whitespace() {
         let mut word: Vec<char> = printable(word).chars().collect();
         if word.is_empty() {
@@ -154,6 +155,7 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
             lines.push(word.into_iter().collect());
             word = rest;
         }
+
         if length > 0 {
             line.push(' ');
             length += 1;
@@ -161,6 +163,7 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
         length += word.len();
         line.extend(word);
     }
+
     if length > 0 {
         lines.push(line);
     }

@@ -76,6 +76,7 @@ fn choose_modes(
         if let Some(reason) = reasons.get(&*plan.tree.id) {
             return Ok(supervised::render_whole_tree(plan, options, reason));
         }
+
         let shown = with_stand_ins(plan, &reasons, options);
         let more = match native(&shown, options) {
             Ok(rendering) => {
@@ -90,6 +91,7 @@ fn choose_modes(
                 format!("plain units cannot express {path}: {text}"),
             )]),
         };
+
         for (path, reason) in more {
             let ends_all = path != *plan.tree.id && has_essential(plan, &path);
             let (path, reason) = if ends_all {
@@ -207,6 +209,7 @@ fn finish(
         supervised::add_process_lines(unit, &cut, Some(path), restart != Restart::Temporary, options);
         mark_supervised(unit, reason);
     }
+
     let deviations = all_deviations::find(shown, &rendering, |_| true);
     let native = |path: &str| Choice {
         path: path.to_owned(),
@@ -218,6 +221,7 @@ fn finish(
             }
         },
     };
+
     let mut choices: Vec<Choice> =
         shown.supervisors.iter().map(|supervisor| native(&supervisor.path)).collect();
     choices.extend(reasons.iter().map(|(path, reason)| Choice {
@@ -327,6 +331,7 @@ mod tests {
             let supervisors: Vec<&str> = plan.supervisors.iter().map(|s| s.path.as_str()).collect();
             let workers = plan.workers.iter().map(|worker| worker.path.as_str());
             let all: Vec<&str> = supervisors.iter().copied().chain(workers).collect();
+
             let mut rendering = Rendering::default();
             for path in &all {
                 let mut unit = Unit::new(format!("{}.service", names::stem(&options.prefix, path)), *path);
@@ -335,6 +340,7 @@ mod tests {
                 unit.set(Section::Service, "KillMode", "mixed", "", "of the test");
                 rendering.units.push(unit);
             }
+
             for place in at {
                 let path = place.trim_end_matches(['!', '*']);
                 let there = all.contains(&path) && (!supervisors.contains(&path) || !place.ends_with('!'));

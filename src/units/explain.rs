@@ -52,6 +52,7 @@ const SUPERVISOR_KEYS: &[&str] = &["auto_shutdown", "exhausted", "intensity", "o
 pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Explained> {
     let mut left: Vec<_> = rendered.into_iter().flat_map(|unit| &unit.lines).collect();
     let fragment = loaded.files.first().cloned().unwrap_or_default();
+
     let mut found = Vec::new();
     for assignment in &loaded.assignments {
         let same = left.iter().position(|line| {
@@ -70,6 +71,7 @@ pub fn explain(loaded: &Loaded, rendered: Option<&Unit>, whole: bool) -> Vec<Exp
         };
         found.push(explained_line(assignment, origin));
     }
+
     let missing = left.into_iter().map(|line| Explained {
         section: line.section.to_string(),
         key: line.key.to_owned(),
@@ -141,6 +143,7 @@ mod tests {
     fn each_line_is_attributed_to_the_tree_or_a_manual_change() {
         let same = format!("{}\n[X-Woodward]\nTree=t\n", rendered());
         check(&same, "", true, &["ExecStart=/bin/true Tree", "TimeoutStopSec=5s Tree", "Tree=t Mark"]);
+
         let other = same.replace("5s", "7s");
         let with = |word: &str| {
             [
@@ -153,6 +156,7 @@ mod tests {
         };
         check(&other, "", true, &with("Former").each_ref().map(String::as_str));
         check(&other, "", false, &with("Hand").each_ref().map(String::as_str));
+
         let drop_in = "[Service]\nTimeoutStopSec=9s\n";
         check(
             &same,

@@ -183,6 +183,7 @@ impl Model {
                 }
             }
         }
+
         let mut found: BTreeMap<String, Option<Because>> =
             first.iter().map(|name| (name.clone(), None)).collect();
         let mut open: Vec<String> = first.iter().cloned().collect();
@@ -375,6 +376,7 @@ pub(crate) fn forecast_with_pending(
         if keys.is_empty() || keys.iter().all(|(section, _)| section == "X-Woodward") {
             continue;
         }
+
         let restart = keys.iter().any(|(section, key)| change_needs_restart(before, unit, section, key));
         let names = keys
             .into_iter()
@@ -386,9 +388,11 @@ pub(crate) fn forecast_with_pending(
             reread.push(Fate { unit: name.clone(), what: What::Reread, because });
         }
     }
+
     for name in marked.iter().filter(|name| can_restart(name)) {
         changed.entry(name.clone()).or_insert(Because::Keys(Vec::new()));
     }
+
     let stays: BTreeSet<String> = up.difference(&gone).cloned().collect();
     let mut begins: BTreeMap<String, (What, Because)> = BTreeMap::new();
     for (name, follows) in new.restarted(&changed.keys().cloned().collect(), &stays) {
@@ -403,6 +407,7 @@ pub(crate) fn forecast_with_pending(
     for (name, because) in units_to_start(old, new, &stays, &wanted) {
         begins.entry(name).or_insert((What::Start, because));
     }
+
     reread.retain(|fate| !begins.contains_key(&fate.unit) && !gone.contains(&fate.unit));
     for unit in new.order(begins.keys().cloned()) {
         if let Some((what, because)) = begins.remove(&unit) {
@@ -431,12 +436,14 @@ fn units_to_start(
         up.iter().flat_map(|name| new.pulls(name)).filter(is_new).map(|name| (name, Because::New));
     let wanted = wanted.iter().filter(|name| !up.contains(*name)).map(|name| (name.clone(), Because::Wanted));
     let mut open: Vec<(String, Because)> = wanted.chain(by_those_up).collect();
+
     let mut found = BTreeMap::new();
     while let Some((name, because)) = open.pop() {
         let Some(unit) = new.units.get(&name) else { continue };
         if up.contains(&name) || found.contains_key(&name) {
             continue;
         }
+
         let passing = is_job(unit) && !because.is_requested();
         for (pulled, key) in new.pulls_by_key(&name) {
             let because =

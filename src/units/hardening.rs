@@ -57,6 +57,7 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     if workers.is_empty() || plan.failover.is_some() || !plan.before_apply.is_empty() {
         return;
     }
+
     if workers.iter().all(|worker| worker.sandbox.no_new_privileges) {
         let rule = "no service in the subtree may gain privileges";
         set("NoNewPrivileges", "yes", "no_new_privileges", rule);
@@ -65,6 +66,7 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
     if strict {
         set("SystemCallArchitectures", "native", "harden", "every service in the subtree has this setting");
     }
+
     // The remaining settings need privileges or mounts, which a user manager does not have.
     if options.scope == Scope::User {
         return;
@@ -81,6 +83,7 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
             "the capabilities of woodward and of all services in the subtree",
         );
     }
+
     if !strict {
         return;
     }
@@ -103,6 +106,7 @@ pub(super) fn add_lines(unit: &mut Unit, plan: &Plan, options: &Options) {
             "no service in the subtree writes to /home, /root or /run/user",
         );
     }
+
     for key in [
         "ProtectKernelTunables",
         "ProtectKernelModules",

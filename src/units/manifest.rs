@@ -170,6 +170,7 @@ pub fn files(plan: &Plan, options: &Options, rendering: &Rendering) -> Vec<File>
     let secrets = SearchSet::new(
         secrets.flat_map(|secret| [secret.to_owned(), escape::word(secret).trim_matches('"').to_owned()]),
     );
+
     rendering
         .units
         .iter()
@@ -302,6 +303,7 @@ pub fn steps(
         };
         steps.push(Step { name: file.name.clone(), what, hands_off });
     }
+
     let listed = manifest.trees.get(tree).into_iter().flat_map(|owned| owned.files.keys());
     for name in listed.filter(|name| files.iter().all(|file| file.name != **name)) {
         let found = found(name);

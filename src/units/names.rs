@@ -65,6 +65,7 @@ impl Names {
             .clone()
             .flat_map(|path| AUXILIARY.iter().map(move |word| format!("{}-{word}", stem(prefix, path))))
             .collect();
+
         let mut escaped_by_path = BTreeMap::new();
         for path in paths {
             let plain = stem(prefix, path);

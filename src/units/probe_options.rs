@@ -45,6 +45,7 @@ pub(super) fn add_headers(unit: &mut Unit, plan: &WorkerPlan, deviates: &mut Vec
             );
         }
     }
+
     let headers = probing.ready.headers.iter().chain(&probing.health.headers);
     let mut secret: Vec<&str> =
         headers.map(|(name, _)| name.as_str()).filter(|name| is_secret_header(name)).collect();

@@ -60,6 +60,7 @@ pub fn lines(
         );
         return;
     }
+
     let watchdog = matches!(&plan.health, Some(Health { check: Check::Watchdog(_), .. }));
     let form = Detection::of(plan, worker);
     match (form, &plan.ready) {
@@ -85,6 +86,7 @@ pub fn lines(
             unit.set(Section::Service, "Type", "exec", "ready", rule);
         }
     }
+
     let helped = form != Detection::BySystemd || helper_health_check(plan, form).is_some();
     if helped || watchdog || plan.ready == Some(Probe::Notify) {
         let rule = if helped {
@@ -94,6 +96,7 @@ pub fn lines(
         };
         unit.set(Section::Service, "NotifyAccess", "all", "ready", rule);
     }
+
     let within = worker.ready.within.map(|within| match form {
         Detection::Polled => within + TIMEOUT_MARGIN,
         Detection::BySystemd if plan.ready.is_none() => within + worker.ready.settle + TIMEOUT_MARGIN,
@@ -116,6 +119,7 @@ pub fn lines(
             ),
         });
     }
+
     probe_options::add_headers(unit, plan, deviates);
     add_readiness_probe(unit, plan, worker, form, options);
     add_health_check(unit, plan, child, form, options, deviates);
@@ -264,9 +268,11 @@ fn add_readiness_probe(
         }
         Detection::BySystemd | Detection::Wrapped => {}
     }
+
     for (words, key, rule) in posts.into_iter().rev() {
         unit.set_first(Section::Service, "ExecStartPost", escape::command("", &words), key, rule);
     }
+
     if let (Detection::Wrapped, Some(Probe::Log(_))) = (form, &plan.ready) {
         let mut words = ready_command(options);
         words.push("--drain".to_owned());
@@ -288,6 +294,7 @@ fn add_health_check(
     let mut deviate = |deviation, text: &str| {
         deviates.push(Deviates { deviation, path: plan.path.clone(), text: text.to_owned() });
     };
+
     match health.check {
         Check::Watchdog(every) => {
             if helper_health_check(plan, form).is_none() {
@@ -313,6 +320,7 @@ fn add_health_check(
         }
         Check::Probe(_) | Check::Fresh { .. } => {}
     }
+
     if let Some(health) = helper_health_check(plan, form)
         .filter(|_| form == Detection::BySystemd || !plan.after_ready.is_empty())
     {
@@ -322,12 +330,14 @@ fn add_health_check(
         let rule = "runs the health checks, and reports a failure through systemd's watchdog";
         unit.set(Section::Service, "ExecStartPost", escape::command("", &words), "health", rule);
     }
+
     let when_unhealthy = worker.shutdown_if_sick.unwrap_or(child.shutdown);
     let (signal, shutdown) = match when_unhealthy {
         Shutdown::BrutalKill => (libc::SIGKILL, Some(Duration::from_secs(1))),
         Shutdown::Time(time) => (plan.stop.signal, Some(time)),
         Shutdown::Infinity => (plan.stop.signal, None),
     };
+
     let stop_command = service::waiting_stop_command(plan).filter(|_| when_unhealthy != Shutdown::BrutalKill);
     // The helper does not notice when systemd's own watchdog fires, and it can signal only the main process.
     let helper_can_stop = polled_health_check(plan).is_some() && plan.stop.kill != KillMode::Group;
@@ -356,6 +366,7 @@ fn add_health_check(
             );
         }
     }
+
     set_timeout(
         unit,
         "TimeoutAbortSec",
@@ -454,6 +465,7 @@ fn health_check_args(health: &Health, options: &ProbeOptions) -> Vec<String> {
         }
         Check::Watchdog(every) => vec!["--watchdog".to_owned(), units::show(*every)],
     };
+
     let asked = !matches!(health.check, Check::Watchdog(_));
     for (name, value) in [
         ("--every", units::show(health.every)),
@@ -465,6 +477,7 @@ fn health_check_args(health: &Health, options: &ProbeOptions) -> Vec<String> {
     {
         words.extend([name.to_owned(), value]);
     }
+
     if let Some(time) = options.retry_every {
         words.extend(["--retry-every".to_owned(), units::show(time)]);
     }
@@ -540,6 +553,7 @@ mod tests {
                 "TimeoutStartSec=21s",
             ],
         );
+
         check(
             "ready = { exec = [\"a\", \";\", \"$b\"] }",
             &[
@@ -550,6 +564,7 @@ mod tests {
                 "ExecStartPost=:/w ready --exec sh -c \"'a' ';' '$b'\" \";\" --within 1m",
             ],
         );
+
         check(
             "ready.log = \"is up\"",
             &[
@@ -560,6 +575,7 @@ mod tests {
                 "ExecStopPost=-/w ready --drain",
             ],
         );
+
         check(
             "ready = { file = \"/f\", contains = \"x\" }",
             &[
@@ -594,6 +610,7 @@ mod tests {
                 "TimeoutAbortSec=1s",
             ],
         );
+
         check(
             "ready.notify = true\nhealth = { watchdog = \"10s\", start_after = \"1m\" }\nstop.signal = \"SIGINT\"",
             &[
@@ -607,6 +624,7 @@ mod tests {
                 "TimeoutAbortSec=5s",
             ],
         );
+
         check(
             "ready.fd = 3\nhealth = { tcp = \"h:1\", misses = 2, shutdown = \"2s\" }",
             &[

@@ -33,6 +33,7 @@ pub fn units(plan: &Plan, options: &Options) -> Vec<Unit> {
             "description",
             "Shown by systemctl and in the journal.",
         );
+
         let source = &options.source;
         if source.is_absolute() {
             let source = super::escape::specifiers(&source.display().to_string());
@@ -46,6 +47,7 @@ pub fn units(plan: &Plan, options: &Options) -> Vec<Unit> {
         }
         unit
     };
+
     plan.supervisors
         .iter()
         .map(|supervisor| unit(&supervisor.path, supervisor.description.as_ref()))

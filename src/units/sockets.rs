@@ -48,6 +48,7 @@ pub fn units(
             "after systemctl stop, the sockets stay open and a connection starts the service again",
         );
     }
+
     let mut sockets = Vec::new();
     for listen in &plan.listen {
         let name = name(&unit.name, plan, listen);
@@ -107,6 +108,7 @@ fn socket_unit(
         "listen",
         "The socket stays open across restarts and closes when the tree stops.",
     );
+
     let mut set = |key, value: String, tree_key, rule| unit.set(Section::Socket, key, value, tree_key, rule);
     match &listen.address {
         Address::Stream(text) => {
@@ -152,6 +154,7 @@ fn socket_unit(
                 "listen.unix",
                 "The file is removed when the socket closes.",
             );
+
             let owners =
                 [("SocketUser", "listen.user", &listen.user), ("SocketGroup", "listen.group", &listen.group)];
             for (key, tree_key, owner) in owners {
@@ -167,6 +170,7 @@ fn socket_unit(
             }
         }
     }
+
     if !matches!(listen.address, Address::Datagram(_)) {
         set(
             "Backlog",

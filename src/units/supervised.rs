@@ -48,6 +48,7 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
         let rule = "the services may need the network";
         unit.set(Section::Unit, "After", "network.target", "", rule);
     }
+
     let rule = "a killed keeper is always restarted, and its services keep running in the meantime";
     unit.set(Section::Unit, "StartLimitIntervalSec", "0", "", rule);
     let rule = "a killed or hung keeper is restarted; a tree that has exited stays down";
@@ -61,13 +62,16 @@ pub(super) fn render_whole_tree(plan: &Plan, options: &Options, reason: &str) ->
         "",
         "restart at once, because the services are unsupervised until the keeper is back",
     );
+
     let slice = format!("{}.slice", names::stem(&options.prefix, &path));
     unit.set(Section::Service, "Slice", slice, "", "each tree has its own slice");
     add_process_lines(&mut unit, plan, None, true, options);
+
     let mut deviations = Vec::new();
     if plan.tree.root.exhausted == Exhausted::Reboot {
         add_reboot(&mut unit, options, &mut deviations);
     }
+
     let target = if options.scope == Scope::User { "default.target" } else { "multi-user.target" };
     unit.set(Section::Install, "WantedBy", target, "", "if the unit is enabled, the tree starts at boot");
     unit.set(
@@ -161,6 +165,7 @@ pub(super) fn add_process_lines(
     let set = |unit: &mut Unit, key, value: &str, tree_key, rule| {
         unit.set(Section::Service, key, value, tree_key, rule);
     };
+
     set(unit, "Type", "notify", "", "woodward notifies systemd when the tree is up");
     set(
         unit,
@@ -169,17 +174,20 @@ pub(super) fn add_process_lines(
         "",
         "only woodward may notify systemd; the services notify woodward instead",
     );
+
     let run = woodward_command("run", at, true, options);
     set(unit, "ExecStart", &run, "id", "the main process is the keeper of the tree");
     for (name, value) in &options.environment {
         let value = escape::word(&format!("{name}={value}"));
         set(unit, "Environment", &value, "", "the tree was read with this variable");
     }
+
     let apply = escape::command("", &[options.program.display().to_string(), "apply".to_owned()]);
     let rule = "applies the tree file again, and fails if the deploy fails";
     set(unit, "ExecReload", &format!("{apply} --keeper $MAINPID"), "", rule);
     let sweep = woodward_command("sweep", at, false, options);
     set(unit, "ExecStopPost", &sweep, "", "kills leftover processes after a stop, but not after a failure");
+
     if comes_back {
         let rule = "systemd manages only the keeper; the keeper manages the services, which can outlive it";
         set(unit, "KillMode", "process", "", rule);
@@ -187,6 +195,7 @@ pub(super) fn add_process_lines(
         let rule = "the keeper is not restarted, so leftover processes would be unsupervised";
         set(unit, "KillMode", "mixed", "restart", rule);
     }
+
     set(unit, "Delegate", "yes", "", "each service gets its own cgroup below the unit's");
     if options.release >= Release(254) {
         let rule = "the keeper needs its own cgroup, because a cgroup that delegates limits cannot contain processes";
@@ -207,6 +216,7 @@ pub(super) fn add_process_lines(
         "log_rate_limit",
         "no limit for the whole unit, because woodward limits each service separately",
     );
+
     set(
         unit,
         "FileDescriptorStoreMax",
@@ -224,10 +234,12 @@ pub(super) fn add_process_lines(
             "tells woodward the value of FileDescriptorStoreMax=, which systemd passes on only since 254",
         );
     }
+
     let patience = KEEPER_TIMEOUT.as_secs().to_string();
     set(unit, "WatchdogSec", &patience, "", "the keeper sends heartbeats as long as the daemon responds");
     let rule = "the keeper blocks all signals, so SIGABRT would have no effect";
     set(unit, "WatchdogSignal", "SIGKILL", "", rule);
+
     set(unit, "TimeoutStartSec", "infinity", "ready.within", "the tree has its own start timeouts");
     let (stop, rule) = match outline::longest_stop(plan) {
         Some(time) => (
@@ -237,6 +249,7 @@ pub(super) fn add_process_lines(
         None => ("infinity".to_owned(), "a child in the tree has no stop timeout"),
     };
     set(unit, "TimeoutStopSec", &stop, "shutdown", rule);
+
     hardening::add_lines(unit, plan, options);
     if plan.workers.iter().any(|worker| worker.apply_first) {
         let rule = "`units apply` runs the migration before it stops any unit";

@@ -119,6 +119,7 @@ pub fn values(text: &str) -> Result<Vec<String>, String> {
 pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
     let mut all = Instances::default();
     let Some((_, first)) = renderings.first() else { return all };
+
     let instanced: Vec<(&str, BTreeMap<String, Unit>)> = renderings
         .iter()
         .map(|(value, rendering)| (value.as_str(), instance_units(value, rendering)))
@@ -129,6 +130,7 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
             names.push((unit.name.clone(), unit));
         }
     }
+
     for (name, example) in names {
         if name.ends_with(".slice") || name.ends_with(super::native::retry::SUFFIX) {
             all.rendering.units.push(shared_unit(&name, example, renderings));
@@ -138,6 +140,7 @@ pub fn instances(renderings: &[(String, Rendering)]) -> Instances {
             instanced.iter().filter_map(|(value, units)| Some((*value, units.get(&name)?))).collect();
         merge_unit(&name, &of_values, &mut all);
     }
+
     all.rendering.choices.clone_from(&first.choices);
     for deviates in renderings.iter().flat_map(|(_, rendering)| &rendering.deviations) {
         let same = |known: &Deviates| known.path == deviates.path && known.deviation == deviates.deviation;
@@ -155,6 +158,7 @@ fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
         all.misfits.push(Misfit { unit: name.to_owned(), path: unit.path.clone(), key: "", value });
         return;
     }
+
     let shape = |unit: &Unit| unit.lines.iter().map(|line| (line.section, line.key)).collect::<Vec<_>>();
     let mut shapes: Vec<(Vec<_>, usize)> = Vec::new();
     for (_, unit) in of_values {
@@ -167,6 +171,7 @@ fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
     let Some((most, _)) = shapes.iter().rev().max_by_key(|(_, count)| *count) else { return };
     let alike: Vec<(&str, &Unit)> =
         of_values.iter().filter(|(_, unit)| shape(unit) == *most).copied().collect();
+
     let mut lines: Vec<Line> = Vec::new();
     let mut misfit: BTreeMap<&str, &'static str> = BTreeMap::new();
     for at in 0..most.len() {
@@ -181,6 +186,7 @@ fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
         }
         lines.push(line);
     }
+
     let by_template =
         |value: &str| alike.iter().any(|(known, _)| *known == value) && !misfit.contains_key(value);
     if of_values.iter().any(|(value, _)| by_template(value)) {
@@ -188,6 +194,7 @@ fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
         template.lines = lines;
         all.rendering.units.push(template);
     }
+
     for (value, unit) in of_values.iter().filter(|(value, _)| !by_template(value)) {
         all.rendering.units.push((*unit).clone());
         let key = misfit.get(value).copied().unwrap_or_default();
@@ -280,6 +287,7 @@ fn best_template_text(texts: &[(&str, &str)], specifiers: bool) -> String {
     let fitting = |candidate: &str| {
         texts.iter().filter(|(value, text)| expand_instance(candidate, value) == *text).count()
     };
+
     let mut best = ((*first).to_owned(), fitting(first));
     let mut consider = |candidate: String| {
         let count = fitting(&candidate);
@@ -288,6 +296,7 @@ fn best_template_text(texts: &[(&str, &str)], specifiers: bool) -> String {
         }
         best.1 == texts.len()
     };
+
     for (n, (value, text)) in texts.iter().enumerate() {
         if consider((*text).to_owned()) {
             break;
@@ -312,6 +321,7 @@ fn template_of_pair((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String
     // the last one.
     let mut choices: Vec<(usize, usize, usize)> = Vec::new();
     let mut steps = 0_usize;
+
     loop {
         steps += 1;
         if steps > 4 * (x.len() + y.len()) + 64 {
@@ -320,6 +330,7 @@ fn template_of_pair((a, x): (&str, &str), (b, y): (&str, &str)) -> Option<String
         if i == x.len() && j == y.len() {
             return Some(out);
         }
+
         let both = x[i..].starts_with(a) && y[j..].starts_with(b);
         let (c, d) = (x[i..].chars().next(), y[j..].chars().next());
         if c == d && c.is_some() {

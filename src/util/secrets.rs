@@ -350,17 +350,20 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     if !is_option && !after.trim_start_matches(AFTER_NAME).starts_with(['=', ':']) {
         return None;
     }
+
     let is_authorization = ends_with(word, "authorization");
     let is_secret = is_authorization || names_a_secret(word) || is_odbc_password(before, word, after);
     if !is_secret || word.starts_with("--no-") {
         return None;
     }
+
     let position = |rest: &str| text.len() - rest.len();
     // If a quoted string starts with the name, the value extends to its end, unless the string is a script for a shell.
     let enclosing = before.chars().next_back().filter(|c| QUOTES.contains(c)).filter(|_| {
         !before.trim_end_matches(|c: char| QUOTES.contains(&c) || c == ',' || c == ' ').ends_with("-c")
     });
     let to_end_of_string = |start: usize| enclosing.map(|quote| start..closing(text, start, quote));
+
     if let Some(rest) = after.strip_prefix('=') {
         let start = position(rest);
         if before.ends_with(['?', '&']) {
@@ -370,6 +373,7 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
             .or_else(|| quoted(text, start))
             .or_else(|| Some(bare(text, start, &[])));
     }
+
     if let Some(rest) =
         after.strip_prefix(':').filter(|_| is_authorization || word.contains('-') && !is_option)
     {
@@ -378,12 +382,14 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
         let to_end_of_line = || start..until(text, start, |c| c == '\n' || QUOTES.contains(&c));
         return to_end_of_string(start).or_else(|| is_authorization.then(to_end_of_line));
     }
+
     let behind = after.strip_prefix(QUOTES).or_else(|| after.strip_prefix("\\\"")).unwrap_or(after);
     if !is_option {
         // This form is an assignment in TOML or JSON.
         let rest = behind.trim_start_matches(' ').strip_prefix(['=', ':'])?;
         return quoted(text, position(rest.trim_start_matches(' ')));
     }
+
     let rest = behind.trim_start_matches([',', ' ', '\t']);
     let rest = rest.strip_prefix("\\\n").map_or(rest, str::trim_start);
     let start = position(rest);

@@ -180,6 +180,7 @@ impl Access {
                 Problem::with_code(Code::NotPermitted, error).hint(hint),
             ));
         }
+
         let elsewhere = || {
             let error = "cannot accept a cross-origin request";
             let hint = "if you use a proxy, make it forward the Host header unchanged";
@@ -192,6 +193,7 @@ impl Access {
                 return Err(elsewhere());
             }
         }
+
         // Another site may link to the console, but may not read from it.
         let site = text(HeaderName::from_static("sec-fetch-site"));
         let opens = text(HeaderName::from_static("sec-fetch-mode")) == Some("navigate") && !changes;
@@ -255,6 +257,7 @@ impl Access {
                 Problem::with_code(Code::NotPermitted, error).hint(hint),
             ));
         }
+
         let token = headers.get(TOKEN_HEADER).and_then(|value| value.to_str().ok()).unwrap_or_default();
         let shown = visitor.session.as_ref().is_some_and(|session| constant_time_eq(&session.token, token));
         if changes && !visitor.has_credentials && !shown {
@@ -292,6 +295,7 @@ impl Access {
             }
             _ => None,
         };
+
         match known {
             Some(name) => {
                 Ok(self.set_cookie_header(&self.sessions.begin(&name, self.password_version(&name)).0))

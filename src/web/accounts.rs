@@ -193,6 +193,7 @@ fn update_line(file: &Path, name: &str, line: Option<&str>) -> Result<bool, Acco
     if line.is_some() {
         fs::create_dir_all(directory).map_err(|error| write_error(file, &error))?;
     }
+
     // Lock the directory to serialize concurrent changes. Errors are ignored, because a network file system
     // may not support locks.
     let _turn = File::open(directory).and_then(|turn| turn.lock().map(|()| turn));
@@ -202,6 +203,7 @@ fn update_line(file: &Path, name: &str, line: Option<&str>) -> Result<bool, Acco
         Err(error) => return Err(read_error(file, &error)),
     };
     parse_accounts(&text).map_err(|faults| syntax_error(file, &faults))?;
+
     let is_of = |line: &str| line.split_whitespace().next() == Some(name);
     let mut lines: Vec<&str> = text.lines().collect();
     let at = lines.iter().position(|line| is_of(line));
@@ -211,6 +213,7 @@ fn update_line(file: &Path, name: &str, line: Option<&str>) -> Result<bool, Acco
         (None, Some(line)) => lines.push(line),
         (None, None) => return Ok(false),
     }
+
     write_atomically(file, &encoding::to_bytes(&(lines.join("\n") + "\n")))
         .map_err(|error| write_error(file, &error))?;
     Ok(at.is_some())

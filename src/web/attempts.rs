@@ -45,9 +45,11 @@ impl LoginThrottle {
         let own = (name.to_owned(), from);
         let turn = self.client_locks().entry(own).or_default().clone();
         let waits = LockCleanup(self.client_locks.clone());
+
         // If the client disconnects while it waits here, its password is never verified.
         let guard = turn.lock_owned().await;
         let place = self.verifications.clone().acquire_owned().await;
+
         // Use a separate task, so that a client cannot skip the delay by disconnecting.
         let attempt = spawn(async move {
             let is_right = spawn_blocking(check).await.unwrap_or(false);

@@ -103,6 +103,7 @@ impl Stored {
             let count = number::<usize>(params, "n")?.unwrap_or(DEFAULT_COUNT).min(MAX_COUNT);
             return Ok(json!(self.incidents(&Query { paths: self.paths.clone(), since, until, count })?));
         }
+
         let trees = self.trees();
         let mut answers = Vec::new();
         for path in &self.paths {
@@ -110,6 +111,7 @@ impl Stored {
             let unknown =
                 || Problem::new(MISSING, format!("cannot find {path}: no such path in the history"));
             let last = last.ok_or_else(unknown)?;
+
             let asked = Asked { facts: &last.all_events, path, since, now, live: false };
             answers.push(match address {
                 "why" => self.why(last, path, number(params, "zone")?.unwrap_or(0)),
@@ -127,6 +129,7 @@ impl Stored {
                 }
             });
         }
+
         Ok(answers.into_iter().reduce(merge).unwrap_or_default())
     }
 

@@ -86,9 +86,11 @@ async fn accept(
             tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
+
         let _ = stream.set_nodelay(true);
         // Without keepalive, the connection of a suspended laptop would hold its descriptor forever.
         let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
+
         let tls = tls.clone();
         let ready = ready.clone();
         spawn(async move {

@@ -166,6 +166,7 @@ impl Live {
                 None => client::look(self.socket.as_deref(), &self.host).await,
             };
             self.daemons.locked().clone_from(&found);
+
             match found {
                 Ok(answers) => match self.follow(&answers).await {
                     Ok(others) => known = others,
@@ -205,6 +206,7 @@ impl Live {
         let Answers { endpoints, silent } = answers;
         self.absent.note_running(&tree_ids(endpoints));
         let mut others = pin!(self.wait_for_daemon_change(answers));
+
         let (sender, mut facts) = mpsc::channel(256);
         let mut followers = JoinSet::new();
         for endpoint in endpoints {
@@ -222,6 +224,7 @@ impl Live {
                 let _ = sender.send(Err(outcome.err().unwrap_or_else(|| daemon_exited(&socket)))).await;
             });
         }
+
         let mut known: Option<Report> = None;
         let mut open = AllProblems::default();
         let mut warned: Option<Instant> = None;
@@ -255,6 +258,7 @@ impl Live {
                     warned = Some(Instant::now());
                 }
             }
+
             tokio::select! {
                 fact = facts.recv() => {
                     let mut next = fact;
@@ -348,6 +352,7 @@ impl Live {
             known.externals == rows.externals
                 && known.rows.iter().map(|row| &row.path).eq(rows.rows.iter().map(|row| &row.path))
         };
+
         match known.filter(same) {
             Some(known) => {
                 let differs = |(before, now): &(Status<'_>, Status<'_>)| {
@@ -411,6 +416,7 @@ impl Live {
             page.send_data(self.away_frame(&problem).await).await?;
         }
         self.refresh.notify_one();
+
         let (sender, mut own) = mpsc::channel(16);
         let mut tasks = JoinSet::new();
         if let Some(path) = path {
@@ -419,6 +425,7 @@ impl Live {
             let socket = self.socket_of(&path).await;
             tasks.spawn(stream_usage(socket, path, sender));
         }
+
         loop {
             let frame = tokio::select! {
                 frame = frames.recv() => match frame {
@@ -433,6 +440,7 @@ impl Live {
                 // Send a comment, because a disconnected client is only noticed when sending.
                 () = sleep(REFRESH_INTERVAL) => Bytes::from_static(b":\n\n"),
             };
+
             if !is_let_in() {
                 return Ok(());
             }
@@ -624,6 +632,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         small_daemon(dir.path(), "one");
         let mut answers = client::look(None, &host(dir.path())).await.unwrap();
+
         let ask = async |address: &str, path: &str, answers: &Answers| {
             let route = relay::route(&Method::GET, address).unwrap();
             let query = (!path.is_empty()).then(|| ("path".to_owned(), path.to_owned()));
@@ -632,12 +641,14 @@ mod tests {
             answer.map(|answer| answer.status().as_u16()).map_err(|problem| problem.code)
         };
         assert_eq!(ask("up", "", &answers).await, Ok(200));
+
         let hangs = dir.path().join("two.sock");
         let _listener = UnixListener::bind(&hangs).unwrap();
         // In `before`, the daemon hung after it was found. In `answers`, it is already known to hang.
         let mut before = answers.clone();
         before.endpoints.insert(0, Endpoint { socket: hangs, ..answers.endpoints[0].clone() });
         answers.silent = Some(Problem::with_code(Code::TryAgain, "cannot hear from the daemon"));
+
         for answers in [before, answers] {
             assert_eq!(ask("status", "", &answers).await, Ok(200));
             assert_eq!(ask("up", "", &answers).await, Err(75));

@@ -134,8 +134,10 @@ impl LogQuery {
             let error = format!("cannot return {count} lines: the limit is {MAX_LINES}");
             return Err(Problem::with_code(Code::Usage, error).hint("use `woodward logs` for more"));
         }
+
         let stored_paths = stored.as_ref().map(|stored| stored.paths.clone()).unwrap_or_default();
         let sources = self.sources(answers, &stored_paths)?;
+
         let mut memory = Vec::new();
         let mut stores = Vec::new();
         let mut histories = Vec::new();
@@ -156,6 +158,7 @@ impl LogQuery {
                     continue;
                 }
             }
+
             // The file names that a remote daemon reports must not be opened on this host.
             if target::redirection().is_some() {
                 continue;
@@ -166,13 +169,16 @@ impl LogQuery {
                 Ok(more) => stores.extend(more),
                 Err(problem) => warnings.push(format!("only recent lines are searched: {}", problem.error)),
             }
+
             let settings = client::ask::<Vec<Setting>>(Method::GET, socket, "/v1/settings").await;
             let history = settings.into_iter().flatten().find(|setting| setting.key == "history");
             histories.extend(history.map(|setting| setting.value).filter(|directory| !directory.is_empty()));
         }
+
         if target::redirection().is_some() {
             warnings.push("only recent lines of other hosts are searched; `woodward logs -H` also reads their log files".to_owned());
         }
+
         let permit = SEARCHES.acquire().await;
         let run = move || {
             let _permit = permit;
@@ -186,6 +192,7 @@ impl LogQuery {
             };
             last_matches(&filter, &stores, memory, read_events, count)
         };
+
         let mut found = spawn_blocking(run)
             .await
             .map_err(|error| Problem::with_code(Code::Failed, format!("cannot search the logs: {error}")))?;
@@ -227,9 +234,11 @@ impl LogQuery {
             Ok(begun) => begun,
             Err(problem) => return page.send_data(json_frame("problem", &problem)).await,
         };
+
         page.send_data(json_frame("found", &found)).await?;
         let newest = found.newest;
         drop(found.lines);
+
         let (sender, mut received) = mpsc::channel(1024);
         let mut followers = JoinSet::new();
         for (endpoint, paths) in sources {
@@ -239,11 +248,13 @@ impl LogQuery {
             let sender = sender.clone();
             followers.spawn(async move { client::follow(Method::GET, &socket, &uri, &sender).await });
         }
+
         let is_wanted = |line: &Line| {
             newest.get(&stream_key(line)).is_none_or(|last| comes_after(line, last))
                 && (self.path.is_empty() || self.path.split(',').any(|top| is_within(&line.path, top)))
                 && filter.accepts(line.at, &line.text)
         };
+
         let mut batch = Batch::default();
         let mut has_ended = followers.is_empty();
         let mut idle = Duration::ZERO;
@@ -260,6 +271,7 @@ impl LogQuery {
             if !is_let_in() {
                 break;
             }
+
             idle += BATCH_TIME;
             if !batch.lines.is_empty() || batch.dropped > 0 {
                 idle = Duration::ZERO;
@@ -298,11 +310,13 @@ fn last_matches(
 ) -> Found {
     let newest: HashMap<StreamKey, &Line> = memory.iter().map(|line| (stream_key(line), line)).collect();
     let newest = newest.into_iter().map(|(key, line)| (key, line.clone())).collect();
+
     memory.sort_by_key(|line| line.at);
     let mut search = Search::new(filter, stores, memory, events);
     if !filter.is_set() {
         search.skip_to_last(count + 1);
     }
+
     let mut last = VecDeque::<FoundLine>::new();
     let mut more = false;
     let warnings = search.run(|entry| {
@@ -316,6 +330,7 @@ fn last_matches(
             last.push_back(oldest);
         }
     });
+
     let from = if more { last.front().map_or(u64::MAX, |first| first.sort_time + 1) } else { filter.since };
     let lines = last.into_iter().map(|entry| entry.line).collect();
     Found { lines, more, warnings: warnings.texts(from), stored: Vec::new(), live: true, newest }

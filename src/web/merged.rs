@@ -123,6 +123,7 @@ impl MergedQuery<'_> {
                 Err(problem) => Err(problem),
             });
         }
+
         let (news, mut coming) = mpsc::channel(256);
         let mut followers = JoinSet::new();
         let mut first = Vec::new();
@@ -130,6 +131,7 @@ impl MergedQuery<'_> {
             followers.spawn(forward_new_lines(answer, AlreadySent::from_items(&received), news.clone()));
             first.push(received);
         }
+
         let mut text: String =
             self.merge(first.into_iter()).iter().map(|value| format!("{value}\n")).collect();
         let (reader, response) = json_lines_response();

@@ -134,6 +134,7 @@ pub async fn relay(
 ) -> Result<Response, Problem> {
     let (tree, mut params): (Vec<_>, Vec<_>) = query.into_iter().partition(|(name, _)| name == "tree");
     route.check(&params)?;
+
     let below = route.address.ends_with('/').then(|| &address[route.address.len()..]);
     let path = params.iter().find(|(name, _)| name == "path").map(|(_, path)| path.as_str());
     let about = below.or(path).or(tree.first().map(|(_, tree)| tree.as_str())).map(str::to_owned);
@@ -145,6 +146,7 @@ pub async fn relay(
         return Err(Problem::with_code(Code::Usage, error)
             .hint(format!("name the tree, as in {address}?tree={}", trees.first().unwrap_or(&""))));
     }
+
     if below.or(path).is_none()
         && let Some((_, tree)) = tree.first()
         && !endpoints.iter().any(|endpoint| runs_path(endpoint, tree))
@@ -156,6 +158,7 @@ pub async fn relay(
             .clone()
             .unwrap_or_else(|| unknown().hint("run `woodward status` to list the running trees")));
     }
+
     if address == "rollback" {
         // A daemon can run several trees, and rolls back only one.
         params.extend(tree);
@@ -165,6 +168,7 @@ pub async fn relay(
     }
     let pairs: Vec<String> = params.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect();
     let uri = format!("/v1/{}?{}", encode(address), pairs.join("&"));
+
     // Check first which daemons respond. A hung daemon would execute the request when it resumes, long after
     // the client gave up.
     let (there, away) = client::hear(&select_daemons(endpoints, about.as_deref())).await;
@@ -176,6 +180,7 @@ pub async fn relay(
         }
         return Ok(Json(successes_or_first_error(results)?.concat()).into_response());
     }
+
     let of_one = there.len() == 1 && away.is_none();
     if let Some(at) = params.iter().position(|(name, _)| name == "follow") {
         let (_, asked) = params.remove(at);
@@ -186,6 +191,7 @@ pub async fn relay(
     if about.is_none() && !of_one && MERGED_ENDPOINTS.contains(&address) {
         return query_all(MergedQuery { address, params: &params }, &there, away).await;
     }
+
     // If no daemon has the resource, an unresponsive one may have it.
     let mut last = away.unwrap_or_else(|| {
         Problem::with_code(Code::Usage, "cannot handle the request: no daemon provides this resource")
@@ -225,6 +231,7 @@ async fn query_all(
         "incidents" => return Ok(Json(question.incidents(there).await?).into_response()),
         _ => return Ok(Json(question.fetch_all(there).await?).into_response()),
     }
+
     let mut all = Up { up: true, missing: Vec::new() };
     for endpoint in there {
         match client::ask::<Up>(Method::GET, &endpoint.socket, "/v1/up").await {
@@ -235,6 +242,7 @@ async fn query_all(
             Err(problem) => away = away.or(Some(problem)),
         }
     }
+
     match away {
         Some(away) if all.up => Err(away),
         _ => Ok(Json(all).into_response()),

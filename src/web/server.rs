@@ -86,6 +86,7 @@ async fn check_origin(State(console): State<Console>, request: Request, next: Ne
         Ok(()) => next.run(request).await,
         Err(refusal) => refusal.into_response(),
     };
+
     let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
     let headers = response.headers_mut();
     if is_unauthorized {
@@ -98,6 +99,7 @@ async fn check_origin(State(console): State<Console>, request: Request, next: Ne
     {
         *cookie = secure;
     }
+
     for (name, value) in [
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

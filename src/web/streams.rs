@@ -44,6 +44,7 @@ pub(super) fn keep_alive(method: &Method, response: Response) -> Response {
         Some("application/x-ndjson") if method == Method::POST => b" ",
         _ => return response,
     };
+
     response.map(|mut source| {
         let (mut client, body) = Channel::<Bytes, axum::Error>::new(1);
         spawn(async move {

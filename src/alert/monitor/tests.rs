@@ -164,17 +164,21 @@ impl Random {
 fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
     const LENGTH: u64 = 8 * HOUR;
     const SERVICES: u64 = 3;
+
     for seed in 0..8 {
         let mut random = Random(seed);
         let mut night = Night::default();
+
         // Each service has its fault, the time when that began, and the time of its next change.
         let mut services: Vec<(Option<Fault>, u64, u64)> = (0..SERVICES).map(|_| (None, 0, 0)).collect();
         let mut channel_changes = random.duration();
         let mut works_since = 0;
         let mut known: BTreeMap<String, Severity> = BTreeMap::new();
+
         while night.now < LENGTH + HOUR {
             let now = night.now;
             let is_morning = night.now >= LENGTH;
+
             for (n, (fault, since, until)) in services.iter_mut().enumerate() {
                 if now >= *until || is_morning {
                     let path = format!("t/{n}");
@@ -186,10 +190,12 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                     (*fault, *since, *until) = (next, now, now + random.duration());
                 }
             }
+
             if seed % 2 == 1 && now >= channel_changes || night.is_down && is_morning {
                 night.is_down = !night.is_down && !is_morning;
                 (channel_changes, works_since) = (now + random.duration(), now + MAX_RETRY_DELAY);
             }
+
             if random.within(0..3600) == 0 && !is_morning {
                 night.restart_daemon();
                 services
@@ -197,6 +203,7 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                     .filter(|(fault, ..)| fault.as_ref().is_some_and(|fault| !fault.is_failure))
                     .for_each(|service| service.1 = now);
             }
+
             let faults: Vec<Fault> = services.iter().filter_map(|(fault, ..)| fault.clone()).collect();
             let present = |path: &str| faults.iter().find(|fault| fault.path == path);
             if let Some(items) = night.tick(&faults) {
@@ -205,6 +212,7 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                     items.is_sorted_by_key(|item| std::cmp::Reverse((item.is_news(), item.severity()))),
                     "seed {seed}"
                 );
+
                 for item in &items {
                     let is_critical = present(&item.key).is_some_and(|fault| fault.is_failure);
                     match item.problem.phase {
@@ -221,6 +229,7 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                     }
                 }
             }
+
             for (fault, since, _) in services.iter().filter(|_| !night.is_down) {
                 let Some(fault) = fault else { continue };
                 let (allowed, severity) = if fault.is_failure {
@@ -235,6 +244,7 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                 );
             }
         }
+
         assert_eq!(known, BTreeMap::new(), "seed {seed}: a recovery is missing");
         // A flapping problem takes at least one window to open, get worse and be resolved.
         let bound = 3 * SERVICES * (LENGTH / FLAP_WINDOW) / 2;

@@ -55,6 +55,7 @@ impl Webhook {
     pub(super) fn new(url: &str, settings: &Settings) -> Result<Webhook, String> {
         let address = Address::parse(url, ["http", "https"])?;
         let secure = address.url.scheme() == "https";
+
         let login = (address.user.is_some() || address.password.is_some()).then(|| {
             [&address.user, &address.password].map(|part| part.as_deref().unwrap_or_default()).join(":")
         });
@@ -63,9 +64,11 @@ impl Webhook {
         if has_password && !secure && !address.is_loopback() {
             return Err("its password would be sent unencrypted; use https://".to_owned());
         }
+
         let port = address.url.port_or_known_default().ok_or("it has no port")?;
         let path = address.url[Position::BeforePath..Position::AfterQuery].replace("%7Bsecret%7D", SECRET);
         let path = formats::complete_path(settings.webhook_format, path);
+
         let uses_secret = (headers.iter().map(|(_, value)| value).chain(&login).chain([&path]))
             .any(|text| text.contains(SECRET));
         match (&settings.webhook_secret_file, uses_secret) {
@@ -80,6 +83,7 @@ impl Webhook {
             }
             _ => {}
         }
+
         let endpoint = Place { secure, host: address.host, port, path };
         let proxy = Proxy::choose(&settings.webhook_proxy, &endpoint)?;
         let format = settings.webhook_format;
@@ -138,6 +142,7 @@ impl Webhook {
         request: formats::Request,
     ) -> Result<Receipt, DeliveryError> {
         let setting = if method == Method::GET { "dead_man_url" } else { "webhook" };
+
         let webhook = self.clone();
         let files = spawn_blocking(move || webhook.read_files()).await.map_err(|error| error.to_string());
         let (tls, secret) = files.and_then(|files| files).map_err(DeliveryError::Unreachable)?;
@@ -146,11 +151,13 @@ impl Webhook {
         let mut headers = vec![("user-agent", format!("woodward/{}", env!("CARGO_PKG_VERSION")))];
         headers.extend(request.headers);
         headers.extend(self.login.iter().map(|login| ("authorization", basic(&reveal(login)))));
+
         let mut target = reveal(&self.endpoint.path);
         if let Some(proxy) = self.proxy.as_ref().filter(|_| !self.endpoint.secure) {
             target = format!("{}{target}", self.endpoint);
             headers.extend(proxy.authorization.iter().map(|value| ("proxy-authorization", value.clone())));
         }
+
         headers.retain(|(name, _)| self.headers.iter().all(|(own, _)| own != name));
         headers.extend(self.headers.iter().map(|(name, value)| (name.as_str(), reveal(value))));
         let headers: Vec<(&str, &str)> =
@@ -160,6 +167,7 @@ impl Webhook {
         let response =
             connection.request(method, &self.endpoint, &target, &headers, request.body.into()).await;
         let (head, body) = response.map_err(|miss| DeliveryError::Unreachable(miss.why))?.into_parts();
+
         // Some servers quote the request's URL or headers.
         let mask = |text: &str| match &secret {
             Some(secret) => text.replace(secret, HIDDEN),
@@ -168,11 +176,13 @@ impl Webhook {
         let path = Some(&self.endpoint.path).filter(|path| path.len() > 1);
         let mut text = mask(&beginning(body).await);
         path.inspect(|path| text = text.replace(*path, &hide_webhook(path)));
+
         let status = head.status;
         let answer = match one_line(&text.split_whitespace().collect::<Vec<_>>().join(" ")) {
             text if text.is_empty() => status.to_string(),
             text => format!("{status}: {text}"),
         };
+
         let header = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let is_busy = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE].contains(&status);
         let pause =

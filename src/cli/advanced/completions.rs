@@ -137,6 +137,7 @@ fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<Expec
     let mut socket = None;
     let mut operands = 0;
     let mut depth = 0;
+
     // bash splits `--socket=PATH` into three words.
     let mut words = words.iter().map(String::as_str).filter(|word| *word != "=");
     while let Some(word) = words.next() {
@@ -146,6 +147,7 @@ fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<Expec
             }
             None => arg.get_short().is_some_and(|short| word == format!("-{short}")),
         };
+
         if let Some(path) = word.strip_prefix("--socket=") {
             socket = Some(path);
         } else if word.starts_with('-') {
@@ -159,6 +161,7 @@ fn expected_name<'a>(mut command: &Command, words: &'a [String]) -> Option<Expec
             operands += 1;
         }
     }
+
     let is_list = |arg: &&Arg| arg.get_num_args().is_some_and(|range| range.max_values() > 1);
     let operand =
         command.get_positionals().nth(operands).or_else(|| command.get_positionals().find(is_list))?;

@@ -47,14 +47,17 @@ fn forget(args: &Args) -> Result<(), Failure> {
         Err(failure) if failure.code == Code::NoDaemon => Vec::new(),
         Err(failure) => return Err(failure),
     };
+
     if !args.vars.is_empty() {
         return args.trees.iter().try_for_each(|tree| forget_saved(args, tree.trim_matches('/'), &running));
     }
+
     let kept = host().kept(args.state.as_deref());
     let state = args.state.clone().or(host().state);
     let state_flag =
         args.state.as_ref().map(|state| format!(" --state {}", state.display())).unwrap_or_default();
     let is_named = |name: &str| args.trees.iter().any(|tree| tree.trim_matches('/') == name);
+
     // A tree whose events are in another tree's history is reported only after that history is deleted.
     let mut directories = Vec::new();
     let mut shared = Vec::new();
@@ -68,6 +71,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
             .filter(|(tree, kept)| *tree != asked && has_events(kept))
             .map(|(tree, _)| tree)
             .partition(|tree| is_named(tree));
+
         let Some(of_it) = kept.get(asked) else {
             if let Some(first) = remaining.first() {
                 return Err(Failure::usage(format!(
@@ -82,6 +86,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 ));
                 continue;
             }
+
             let failure =
                 Failure::usage(format!("cannot forget {asked}: no tree of that name has a history"));
             return Err(match resolve::nearest(asked, kept.keys().map(String::as_str)) {
@@ -89,6 +94,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 None => failure.hint("run `woodward status` to list the trees"),
             });
         };
+
         let facts = offline::read_events(of_it).unwrap_or_default();
         let is_running = running.iter().any(|id| id == asked);
         if !is_running
@@ -98,10 +104,12 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 format!("cannot forget {asked}: it shares its history with {other}, which is running");
             return Err(Failure::new(Code::Failed, message).hint(format!("woodward shutdown {other}")));
         }
+
         if is_running || of_it.run.as_deref().and_then(woodward_keeper::served).is_some() {
             return Err(Failure::new(Code::Failed, format!("cannot forget {asked}: it is running"))
                 .hint(format!("woodward shutdown {asked}")));
         }
+
         if let Some(run) = &of_it.run
             && let left @ 1.. = woodward_keeper::noted(run).len()
         {
@@ -112,6 +120,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 "run `{sweep}` to stop {them}, or `woodward run FILE` to supervise {them} again"
             )));
         }
+
         let roots = facts
             .iter()
             .map(|fact| fact.path.as_str())
@@ -126,12 +135,14 @@ fn forget(args: &Args) -> Result<(), Failure> {
                 "warning: some events of {asked} remain in the history of {other}"
             ));
         }
+
         // A tree that also has a history of its own keeps its revisions until that is deleted.
         let trees = others.into_iter().filter(|tree| !kept.contains_key(*tree)).chain([asked]);
         let revisions = trees.filter_map(|tree| Some(revisions_directory(state.as_ref()?, tree)));
         let own = of_it.history.iter().chain(&of_it.run).cloned();
         directories.push((asked, revisions.chain(own).collect::<Vec<_>>()));
     }
+
     for (asked, directories) in directories.into_iter().chain(shared) {
         for directory in directories {
             match std::fs::remove_dir_all(&directory) {
@@ -144,6 +155,7 @@ fn forget(args: &Args) -> Result<(), Failure> {
         }
         report::print(&format!("deleted the history of {asked}\n"));
     }
+
     Ok(())
 }
 

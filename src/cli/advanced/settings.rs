@@ -60,10 +60,12 @@ const NO_RESPONSE_NOTE: &str = "its settings are not shown";
 fn print(args: &Args) -> Result<Code, Failure> {
     let mut here = settings::load(&args.set).map_err(cannot_read_settings)?;
     here.said = here.said.into_iter().map(Setting::masked).collect();
+
     let alerts = alerts::disable_invalid(&mut here.settings);
     alerts.iter().for_each(|why| report::print_stderr(format_args!("warning: {why}")));
     let code = if alerts.is_empty() && here.ignored().next().is_none() { Code::Done } else { Code::Config };
     here.doubtful.iter().for_each(|doubt| report::print_stderr(format_args!("warning: {doubt}")));
+
     let sheets = match args.target.client() {
         Ok(client) => {
             warn_if_silent(&client, NO_RESPONSE_NOTE);
@@ -76,11 +78,13 @@ fn print(args: &Args) -> Result<Code, Failure> {
         }
         Err(failure) => return Err(failure),
     };
+
     if args.json {
         let text = serde_json::to_string_pretty(&sheets).map_err(|error| invalid_response(&error))?;
         report::print(&(text + "\n"));
         return Ok(code);
     }
+
     let texts: Vec<String> = sheets.iter().map(format_settings).collect();
     report::print(&texts.join("\n"));
     Ok(code)

@@ -113,20 +113,24 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
     let _wait = WaitMonitor::start(&format!("preview the {}", request.command), &args.timeout);
     let client = args.target.client()?;
     let with_siblings = request.command == "restart" && !request.query.iter().any(|(name, _)| name == "only");
+
     let mut restarted: HashSet<String> = HashSet::new();
     for (endpoint, path) in locate_here(&client, request)? {
         if successors(Some(path.as_str()), |path| parent(path)).any(|path| restarted.contains(path)) {
             continue;
         }
+
         let child: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
         let goes_along = if with_siblings { child.goes_along } else { Vec::new() };
         let stays_up = if request.command == "stop" { child.stays_up } else { Vec::new() };
         restarted.extend(goes_along.iter().cloned());
+
         if args.json {
             let plan = serde_json::json!(Step::Plan { path, goes_along, stays_up });
             wait::print(&format!("{plan}\n"));
             continue;
         }
+
         let mut text = format!("would {} {path}\n", request.command);
         for row in child.rows.iter().filter(|row| row.path != path || row.state != State::Up) {
             text += &format!("  now: {}\n", describe(row));
@@ -139,6 +143,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         }
         wait::print(&Style::for_stdout().for_locale(&text));
     }
+
     Ok(Code::Done)
 }
 
@@ -147,6 +152,7 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
         if request.selection.all { "all trees".to_owned() } else { request.selection.paths.join(", ") };
     let wait = WaitMonitor::start(&format!("{} {subject}", request.command), &args.timeout);
     let client = args.target.client()?;
+
     // `reload --all` skips trees that have nothing to reload, unless that is true of all trees.
     let mut skipped = None;
     let mut succeeded = false;
@@ -154,12 +160,14 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
     let mut restarted: HashSet<String> = HashSet::new();
     // Cached per daemon, because a preview reads the whole tree file.
     let mut forecasts: HashMap<&Path, Result<Vec<Forecast>, Problem>> = HashMap::new();
+
     for (endpoint, path) in locate_here(&client, request)? {
         // Skip a child that was already restarted together with an earlier path.
         let mut above = successors(Some(path.as_str()), |path| parent(path));
         if request.command == "restart" && above.any(|path| restarted.contains(path)) {
             continue;
         }
+
         let (along, ended) = send_one(args, request, &client, endpoint, &path, &wait)?;
         restarted.extend(along);
         if ended.is_ok() && ["start", "restart"].contains(&request.command) && !args.no_wait && !args.json {
@@ -168,6 +176,7 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
             unapplied_changes_hint(forecasts, &path)
                 .inspect(|hint| report::print(&format!("hint: {hint}\n")));
         }
+
         match ended {
             Ok(()) => succeeded = true,
             Err(failure)
@@ -181,6 +190,7 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
             }
         }
     }
+
     skipped.filter(|_| !succeeded && worst == Code::Done).map_or(Ok(worst), Err)
 }
 
@@ -194,6 +204,7 @@ fn send_one(
     wait: &WaitMonitor,
 ) -> Result<(Vec<String>, Result<(), Failure>), Failure> {
     wait.waiting_for_paths(&endpoint.socket, vec![path.to_owned()]);
+
     let mut uri = format!("/v1/{}?path={}", request.command, encode(path));
     for (name, value) in &request.query {
         uri.push_str(&format!("&{}={}", encode(name), encode(value)));
@@ -204,12 +215,14 @@ fn send_one(
     if args.no_wait {
         uri.push_str("&no_wait=true");
     }
+
     let mut printer = ProgressPrinter::new(request.command, path, !args.no_wait, Style::for_stdout());
     let mut along = Vec::new();
     let streamed = own_wait::stream(client, endpoint, uri, |text, step| {
         wait.note(&step);
         let printed = printer.step(&step, clock::wall());
         wait::print(&if args.json { format!("{text}\n") } else { printed });
+
         if let Step::Fact(fact) = &step
             && is_about_busy(fact)
         {
@@ -220,6 +233,7 @@ fn send_one(
             along = goes_along;
         }
     });
+
     if streamed.is_err() && !args.json {
         wait::print(&printer.close_line());
     }

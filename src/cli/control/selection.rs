@@ -50,23 +50,27 @@ impl Selection {
                 |endpoint: &'c Endpoint| endpoint.daemon.trees.iter().map(move |id| (endpoint, id.clone()));
             return Ok(client.endpoints().iter().flat_map(trees).collect());
         }
+
         for asked in &self.paths {
             if !is_pattern(asked) {
                 let located = client.locate_to_change(asked);
                 found.push(located.map_err(|problem| explain_not_found(client, asked, problem))?);
                 continue;
             }
+
             let before = found.len();
             for endpoint in client.endpoints() {
                 let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
                 let paths = rows.iter().map(|row| row.path.as_str());
                 found.extend(matching(asked, paths)?.into_iter().map(|path| (endpoint, path.to_owned())));
             }
+
             if found.len() == before {
                 let failure = Failure::usage(format!("cannot find {asked}: no path matches this pattern"));
                 return Err(failure.hint("woodward status --all shows all paths"));
             }
         }
+
         let paths: HashSet<String> = found.iter().map(|(_, path)| path.clone()).collect();
         let mut seen = HashSet::new();
         found.retain(|(_, path)| {

@@ -37,9 +37,11 @@ pub fn run(args: Args) -> ExitCode {
 
 fn send(args: &Args) -> Result<Code, Failure> {
     let client = args.target.client()?;
+
     let mut all = Vec::new();
     let mut text = String::new();
     let mut is_unconfigured = false;
+
     for endpoint in client.endpoints() {
         let results = client.wait(ask(endpoint))?;
         if client.endpoints().len() > 1 {
@@ -50,17 +52,21 @@ fn send(args: &Args) -> Result<Code, Failure> {
             let verdict = if result.accepted { "accepted" } else { "FAILED" };
             text += &format!("{:<13}  {verdict:<8}  {}\n", result.channel, result.answer);
         }
+
         is_unconfigured |= results.is_empty();
         all.extend(results);
     }
+
     if all.is_empty() {
         return Err(Failure::new(Code::Config, "cannot send a test alert: no alert channel is configured")
             .hint("set mail_to, webhook or alert_command in woodward.toml, then run woodward upgrade"));
     }
+
     if args.json {
         text = serde_json::to_string_pretty(&all).map_err(|error| invalid_response(&error))? + "\n";
     }
     report::print(&text);
+
     if let Some(silent) = client.silent() {
         return Err(silent.clone().into());
     }

@@ -49,6 +49,7 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     options.init |= args.init;
     let uses_defaults = args.files.is_empty();
     let files = if uses_defaults { default_files()? } else { args.files };
+
     let mut ok = true;
     let mut plans = Vec::new();
     let mut results = Vec::new();
@@ -61,12 +62,14 @@ fn check_all(args: Args) -> Result<Code, Failure> {
         plans.extend(checked.plan);
         results.push(checked.json);
     }
+
     let mut shared = across_files(&plans, uses_defaults);
     // A single file, or the files of this host, may rely on trees that only other hosts have.
     let is_whole_site = !uses_defaults && files.len() > 1 && plans.len() == files.len();
     shared
         .extend(site::problems(&plans, is_whole_site).into_iter().map(|problem| (Severity::Error, problem)));
     ok &= shared.iter().all(|(severity, _)| *severity != Severity::Error && !args.strict);
+
     if args.json {
         let shared: Vec<Value> =
             shared.iter().map(|(severity, text)| diagnostic_json_without_position(*severity, text)).collect();
@@ -145,9 +148,11 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
         tree::read_with_tasks(file, options, false)
     };
     let tasks = plan.iter().flat_map(|plan| &plan.workers).filter(|worker| worker.task).count();
+
     let mut text: String = diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     let missing = plan.as_ref().map(container::missing_images).unwrap_or_default();
     text.extend(missing.iter().map(|missing| format!("warning: {missing}\n")));
+
     let summary = summary(&diagnostics);
     let note = plan.as_ref().and_then(|plan| escalation_note(plan, file));
     match &plan {
@@ -166,6 +171,7 @@ fn check(file: &Path, options: &Options, strict: bool, for_daemon: bool) -> Chec
         }
         None => text += &format!("{summary}; nothing was changed\n"),
     }
+
     let ok = plan.is_some() && (!strict || diagnostics.is_empty() && missing.is_empty());
     let missing = missing.iter().map(|missing| diagnostic_json_without_position(Severity::Warning, missing));
     let json = json!({
@@ -217,13 +223,16 @@ fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
     };
     let (above, paths, after) =
         accounts.iter().take(MAX_BUDGETS_EXAMINED).find_map(ends).filter(|_| services > 1)?;
+
     let subject = if paths.len() > 1 { format!("any service of {above}") } else { paths[0].clone() };
     let after = format::about(after);
+
     let text = input::peek(file, limits::FILE_SIZE.max)
         .and_then(|bytes| encoding::decode(&bytes).ok())
         .unwrap_or_default();
     let heads = |line: &str| line.split('#').next().is_some_and(|head| head.trim() == "[defaults]");
     let has_defaults = text.lines().any(heads);
+
     // TOML does not allow a header for a table that the root has already defined inline or with dotted keys.
     let root = text.lines().map(str::trim_start).take_while(|line| !line.starts_with('['));
     let mut after_name = root.filter_map(|line| line.strip_prefix("defaults")).map(str::trim_start);
@@ -236,6 +245,7 @@ fn escalation_note(plan: &Plan, file: &Path) -> Option<String> {
     } else {
         "these lines above the first [[child]]:\n[defaults]\n"
     };
+
     Some(format!(
         "note: if {subject} keeps crashing, {} gives up after {after} and the whole tree stops\n\
          hint: to keep the other services running, add {place}limit = {{ exhausted = \"park\", retry_after = \"1m\" }}\n",

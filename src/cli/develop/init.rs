@@ -51,6 +51,7 @@ fn init(args: &Args) -> Result<Code, Failure> {
         return Err(Failure::usage(format!("cannot use {id:?} as the id of a tree"))
             .hint("use only letters, digits and _ . : @ -, and do not start with a dot"));
     }
+
     let file = args.output.clone().unwrap_or_else(|| format!("{id}.toml").into());
     // The command was typed for this directory, wherever the tree is stored.
     let directory = if here.join(&file).parent() == Some(&here) {
@@ -60,6 +61,7 @@ fn init(args: &Args) -> Result<Code, Failure> {
     };
     let name = file.to_string_lossy();
     let name = shlex::try_quote(&name).unwrap_or_default();
+
     let is_python = |word: &str| word.contains("python") || word.ends_with(".py");
     let environment = if args.command.iter().flat_map(|line| line.split(' ')).any(is_python) {
         "\nenvironment = { PYTHONUNBUFFERED = \"1\" }   # otherwise Python holds back its output"
@@ -81,12 +83,14 @@ fn init(args: &Args) -> Result<Code, Failure> {
         }
         arguments => text(&write::list(arguments)),
     };
+
     check(&text)?;
     let written = create(&file, &text);
     if written.is_ok() {
         let edit = if args.command.is_empty() { "put your command in it, and " } else { "" };
         report::print(&format!("wrote {}\n{edit}start it with: woodward run -d {name}\n", file.display()));
     }
+
     for path in IMPORTABLE.map(Path::new).into_iter().filter(|path| path.is_file()) {
         let text = crate::import::text::read(path).unwrap_or_default();
         if let Some(foreign) = Foreign::of(path, &text) {
@@ -97,6 +101,7 @@ fn init(args: &Args) -> Result<Code, Failure> {
             ));
         }
     }
+
     written.map(|()| Code::Done)
 }
 

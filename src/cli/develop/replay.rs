@@ -52,6 +52,7 @@ fn replay(args: &Args) -> Result<Code, Failure> {
     let style = Style::for_stdout();
     if let Some(mut facts) = story::read_history(&args.file, args.state.as_deref())? {
         facts.retain(|fact| format::is_within(&fact.path, args.path.as_deref().unwrap_or_default()));
+
         let mut story = HistoryReplay::new(clock::zone);
         for fact in &facts {
             if args.json {
@@ -63,11 +64,13 @@ fn replay(args: &Args) -> Result<Code, Failure> {
                 break;
             }
         }
+
         if !args.json {
             report::print(&style.for_locale(&story.summary()));
         }
         return Ok(Code::Done);
     }
+
     let replay = read_trace(&args.file)?;
     let mut debugger = Debugger::default();
     let all = replay.inputs.len();
@@ -78,6 +81,7 @@ fn replay(args: &Args) -> Result<Code, Failure> {
             break;
         }
     }
+
     if !args.json {
         report::print(&style.for_locale(&debugger.summary()));
     }
@@ -119,14 +123,17 @@ impl Debugger {
             None => "  (not current: dropped)".to_owned(),
         });
         let description = input.to_string();
+
         let mut effects = Vec::new();
         self.engine.step(at, input, &mut effects);
+
         let mut text =
             format!("{}/{all}  at {} ms  {description}{}\n", self.steps, at.0, subject.unwrap_or_default());
         let effects: Vec<String> = effects.iter().map(|output| self.describe_output(at, output)).collect();
         for effect in &effects {
             let _ = writeln!(text, "    {effect}");
         }
+
         let mut changes = Vec::new();
         let states = self.current_states();
         let paths: std::collections::BTreeSet<&String> = self.states.keys().chain(states.keys()).collect();
@@ -137,6 +144,7 @@ impl Debugger {
                 changes.push(json!({"path": path, "from": state_json(before), "to": state_json(after)}));
             }
         }
+
         self.states = states;
         (
             text,

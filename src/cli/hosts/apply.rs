@@ -28,11 +28,13 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             "install the files on the hosts first, and then run both the dry run and the apply without FILE",
         ));
     }
+
     let hosts = revisions::survey(site).await?;
     // Each host has another last apply, so undoing that one would leave the site mixed.
     if is_undo && !site.is_single && !site.invocation.has("expect") && rollout::last(site, &hosts).is_some() {
         return rollback::of_surveyed(site, &hosts).await;
     }
+
     let mut planned = Vec::new();
     for (number, host) in hosts.iter().enumerate().filter(|(_, host)| !revisions::lacks_tree(site, host)) {
         if let Some(survey) = host.survey() {
@@ -40,6 +42,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
     }
     let hosts = rollout::preview(site, &hosts, &planned).await;
+
     let mut change = Change::new(site, &hosts);
     if let Some(source) = source.filter(|_| planned.is_empty() && !change.has_problem()) {
         return Err(Failure::usage(format!(
@@ -51,6 +54,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let why_idle =
         if is_undo { "no such tree runs on this host" } else { "the directory has no file for this host" };
     (0..hosts.len()).for_each(|number| change.skip(number, why_idle));
+
     let id = (!is_undo && !site.invocation.has("remove"))
         .then(|| identity::identify(site, &hosts, source, &planned));
     for one in &mut planned {
@@ -61,12 +65,14 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             command.args.insert(1, format!("--rollout={id}"));
         }
     }
+
     // Without files, the check prints the same forecast as the apply.
     let prints_checks = source.is_some() || site.invocation.has("dry-run");
     rollout::schedule(site, &hosts, planned, &mut change, false, prints_checks).await;
     if site.invocation.has("dry-run") || change.has_problem() && !site.keep_going {
         return Ok(change.finish(rollout::CHECK_FAILED));
     }
+
     let mut outcome = change.execute(site.parallel.unwrap_or(1), site.keep_going).await;
     let rolls_back = site.invocation.has("rollback") && !site.keep_going && change.has_problem();
     if let Some(id) = id.filter(|_| rolls_back && outcome.is_ok()) {
@@ -78,6 +84,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             outcome = rollback::after_failure(site, &now, &id, &mut change).await.and(outcome);
         }
     }
+
     Ok(change.conclude(outcome))
 }
 
@@ -99,6 +106,7 @@ fn steps(
     let invocation = site.invocation.clone().keeping(|option| option != "rollout");
     let vars: Vec<(String, String)> =
         invocation.values("var").filter_map(|text| variable(text).ok()).collect();
+
     let Some(source) = source else {
         let arguments = &invocation.arguments;
         let removed = invocation.values("remove").next();
@@ -107,6 +115,7 @@ fn steps(
         words.extend(options.map(|option| format!("--{option}")));
         let tree = removed.map(str::to_owned).or(arguments.first().cloned());
         words.extend(tree.clone());
+
         let command = site.command(invocation.words(arguments));
         let request = match removed.filter(|_| survey.revisions.is_some()) {
             Some(tree) => Request::Revert(
@@ -115,17 +124,20 @@ fn steps(
             ),
             None => Request::Run(command),
         };
+
         let preview = (words.len() == 1).then_some(Preview::Reread(vars));
         let check = Request::Run(site.command(invocation.clone().with("dry-run", None).words(arguments)));
         let step = Step { description: words.join(" "), request };
         return Ok(vec![Planned { host: number, tree, preview, check, step }]);
     };
+
     let mut bundles = Vec::new();
     for file in files_for(source, host, survey)? {
         let bundle = Bundle::collect(&file, &survey.host, &vars)?;
         let id = literal_tree_id(&file).or(bundle.id.clone());
         bundles.push((file, Bundle { id, socket: site.query(&[]).socket, ..bundle }));
     }
+
     let is_included = |name: &PathBuf| {
         bundles.iter().any(|(_, other)| other.name != *name && other.files.contains_key(name))
     };
@@ -140,6 +152,7 @@ fn steps(
             step: Step { description: format!("apply {}", file.display()), request },
         }
     };
+
     // Files that include each other are all checked, so that the host reports the error.
     let has_root = bundles.iter().any(|(_, bundle)| !is_included(&bundle.name));
     Ok(bundles.iter().filter(|(_, bundle)| !has_root || !is_included(&bundle.name)).map(step).collect())

@@ -99,6 +99,7 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
         }
         request => request,
     };
+
     let mut own_waits = OwnWaits::of(&request);
     let _unfinished = deploying.clone().read_owned().await;
     let work = async move {
@@ -114,6 +115,7 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
         }
         let _ = sender.send(Output::Exit(code.unwrap_or_else(|problem| problem.code))).await;
     };
+
     let (mut reader, mut writer) = tokio::io::split(channel);
     let forward = async {
         while let Some(output) = outputs.recv().await {
@@ -127,6 +129,7 @@ async fn answer(mut channel: BufReader<DuplexStream>, deploying: Arc<RwLock<()>>
         work.await;
         std::future::pending::<()>().await;
     };
+
     tokio::select! {
         () = work => {}
         _ = forward => {}
@@ -247,6 +250,7 @@ async fn revert(
             }
             return Ok(code);
         }
+
         let Some((files, lock)) = blocking(move || Deploy::begin_rollback(&target)).await? else {
             // The daemon reports which files differ.
             return execute(command, &outputs).await;
@@ -256,6 +260,7 @@ async fn revert(
         }
         deploy(files, lock, command, false, &outputs).await
     };
+
     detached(work, timeout, deploying).await
 }
 
@@ -303,6 +308,7 @@ async fn deploy(
             let _ = outputs.send(output).await;
         }
     };
+
     let (code, ()) = tokio::join!(async move { execute(command, &sender).await }, relay);
     let outcome = match code {
         Ok(0) => Outcome::Live,

@@ -149,6 +149,7 @@ impl<'a> Change<'a> {
     async fn run_stages(&mut self, parallel: usize, keep_going: bool) -> String {
         let mut first_failure: Option<usize> = None;
         let mut failed = vec![false; self.hosts.len()];
+
         for stage in std::mem::take(&mut self.stages).into_values() {
             let mut waiting = stage.into_iter();
             let mut running = JoinSet::new();
@@ -165,6 +166,7 @@ impl<'a> Change<'a> {
                         self.progress[number].is_running = true;
                     }
                 }
+
                 let Some(result) = running.join_next().await else { break };
                 let (number, (done, problem)) =
                     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
@@ -177,6 +179,7 @@ impl<'a> Change<'a> {
                 }
             }
         }
+
         let why = first_failure.map(|number| format!("after the failure on {}", self.hosts[number].name));
         why.unwrap_or_default()
     }
@@ -187,6 +190,7 @@ impl<'a> Change<'a> {
             stages.flat_map(|(stage, hosts)| hosts.iter().map(move |(host, steps)| (stage + 1, *host, steps)))
         };
         let describe = |steps: &[Step]| steps.iter().map(|step| step.description.clone()).collect::<Vec<_>>();
+
         if self.site.json {
             let object = |(stage, host, steps): (usize, usize, &Vec<Step>)| json!({"stage": stage, "host": self.hosts[host].name, "commands": describe(steps)});
             return print(&format!(
@@ -197,6 +201,7 @@ impl<'a> Change<'a> {
         if self.stages.is_empty() {
             return;
         }
+
         let pace = match parallel {
             _ if self.stages.values().all(|hosts| hosts.len() == 1) => String::new(),
             1 => ", one host at a time".to_owned(),
@@ -223,6 +228,7 @@ impl<'a> Change<'a> {
         let width = self.name_width();
         let mut text = if self.site.json { String::new() } else { "\n".to_owned() };
         let mut hints = Vec::new();
+
         for (host, Progress { planned, done, problem, note, is_undone, .. }) in
             self.hosts.iter().zip(&self.progress)
         {
@@ -244,11 +250,13 @@ impl<'a> Change<'a> {
                 }
                 None => ("done", Colour::Green, String::new()),
             };
+
             if self.site.json {
                 let line = json!({"what": "host", "host": host.name, "result": result, "reason": reason, "problem": problem});
                 text += &format!("{line}\n");
                 continue;
             }
+
             let mut lines = reason.lines().map(printable);
             let gap = " ".repeat(9 - result.len());
             let first = format!(
@@ -261,6 +269,7 @@ impl<'a> Change<'a> {
             text.extend(lines.map(|line| format!("    {line}\n")));
             hints.extend(problem.as_ref().and_then(|problem| hint_for(&host.name, problem)));
         }
+
         text.extend(hints.first().map(|hint| format!("hint: {hint}\n")));
         print(&text);
         exit_code(self.progress.iter().filter_map(|progress| progress.problem.as_ref()))

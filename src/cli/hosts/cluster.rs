@@ -53,6 +53,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failur
         .iter()
         .filter_map(|host| Some((host, host.survey().filter(|survey| survey.node.is_some())?)))
         .collect();
+
     let named = site.invocation.arguments.first();
     let knows = |survey: &Survey| {
         named.is_some_and(|name| {
@@ -62,6 +63,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failur
     if nodes.iter().any(|(_, survey)| knows(survey)) {
         nodes.retain(|(_, survey)| knows(survey));
     }
+
     // The owner of a group has the most events about it.
     nodes.sort_by_key(|(_, survey)| {
         let is_owner = survey.groups.iter().any(|group| Some(&group.name) == named && survey.owns(group));
@@ -71,12 +73,14 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failur
         let is_cut_off = survey.groups.iter().any(|group| group.is_cut_off);
         (!is_current(survey), is_cut_off && !is_local, !is_owner)
     });
+
     let Some(&(chosen, survey)) = nodes.first() else {
         let silent = hosts.iter().find(|host| host.answer.is_err());
         let healthy = hosts.iter().find(|host| host.problem().is_none());
         let fallback = healthy.or(silent).or(hosts.first());
         return fallback.ok_or_else(|| Failure::usage("cannot use -H: it selects no host"));
     };
+
     if let Some((other, _)) = nodes.iter().find(|(_, other)| !is_same_cluster(survey, other)) {
         let error =
             format!("cannot choose a cluster: {} and {} are in different ones", chosen.name, other.name);

@@ -57,6 +57,7 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
             None => sets.push(vec![instance]),
         }
     }
+
     let mut notes = Vec::new();
     for set in sets {
         let mut by_digest: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -66,6 +67,7 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
         if by_digest.len() < 2 {
             continue;
         }
+
         let parts: Vec<String> =
             by_digest.iter().map(|(digest, hosts)| format!("{digest} on {}", hosts.join(", "))).collect();
         let among = match set[0].cluster {
@@ -75,6 +77,7 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
         let text = format!("{} differs between {among}: {}", set[0].current.tree, parts.join("; "));
         notes.push(Note { hosts: set.iter().map(|one| one.host.to_owned()).collect(), text });
     }
+
     if let Some(id) = rollout::last(site, hosts) {
         let release = Release::by_source(&rollout::all_ledgers(site, hosts), id);
         let mut live = BTreeSet::new();
@@ -90,12 +93,14 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
                 _ => {}
             }
         }
+
         if !live.is_empty() && !failed.is_empty() {
             let [on, off] = [&live, &failed].map(|hosts| Vec::from_iter(hosts.iter().copied()).join(", "));
             let text = format!("the last rollout is live on {on}, but has failed on {off}");
             notes.push(Note { hosts: live.union(&failed).map(|host| (*host).to_owned()).collect(), text });
         }
     }
+
     notes
 }
 

@@ -21,6 +21,7 @@ impl Invocation {
     pub(super) fn new(command: &str, matches: &ArgMatches) -> Invocation {
         let mut invocation =
             Invocation { command: command.to_owned(), options: Vec::new(), arguments: Vec::new() };
+
         let mut names = command.split(' ');
         let Some(mut top) = names.next().and_then(|name| crate::cli::parser().find_subcommand(name).cloned())
         else {
@@ -30,6 +31,7 @@ impl Invocation {
         let Some(definition) = names.try_fold(&top, |above, name| above.find_subcommand(name)) else {
             return invocation;
         };
+
         for arg in definition.get_arguments().filter(|arg| arg.get_help_heading() != Some(super::HEADING)) {
             let id = arg.get_id().as_str();
             if !matches.ids().any(|given| given == id)
@@ -37,6 +39,7 @@ impl Invocation {
             {
                 continue;
             }
+
             let values =
                 matches.get_raw(id).into_iter().flatten().map(|value| value.to_string_lossy().into_owned());
             match arg.get_long().map(str::to_owned) {
@@ -48,6 +51,7 @@ impl Invocation {
                 Some(name) => invocation.options.extend(values.map(|value| (name.clone(), Some(value)))),
             }
         }
+
         invocation
     }
 

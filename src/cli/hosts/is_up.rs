@@ -29,6 +29,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     let wait = site.invocation.values("wait").next().and_then(|time| quantities::duration(time).ok());
     let began = Instant::now();
     let wait = wait.unwrap_or_default();
+
     let results = loop {
         let results = match site.survey(&site.query(&site.invocation.arguments)).await {
             Ok(hosts) => {
@@ -37,6 +38,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             }
             Err(failure) => Err(failure),
         };
+
         let is_settled = results.as_ref().is_ok_and(|all| {
             let mut failures = all.iter().filter(|one| one.problem.is_some());
             failures.clone().next().is_none() || failures.any(|one| !one.is_worth_retrying)
@@ -44,6 +46,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         if is_settled || began.elapsed() >= wait {
             break results?;
         }
+
         tokio::time::sleep(
             (began.elapsed() / 4)
                 .clamp(RETRY_DELAY, 10 * RETRY_DELAY)
@@ -51,6 +54,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         )
         .await;
     };
+
     if site.json {
         let object = |one: &Checked| json!({"host": one.host, "up": one.problem.is_none(), "missing": one.missing, "problem": one.problem});
         let hosts: Value = results.iter().map(object).collect();
@@ -65,6 +69,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             }
         }
     }
+
     Ok(exit_code(results.iter().filter_map(|one| one.problem.as_ref())))
 }
 
@@ -78,6 +83,7 @@ fn check(
     let group = host.survey().and_then(|survey| group_that_is_not_up(survey, asked.is_empty()));
     let invocation = site.invocation.clone().with("wait", Some(format!("{}ms", wait.as_millis())));
     let missing: Vec<String> = group.iter().map(|(name, _)| name.clone()).collect();
+
     let start = match (group, host.problem()) {
         (Some((_, problem)), _) => Err(problem),
         // Until the daemon is back, it is not known whether the host should have the paths.
@@ -89,6 +95,7 @@ fn check(
     };
     let start = start.map(|(link, paths)| (link, Request::Run(site.command(invocation.words(&paths)))));
     let host = host.name.clone();
+
     Some(async move {
         let (link, request) = match start {
             Ok(start) => start,
@@ -96,11 +103,13 @@ fn check(
                 return Checked { host, missing, problem: Some(problem), is_worth_retrying: true };
             }
         };
+
         let (text, mut problem) = Running::start(&host, &link, &request).await.finish().await;
         let missing = serde_json::from_str::<Up>(&text).map(|up| up.missing).unwrap_or_default();
         if let Some(problem) = problem.as_mut().filter(|_| !missing.is_empty()) {
             problem.error = format!("not everything is up: {}", missing.join(", "));
         }
+
         let is_worth_retrying =
             problem.as_ref().is_some_and(|problem| problem.code == Code::TryAgain.number());
         Checked { host, missing, problem, is_worth_retrying }

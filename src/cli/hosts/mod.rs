@@ -61,6 +61,7 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
     if !supports(name) {
         return command;
     }
+
     let option = |id: &'static str, help: &'static str| {
         Arg::new(id).long(id).help(help).help_heading(HEADING).global(name == CLUSTER)
     };
@@ -82,6 +83,7 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
             .value_name("TIME")
             .value_parser(quantities::duration),
     ];
+
     let parallel =
         |help| companion("parallel", help).value_name("N").value_parser(clap::value_parser!(u16).range(1..));
     if QUERIES.contains(&name) {
@@ -97,6 +99,7 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
                 .action(ArgAction::SetTrue),
         );
     }
+
     if name == "rollback" {
         let digest = companion("digest", "Go to the revision with this digest on every host");
         options.push(digest.value_name("DIGEST").conflicts_with("to"));
@@ -106,6 +109,7 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
             companion("json", "Print the plan and the results as JSON lines").action(ArgAction::SetTrue),
         );
     }
+
     command.args(options)
 }
 
@@ -136,6 +140,7 @@ fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
     let site = Site::new(invocation, matches)?;
     let name = site.invocation.command.as_str();
     let runtime = crate::control::hosts::runtime()?;
+
     if CONSOLES.contains(&name) || SESSIONS.contains(&name) {
         let mode = if CONSOLES.contains(&name) { Mode::Renamed } else { Mode::Raw };
         let hosts = match mode {
@@ -147,6 +152,7 @@ fn run(invocation: Invocation, matches: &ArgMatches) -> Result<Next, Failure> {
         client::act_for(site.operator.clone());
         return Ok(Next::RunHere(Some(gateway)));
     }
+
     let outcome = runtime.block_on(async {
         match name {
             "status" => status::run(&site).await,

@@ -106,6 +106,7 @@ pub(super) async fn explain(site: &Site) -> Result<Code, Failure> {
 pub(super) async fn incidents(site: &Site) -> Result<Code, Failure> {
     let hosts = site.survey(&site.query(&site.invocation.arguments)).await?;
     let all = collect(site, &hosts, &site.invocation.clone().with("json", None)).await;
+
     let mut objects = Vec::new();
     let mut lists = Vec::new();
     for (host, (text, problem)) in &all {
@@ -115,6 +116,7 @@ pub(super) async fn incidents(site: &Site) -> Result<Code, Failure> {
             objects.push(json!({"host": host, "incidents": list.incidents, "left_out": list.left_out, "problem": problem}));
             continue;
         }
+
         for incident in found.iter_mut().flat_map(|found| &mut found.incidents) {
             // The host is named once, in the first line of each incident.
             let renamed =
@@ -125,10 +127,12 @@ pub(super) async fn incidents(site: &Site) -> Result<Code, Failure> {
             incident.path = renamed;
         }
         lists.extend(found);
+
         if let Some(problem) = problem {
             site::report(site, host, problem);
         }
     }
+
     let count = site.invocation.values("count").next().and_then(|count| count.parse().ok());
     if site.json {
         report::print(&format!("{:#}\n", Value::from(objects)));
@@ -146,6 +150,7 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
     if !is_logs && !site.json {
         invocation = invocation.with("no-reports", None);
     }
+
     let mut sources = Vec::new();
     let mut problems = Vec::new();
     for (host, running) in start(site, &hosts, &invocation).await {
@@ -157,6 +162,7 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
             }
         }
     }
+
     let mut printer = match (site.json, is_logs) {
         (true, _) => Printer::Json,
         (false, true) => Printer::Logs(logs::printer::Printer::new(false, &[])),
@@ -167,9 +173,11 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
         problems.extend(follow(site, sources, &ahead, &mut printer).await);
         return Ok(exit_code(problems.iter()));
     }
+
     let has_range = invocation.has("since") || invocation.has("until");
     let limit = invocation.values("lines").next().and_then(|count| count.parse().ok());
     let limit = limit.or((is_logs && !has_range).then_some(logs::DEFAULT_LINES));
+
     // Each host's lines are in order, so only the next line of each has to be in memory.
     let mut next = BinaryHeap::new();
     let mut last = VecDeque::new();
@@ -178,6 +186,7 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
             running.line().await.map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
         );
     }
+
     while let Some(Reverse((_, number, line))) = next.pop() {
         match limit {
             None => printer.print(&sources[number].0, &line),
@@ -194,8 +203,10 @@ pub(super) async fn merge(site: &Site) -> Result<Code, Failure> {
                 .map(|line| Reverse((timestamp(&line, ahead[number]), number, line))),
         );
     }
+
     last.iter().for_each(|(number, line)| printer.print(&sources[*number].0, line));
     printer.flush();
+
     for (host, running) in sources {
         if let (_, Some(problem)) = running.finish().await {
             site::report(site, &host, &problem);
@@ -227,6 +238,7 @@ async fn follow(
         });
     }
     drop(sender);
+
     let mut batch = Vec::new();
     let mut problems = Vec::new();
     while !report::is_output_closed() && receiver.recv_many(&mut batch, MAX_BATCH).await > 0 {
@@ -234,6 +246,7 @@ async fn follow(
             tokio::time::sleep(BATCH_TIME).await;
             batch.extend(std::iter::from_fn(|| receiver.try_recv().ok()));
         }
+
         // A host's own lines keep their order, even if its clock was set back.
         let mut latest = vec![0; names.len()];
         let mut key = |(number, item): &(usize, Result<String, Problem>)| {
@@ -243,6 +256,7 @@ async fn follow(
         };
         let mut timed: Vec<_> = batch.drain(..).map(|item| (key(&item), item)).collect();
         timed.sort_by_key(|(at, _)| *at);
+
         for (_, (number, item)) in timed {
             match item {
                 Ok(line) => printer.print(&names[number], &line),
@@ -255,6 +269,7 @@ async fn follow(
         }
         printer.flush();
     }
+
     problems
 }
 

@@ -31,8 +31,10 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
         }
         _ => &arguments[..],
     };
+
     let is_ordered = matches!(command.as_str(), "start" | "stop" | "restart" | "shutdown");
     let hosts = site.survey(&Query { with_rows: is_ordered, ..site.query(paths) }).await?;
+
     let mut change = Change::new(site, &hosts);
     let mut running = Vec::new();
     for (number, survey) in
@@ -48,6 +50,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             Some(problem) => change.fail(number, problem.clone()),
             None => change.skip(number, why_idle(survey, !paths.is_empty())),
         }
+
         // If one daemon is silent, the trees of the others are still changed. An ambiguous path changes
         // nothing.
         if !survey.sockets.is_empty()
@@ -56,9 +59,11 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
             running.push((number, survey));
         }
     }
+
     if command == "start" && fail_without_lease(site, &mut running, &mut change) && !site.keep_going {
         return Ok(change.finish("nothing was started, because a failover group cannot run"));
     }
+
     match command.as_str() {
         "start" | "stop" => start_or_stop(site, &hosts, &running, &mut change),
         "restart" => restart(site, &running, &mut change),
@@ -83,6 +88,7 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
                 .for_each(|arguments| change.add(0, *number, step(site, &site.invocation, arguments)));
         }),
     }
+
     let is_whole = paths.is_empty() && matches!(command.as_str(), "start" | "stop");
     Ok(change.run(site.parallel.unwrap_or(if is_whole { usize::MAX } else { 1 })).await)
 }
@@ -165,6 +171,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
     let stage = |unit: &Unit| if is_start { levels.of(unit) } else { usize::MAX - levels.of(unit) };
     let asked = &site.invocation.arguments;
     let on_paths = site.invocation.clone().keeping(|option| option != "all");
+
     for &(number, survey) in running {
         let mut by_stage: BTreeMap<usize, Vec<String>> = BTreeMap::new();
         for path in if asked.is_empty() { survey.trees.clone() } else { survey.paths() } {
@@ -174,6 +181,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
         }
         by_stage.iter().for_each(|(stage, paths)| change.add(*stage, number, step(site, &on_paths, paths)));
     }
+
     let mut on_group = site.invocation.clone().keeping(|option| {
         matches!(option, "socket" | "timeout" | "no-wait") || option == "message" && !is_start
     });
@@ -184,6 +192,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
         .collect();
     // Any of a group's nodes can pass the request on, and its owner is preferred.
     groups.sort_by_cached_key(|(_, survey, group)| (!survey.owns(group), group.outage.is_some()));
+
     let mut handled = HashSet::new();
     for (number, survey, group) in groups {
         let is_selected = if asked.is_empty() {
@@ -197,6 +206,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
         if !is_selected || !handled.insert(unit.clone()) {
             continue;
         }
+
         let name = std::slice::from_ref(&group.name);
         if site.invocation.has("dry-run") {
             // `cluster stop` has no dry run, so the owner shows the services that would stop.
@@ -212,6 +222,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
             }
             continue;
         }
+
         if !is_start || group.owner.is_none() {
             change.add(stage(&unit), number, step(site, &on_group, name));
         } else if survey.owns(group) {
@@ -219,6 +230,7 @@ fn start_or_stop(site: &Site, hosts: &[Surveyed], running: &[(usize, &Survey)], 
             change.add(stage(&unit), number, step(site, &on_paths, name));
         }
     }
+
     if is_start && asked.is_empty() && site.parallel.is_none() {
         // A probe may wait for any of these trees, so none of them may hold up another.
         change.merge_stages_from(levels.first_probing);
@@ -237,6 +249,7 @@ fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
         }
     };
     let all: Vec<Vec<String>> = running.iter().map(|(_, survey)| selected(survey)).collect();
+
     for (&(number, survey), paths) in running.iter().zip(&all) {
         let is_restarted = |provider: &str| {
             running.iter().zip(&all).any(|((_, other), paths)| {
@@ -248,6 +261,7 @@ fn restart(site: &Site, running: &[(usize, &Survey)], change: &mut Change<'_>) {
             let mut down = unready_externals(&survey.rows, path).into_iter();
             Some((path, down.find(|row| !row["provider"].as_str().is_some_and(is_restarted))?))
         });
+
         if let Some((path, row)) = blocked.filter(|_| !site.invocation.has("no-wait")) {
             let external = row["path"].as_str().unwrap_or_default();
             let error =
@@ -270,6 +284,7 @@ fn unready_externals<'r>(rows: &'r [Value], path: &str) -> Vec<&'r Value> {
     else {
         return Vec::new();
     };
+
     let above = parent(path);
     let mut needed = vec![at];
     if above.and_then(index).is_some_and(|above| rows[above]["order"] == "dependencies") {
@@ -285,6 +300,7 @@ fn unready_externals<'r>(rows: &'r [Value], path: &str) -> Vec<&'r Value> {
         needed
             .extend((0..at).filter(|earlier| above.is_some() && parent(&path_of(&rows[*earlier])) == above));
     }
+
     let unready =
         rows.iter().enumerate().filter(|(_, row)| row["external"] == true && row["state"] == "starting");
     unready

@@ -17,6 +17,7 @@ pub(super) async fn list(site: &Site) -> Result<Code, Failure> {
     let hosts = survey(site).await?;
     let all = ask(site, &hosts).await;
     let notes = drift::between_hosts(site, &hosts);
+
     if site.json {
         let object = |(host, (text, problem)): &(String, Response)| {
             let revisions = serde_json::from_str::<Vec<Value>>(text).unwrap_or_default();
@@ -25,6 +26,7 @@ pub(super) async fn list(site: &Site) -> Result<Code, Failure> {
         report::print(&format!("{:#}\n", all.iter().map(object).collect::<Value>()));
         return Ok(exit_code(all.iter().filter_map(|(_, (_, problem))| problem.as_ref())));
     }
+
     let code = output::print_pages(site, &all);
     if all.len() > 1 {
         let mut hosts_by_digest: BTreeMap<(&str, &str), Vec<&str>> = BTreeMap::new();
@@ -36,6 +38,7 @@ pub(super) async fn list(site: &Site) -> Result<Code, Failure> {
                 }
             }
         }
+
         report::print("\n");
         for ((tree, digest), hosts) in hosts_by_digest {
             let line = format!("{tree}: digest {digest} is in effect on {}", hosts.join(", "));
@@ -43,6 +46,7 @@ pub(super) async fn list(site: &Site) -> Result<Code, Failure> {
         }
         report::print(&drift::lines(&notes));
     }
+
     Ok(code)
 }
 

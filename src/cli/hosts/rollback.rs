@@ -81,6 +81,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
         "compare the hosts with woodward revisions -H {}, and name a revision with --digest",
         site.selection
     );
+
     if let Some(digest) = &site.digest {
         // A refused revision has not had its migration, which a rollback does not run.
         let find = |ledger: &[Revision]| {
@@ -97,11 +98,13 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
         }
         return Ok((ways, None));
     }
+
     let to = site.invocation.values("to").next();
     if let Some(id) = rollout::last(site, hosts).filter(|_| to.is_none()) {
         let release = Release::by_content(&rollout::all_ledgers(site, hosts), id);
         return Ok((each_tree(site, hosts, |ledger| release.undo(ledger)), Some(id)));
     }
+
     let running = || {
         surveys(hosts).map(|survey| {
             rollout::ledgers(site, survey)
@@ -115,6 +118,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
             Failure::usage("cannot tell which tree is meant").hint("name the tree: woodward rollback TREE")
         );
     }
+
     if let Some(to) = to {
         if hosts.len() > 1 {
             let error = "cannot use --to with several hosts: each host numbers its revisions itself";
@@ -124,6 +128,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
         let number: u64 = to.parse().map_err(error)?;
         return Ok((each_tree(site, hosts, |ledger| current(ledger).map(|_| Way::Back(Some(number)))), None));
     }
+
     // The hosts were changed one by one, so each goes back by itself, unless that would make them differ.
     let moves: Vec<_> =
         running().flatten().filter_map(|ledger| current(ledger).zip(way_back(ledger))).collect();
@@ -136,6 +141,7 @@ fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<(Ways, Option<&'h st
             return Err(Failure::usage(printable(&error).into_owned()).hint(hint));
         }
     }
+
     let way = |ledger: &[Revision]| {
         let error = format!("cannot roll back {}: no earlier revision was live", current(ledger)?.tree);
         let refused = Way::Refused(Problem::with_code(Code::Usage, error));
@@ -152,6 +158,7 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
     if let Some(message) = message {
         shared = shared.with("message", Some(message.to_owned()));
     }
+
     let mut planned = Vec::new();
     for (host, tree, way) in ways {
         let Way::Back(to) = *way else { continue };
@@ -176,6 +183,7 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
                 format!("apply --remove {tree}")
             }
         };
+
         let revert = Revert { tree: tree.clone(), to, socket: site.query(&[]).socket };
         let request = Request::Revert(revert.clone(), site.command(invocation.words(&arguments)));
         planned.push(Planned {
@@ -186,6 +194,7 @@ fn steps(site: &Site, ways: &Ways, id: Option<&str>, message: Option<&str>) -> V
             step: Step { description, request },
         });
     }
+
     planned
 }
 
@@ -210,6 +219,7 @@ async fn prepare<'a>(site: &'a Site, hosts: &'a [Surveyed], ways: Ways, planned:
             None => change.skip(number, "the last rollout did not change this host"),
         }
     }
+
     for (number, _, way) in ways {
         match way {
             Way::Back(_) => {}
@@ -217,6 +227,7 @@ async fn prepare<'a>(site: &'a Site, hosts: &'a [Surveyed], ways: Ways, planned:
             Way::Refused(problem) => change.fail(number, problem),
         }
     }
+
     // Dependents go back first, unless they would then wait for a provider that only the rollback brings back.
     let runs = |provider: &str| {
         let mut rows = surveys(hosts).flat_map(|survey| &survey.rows);

@@ -87,6 +87,7 @@ pub(super) async fn schedule(
             (number, text, None)
         })
     });
+
     let mut passed = Vec::new();
     for (number, text, problem) in concurrently(checks).await {
         if prints_checks {
@@ -100,6 +101,7 @@ pub(super) async fn schedule(
             None => passed.push(number),
         }
     }
+
     let surveyed: Vec<(usize, &Survey)> =
         hosts.iter().enumerate().filter_map(|(number, host)| Some((number, host.survey()?))).collect();
     let planned: Vec<Planned> = planned.into_iter().filter(|one| passed.contains(&one.host)).collect();

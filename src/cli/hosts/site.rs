@@ -58,15 +58,18 @@ impl Site {
         let groups = Sources::here().host_groups();
         let selectors: Vec<String> = matches.get_many("host").into_iter().flatten().cloned().collect();
         let hosts = names::resolve(&selectors, &groups)?;
+
         // Each host takes a few descriptors.
         let _ = getrlimit(Resource::RLIMIT_NOFILE)
             .and_then(|(_, hard)| setrlimit(Resource::RLIMIT_NOFILE, hard, hard));
+
         let flag = |id: &str| matches!(matches.try_get_one::<bool>(id), Ok(Some(true)));
         let uid = nix::unistd::getuid();
         let user = nix::unistd::User::from_uid(uid)
             .ok()
             .flatten()
             .map_or_else(|| format!("uid {uid}"), |user| user.name);
+
         Ok(Site {
             invocation,
             selection: crate::util::values::shell_quote(&[selectors.join(",")]),
@@ -116,6 +119,7 @@ impl Site {
     /// hosts answer and none has one of the paths.
     pub(super) async fn survey(&self, query: &Query) -> Result<Vec<Surveyed>, Failure> {
         let mut hosts = self.survey_each(&self.hosts, query).await;
+
         let mut owners = Vec::new();
         let is_query = super::QUERIES.contains(&self.invocation.command.as_str());
         for number in 0..query.paths.len() {
@@ -139,6 +143,7 @@ impl Site {
                     {
                         continue;
                     }
+
                     // An excluded host may be known here by another name than its node's, so no change takes that risk.
                     if !self.excluded.iter().any(|host| !is_query || is_node(host, node)) {
                         owners.push(name);
@@ -154,14 +159,17 @@ impl Site {
                 }
             }
         }
+
         let added = self.survey_each(&owners, &Query { only_groups: true, ..query.clone() }).await;
         hosts.extend(added.into_iter().filter(|host| host.answer.is_err() || !host.paths().is_empty()));
         if !is_query {
             self.prefer_providers(&mut hosts, &query.paths);
         }
+
         if hosts.iter().any(|host| host.problem().is_some()) {
             return Ok(hosts);
         }
+
         for (number, asked) in query.paths.iter().enumerate() {
             let matches = || surveys(&hosts).filter_map(|survey| survey.matches.get(number));
             let is_group =
@@ -173,6 +181,7 @@ impl Site {
             if matches().any(is_here) || is_on_standby || is_group && matches!(command, "start" | "stop") {
                 continue;
             }
+
             match surveys(&hosts).find_map(|survey| survey.stopped_group(survey.matches.get(number)?)) {
                 // The group's nodes still have its history.
                 Some(_) if is_query => {}
@@ -192,6 +201,7 @@ impl Site {
                 }
             }
         }
+
         Ok(hosts)
     }
 

@@ -107,9 +107,11 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
         let count = verdict.services.filter(|count| count.total > 0);
         count.map_or("-".to_owned(), |count| format!("{}/{}", count.up, count.total))
     };
+
     let name_width = rows.iter().map(|(host, _)| host.name.len()).fold(4, usize::max);
     let up_width = rows.iter().map(|(_, verdict)| up(verdict).len()).fold(2, usize::max);
     let width = rows.iter().map(|(host, _)| revision(host).len()).fold(8, usize::max);
+
     let heading =
         format!("{:<name_width$}  CONDITION  {:>up_width$}  {:<width$}  DETAILS", "HOST", "UP", "REVISION");
     let mut text = style.paint(Colour::Dim, &heading) + "\n";
@@ -121,12 +123,14 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
         let revision = revision(host);
         text += &format!("{name:<name_width$}  {condition}  {up:>up_width$}  {revision:<width$}  {reason}\n");
     }
+
     let counts: Vec<String> = rows
         .chunk_by(|(_, a), (_, b)| a.condition == b.condition)
         .map(|same| format!("{} {}", same.len(), same[0].1.condition.name()))
         .collect();
     text +=
         &format!("\n{} host{}: {}\n", rows.len(), if rows.len() == 1 { "" } else { "s" }, counts.join(", "));
+
     for (host, survey) in rows.iter().filter_map(|(host, _)| Some((host, host.survey()?))) {
         let layout =
             Layout { now: survey.now.unwrap_or_default(), columns: columns(), style, show_all: false };
@@ -134,6 +138,7 @@ fn table(site: &Site, hosts: &[Surveyed]) -> String {
     }
     text += &waits::lines(hosts);
     text += &drift::lines(&drift::all(site, hosts));
+
     if let Some((host, _)) = rows.first().filter(|(_, verdict)| verdict.condition != Condition::Healthy) {
         let hint = host.answer.as_ref().err().and_then(|problem| hint_for(&host.name, problem));
         text += &format!("hint: {}\n", hint.unwrap_or_else(|| format!("woodward status -H {}", host.name)));

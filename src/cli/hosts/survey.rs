@@ -29,6 +29,7 @@ pub(super) fn survey(query: &Query) -> Survey {
     let mut survey = Survey { host: Options::of_this_process().host, ..Survey::default() };
     let socket = query.socket.clone().or_else(|| Target::any().socket());
     let places = target::host();
+
     let mut report = Report::default();
     let mut rows = Vec::new();
     match Client::find(socket.as_deref(), &places) {
@@ -37,6 +38,7 @@ pub(super) fn survey(query: &Query) -> Survey {
             if let Err(problem) = read_daemons(&client, &mut survey, &mut report, &mut rows) {
                 survey.problem = Some(problem);
             }
+
             for asked in &query.paths {
                 let mut found = find(&client, &mut survey, asked, query.only_groups);
                 let is_external =
@@ -44,6 +46,7 @@ pub(super) fn survey(query: &Query) -> Survey {
                 found.external = found.paths.iter().filter(is_external).cloned().collect();
                 survey.matches.push(found);
             }
+
             if query.with_revisions {
                 survey.revisions = read_revisions(&client);
             }
@@ -54,6 +57,7 @@ pub(super) fn survey(query: &Query) -> Survey {
         }
         Err(problem) => survey.problem = Some(problem),
     }
+
     let running: Vec<String> =
         survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name)).cloned().collect();
     // A tree that gave up has no daemon any more, but it is the first thing that an operator must see.
@@ -66,6 +70,7 @@ pub(super) fn survey(query: &Query) -> Survey {
         ProblemList::merge(absent.iter().map(LastKnown::problems).chain([take(&mut survey.open_problems)]));
     survey.open_problems = if query.paths.is_empty() { all } else { all.about(&survey.paths()) };
     survey.verdict = summarize(&survey, &report, query);
+
     survey.waits = report.waits().into_iter().cloned().collect();
     survey.busy = report.rows.iter().filter(|row| row.is_busy).map(|row| row.path.clone()).collect();
     if query.with_rows {
@@ -111,12 +116,14 @@ fn read_daemons(
             let sheet = &cluster.sheet;
             survey.node = Some(sheet.node.clone());
             survey.members = sheet.nodes.iter().map(|node| node.name.clone()).collect();
+
             let knows_a_group = sheet.groups.iter().any(|part| part.epoch > 0);
             if sheet.is_unread() && !knows_a_group && crate::ui::cluster::outage(sheet).is_none() {
                 let error = "cannot tell where the failover groups run: this node has not read etcd yet";
                 survey.problem =
                     Some(Problem::with_code(Code::TryAgain, error).hint("try again in a moment"));
             }
+
             let outage = crate::ui::cluster::outage(sheet)
                 .map(|(why, remedy)| Problem::with_code(Code::Failed, why).hint(remedy));
             for part in
@@ -136,12 +143,14 @@ fn read_daemons(
                 });
             }
         }
+
         let trees = endpoint
             .daemon
             .trees
             .iter()
             .filter(|tree| survey.groups.iter().all(|group| group.name != **tree));
         survey.trees.extend(trees.cloned());
+
         let mut own: Vec<Value> = client.get(endpoint, "/v1/status")?;
         own.retain(|row| {
             !elsewhere.iter().any(|group| row["path"].as_str().map(tree_of) == Some(group.as_str()))
@@ -155,10 +164,12 @@ fn read_daemons(
                 None => serde_json::json!(status),
             }));
         }
+
         let own_problems = client.problems_beside(endpoint, "", &parsed);
         survey.open_problems = ProblemList::merge([take(&mut survey.open_problems), own_problems]);
         report.extend(parsed);
     }
+
     Ok(())
 }
 
@@ -167,6 +178,7 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
         Ok(found) => (found.into_iter().map(|(_, path)| path).collect(), None),
         Err(failure) => (Vec::new(), Some(failure)),
     };
+
     let group_of = |path: &str| survey.groups.iter().find(|group| group.name == tree_of(path));
     let mut found = Match::default();
     found
@@ -182,6 +194,7 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
             _ => found.paths.push(path),
         }
     }
+
     if let Some(failure) = failure {
         let problem = Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) };
         if problem.error.starts_with("cannot find") || !found.elsewhere.is_empty() {
@@ -205,6 +218,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
     let selected =
         || report.iter().filter(|status| tops.iter().any(|top| is_within(&status.row.path, &top.row.path)));
     let explain = |path: &str, verdict: &Verdict| format!("{path}: {}", clause(&verdict.reason));
+
     let mut verdicts = Vec::new();
     if let Some(top) = tops.iter().max_by_key(|top| top.verdict.condition.urgency()) {
         let below = selected().filter(|status| {
@@ -222,6 +236,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
         };
         verdicts.push(Verdict::new(top.verdict.condition, reason));
     }
+
     let is_asked =
         |group: &Group| is_whole || survey.matches.iter().any(|one| one.elsewhere.contains(&group.name));
     for group in &survey.groups {
@@ -237,6 +252,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
             }
             continue;
         }
+
         if let Some(outage) = group.outage.as_ref().filter(|_| is_selected) {
             // What the node last heard about the group may no longer be true.
             let reason = format!("{} cannot run here: {}", group.name, outage.error);
@@ -244,6 +260,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
             verdicts.push(Verdict::new(if known { Condition::Failed } else { Condition::Unknown }, reason));
             continue;
         }
+
         let has_tree = report.roots().any(|root| root.row.path.as_str() == group.name.as_str());
         match &group.owner {
             // After a reboot, etcd still names this node as the owner, although the group does not run here.
@@ -267,6 +284,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
             }
         }
     }
+
     match &survey.problem {
         Some(problem) if problem.code == Code::NoDaemon.number() => {
             verdicts.push(Verdict::new(Condition::Stopped, "woodward is not running"));
@@ -277,6 +295,7 @@ fn summarize(survey: &Survey, report: &Report, query: &Query) -> Option<Verdict>
         }
         None => {}
     }
+
     let condition =
         verdicts.iter().map(|verdict| verdict.condition).max_by_key(|condition| condition.urgency())?;
     let reasons: Vec<&str> =

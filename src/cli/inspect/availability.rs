@@ -50,6 +50,7 @@ fn show(args: &Args) -> Result<Code, Failure> {
         }
         Err(failure) => return Err(failure),
     };
+
     let questions: Vec<(&Endpoint, String)> = match &args.path {
         Some(asked) => match client.locate(asked) {
             Ok(found) => vec![found],
@@ -68,6 +69,7 @@ fn show(args: &Args) -> Result<Code, Failure> {
             client.endpoints().iter().map(|endpoint| (endpoint, String::new())).collect()
         }
     };
+
     let since = since.map(|since| format!("&since={since}")).unwrap_or_default();
     let found = query_each(questions, NO_RESPONSE_NOTE, |(endpoint, path)| {
         client.get::<Availability>(endpoint, &format!("/v1/availability?path={}{since}", encode(&path)))

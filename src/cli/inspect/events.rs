@@ -97,18 +97,22 @@ impl Output<'_> {
             let Some(directory) = directory else { return Ok(merged(Vec::new(), recent, paths)) };
             let history = self.read_needed(&directory, paths, &mut recent).unwrap_or_default();
             let mut facts = merged(history, recent, paths);
+
             let others = other_histories::events(&directory, &endpoint.daemon.trees, self.filter.since);
             let is_selected = |fact: &FactLine| !fact.path.is_empty() && paths::contains(paths, &fact.path);
             facts.extend(others.into_iter().flatten().filter(is_selected));
             Ok(facts)
         })?;
+
         let mut facts: Vec<FactLine> = answers.into_iter().flatten().collect();
         facts.sort_by_key(|fact| (fact.at, fact.seq));
         self.print(&facts);
+
         if !self.args.follow || self.filter.has_ended() {
             return Ok(());
         }
         report::exit_if_output_closed();
+
         // The stream begins with the events in memory, so nothing that happened in the meantime is missed.
         let key = |fact: &FactLine| (fact.seq, fact.at, fact.path.clone());
         let seen: HashSet<(u64, u64, String)> = facts.iter().map(key).collect();
@@ -117,6 +121,7 @@ impl Output<'_> {
             let path = if let [path] = &paths[..] { encode(path) } else { String::new() };
             (*endpoint, format!("/v1/events?path={path}&follow=true"))
         });
+
         let closed =
             client.stream_for(self.filter.time_to_follow(), &Method::GET, requests.collect(), &mut |text| {
                 match serde_json::from_str::<FactLine>(text) {
@@ -135,6 +140,7 @@ impl Output<'_> {
                 report::exit_if_output_closed();
                 Ok(())
             });
+
         let Some(result) = closed else { return Ok(()) };
         result?;
         Err(Failure::new(

@@ -61,6 +61,7 @@ fn list(args: &Args) -> Result<Code, Failure> {
         return Err(Failure::usage("cannot use this time range: --since is later than --until")
             .hint("swap the two values; note that a duration such as 10m means 10 minutes ago"));
     }
+
     let query = Query { paths: Vec::new(), since, until, count: args.count as usize };
     let client = args.target.client();
     // Resolving paths without a daemon reads the whole history, so it is skipped if there are none.
@@ -70,6 +71,7 @@ fn list(args: &Args) -> Result<Code, Failure> {
     {
         return list_stored(args, &query, failure.clone());
     }
+
     let state = args.state.as_deref();
     let target = &args.target;
     let scope =
@@ -80,6 +82,7 @@ fn list(args: &Args) -> Result<Code, Failure> {
             return list_stored(args, &Query { paths, ..query }, failure);
         }
     };
+
     let until = until.map(|until| until.to_string()).unwrap_or_default();
     let found = query_each(&queries, NO_RESPONSE_NOTE, |(endpoint, paths)| {
         let paths = paths.iter().map(|path| encode(path)).collect::<Vec<_>>().join(",");

@@ -37,6 +37,7 @@ fn print(args: &Args) -> Result<Code, Failure> {
             running,
         ))
     };
+
     let client = match args.target.client() {
         Ok(client) => client,
         Err(failure) => {
@@ -47,11 +48,13 @@ fn print(args: &Args) -> Result<Code, Failure> {
             return Err(failure);
         }
     };
+
     let readings = client.wait(metrics::read_all(client.answers()));
     match &readings.silent {
         Some(silent) if readings.all.is_empty() => return Err(silent.clone().into()),
         silent => warn_about_silent(silent.as_ref(), "its metrics are missing"),
     }
+
     let running: Vec<String> = client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect();
     report::print(&metrics::text_with_absent(&readings, &failed_trees(&running), args.format));
     Ok(Code::Done)

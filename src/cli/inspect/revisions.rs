@@ -196,6 +196,7 @@ fn details(revision: &Listed) -> String {
             .filter(|(_, value)| !value.is_empty())
             .map(|(name, value)| format!("  {name:<10}{value}\n")),
     );
+
     for same_path in revision.difference.chunk_by(|one, next| one.path == next.path) {
         text += &format!("\n{}\n", same_path[0].path);
         for it in same_path {

@@ -92,6 +92,7 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
     let mut parts = Vec::new();
     let mut seen = HashSet::new();
     let mut failure = None;
+
     // Each argument is resolved separately, because one may name a running tree and the next a tree that has exited.
     for asked in arguments {
         let scope = Scope {
@@ -101,6 +102,7 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
             follow: false,
             no_response_note: "its services are missing",
         };
+
         match scope.select(client.as_ref().map_err(Failure::clone))? {
             ResolvedScope::Running(client, queries) => {
                 for (endpoint, paths) in queries {
@@ -128,6 +130,7 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
             }
         }
     }
+
     let text = if args.json {
         let is_top =
             |path: &str| !successors(parent(path), |path| parent(path)).any(|above| seen.contains(above));
@@ -156,6 +159,7 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
         }
         Err(failure) => return Err(failure),
     };
+
     let text = match path {
         Some(path) => show_one(args, &client, path),
         None => show_all(args, &client, |_| false),
@@ -182,6 +186,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
     let mut pages = Vec::new();
     let mut everything = Report::default();
     let mut lists = Vec::new();
+
     for endpoint in client.endpoints() {
         if endpoint.daemon.trees.iter().any(|tree| is_installed(tree)) {
             continue;
@@ -199,12 +204,14 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
                 let lines = away.iter().flat_map(|line| wrap_hanging(line)).collect::<Vec<_>>().join("\n");
                 pages.push(lines + "\n\nwoodward cluster status shows all nodes\n");
             }
+
             lists.push(client.problems_beside(endpoint, "", &report));
             pages.extend(report.waits().into_iter().map(|wait| waits::describe(wait, "")));
             pages.extend(runbooks(&report));
             pages.extend(storage_warnings(client, endpoint));
         }
     }
+
     let silent = client.silent().is_some();
     let mut absent = absent_trees(args, &running_trees(client), silent);
     absent.retain(|last| !last.rows.first().is_some_and(|root| is_installed(&root.path)));
@@ -392,6 +399,7 @@ fn show_last_known(
     if known.is_empty() {
         return Err(unknown);
     }
+
     let text = match path {
         Some(asked) => {
             let Ok((last, path)) = offline::locate(&known, asked) else { return Err(unknown) };
@@ -407,6 +415,7 @@ fn show_last_known(
         None if args.json => json(&merged(known.iter().map(LastKnown::report)))?,
         None => summarize_last_known(args, &known, clock::wall()),
     };
+
     Ok(StatusOutput { text, failure: Some(offline::with_leftovers_hint(absent, &known)) })
 }
 

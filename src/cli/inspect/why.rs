@@ -58,6 +58,7 @@ fn explain_several(args: &Args) -> Result<Code, Failure> {
         return Err(Failure::usage("cannot draw several incidents in one picture")
             .hint("run `woodward why --svg` once for each path"));
     }
+
     let mut all = Vec::new();
     let mut failures = Vec::<Failure>::new();
     for (n, path) in args.paths.iter().enumerate() {
@@ -71,12 +72,14 @@ fn explain_several(args: &Args) -> Result<Code, Failure> {
             }
             print(args, why)
         });
+
         if let Err(failure) = result
             && !failures.iter().any(|known| known.to_string() == failure.to_string())
         {
             failures.push(failure);
         }
     }
+
     if !all.is_empty() {
         print_json(&all)?;
     }
@@ -95,6 +98,7 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         }
         Err(failure) => return Err(failure),
     };
+
     let (endpoint, path) = match asked {
         Some(asked) => match client.locate_recorded(asked) {
             Ok(found) => found,
@@ -106,6 +110,7 @@ fn why(args: &Args, asked: Option<&str>, output: Output<'_>) -> Result<Code, Fai
         None => most_urgent_path(&client)?,
     };
     let why: Why = client.get(endpoint, &format!("/v1/why?path={}&zone={zone}", encode(&path)))?;
+
     // If the tree has moved to another node, the local history does not describe its current state.
     if !args.json
         && !args.svg
@@ -167,11 +172,13 @@ fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
         at: format::from_rfc3339(&row.since).unwrap_or(0),
         path: row.path.clone(),
     };
+
     // Among equally urgent problems, choose the oldest.
     let first = rows.iter().filter(|row| urgent(row) > 0).map(needs);
     if let Some(first) = first.max_by_key(|subject| (subject.urgency, std::cmp::Reverse(subject.at))) {
         return Some(first);
     }
+
     let there = |path: &str| rows.is_empty() || rows.iter().any(|row| row.path == path);
     let happened = |fact: &&FactLine| match fact.event_kind() {
         EventKind::Ended => !fact.flag("asked") && fact.number("exit_code") != Some(0),
@@ -248,6 +255,7 @@ fn explain_from_history(
             args.target.has_explicit_socket(),
         ));
     };
+
     let now = clock::wall();
     let (last, path) = match asked {
         Some(asked) => offline::locate(&known, asked)?,
@@ -266,6 +274,7 @@ fn explain_from_history(
             }
         }
     };
+
     if !args.json && !args.svg {
         report::print(&format!(
             "not running; last seen {} ago\n",

@@ -115,6 +115,7 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
             );
         }
     }
+
     if args.undo && all.len() > 1 {
         return match tree_to_undo(args) {
             Some(tree) => Ok(vec![daemon_of(client, Some(&tree))?.0]),
@@ -125,6 +126,7 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
         let owner = all.iter().find(|endpoint| endpoint.daemon.trees.contains(tree));
         return Ok(owner.or(all.first()).copied().into_iter().collect());
     }
+
     let Some(file) = args.file.as_ref().filter(|_| all.len() > 1) else { return Ok(all) };
     if let Some(id) = literal_tree_id(file) {
         if let Some(endpoint) = all.iter().find(|endpoint| endpoint.daemon.trees.contains(&id)) {
@@ -132,6 +134,7 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
         }
         return Err(ambiguous_daemon_error(file, &id, &all));
     }
+
     // The file has no literal `id`, or is invalid. Let each daemon read it with its own variables to find the
     // ID.
     let mut refused = None;
@@ -143,6 +146,7 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
             }
             Ok(())
         });
+
         match read {
             Ok(()) if id.as_ref().is_some_and(|id| endpoint.daemon.trees.contains(id)) => {
                 return Ok(vec![endpoint]);
@@ -152,6 +156,7 @@ fn target_daemons<'c>(client: &'c Client, args: &Args) -> Result<Vec<&'c Endpoin
             Err(problem) => return Err(problem.into()),
         }
     }
+
     Err(id.map_or_else(
         || refused.map_or_else(offline::daemon_not_running, Failure::from),
         |id| ambiguous_daemon_error(file, &id, &all),
@@ -217,6 +222,7 @@ fn uri(args: &Args, dry_run: bool) -> String {
         uri.push_str(&format!("&text={}", encode(text)));
     }
     uri.extend(args.rollout.iter().map(|id| format!("&rollout={}", encode(id))));
+
     if args.now {
         uri.push_str("&now=true");
     }
@@ -224,6 +230,7 @@ fn uri(args: &Args, dry_run: bool) -> String {
         uri.push_str("&save=true");
     }
     uri.extend(args.unset.iter().map(|name| format!("&unset.{}=", encode(name))));
+
     if args.undo {
         uri.push_str("&undo=true");
         uri.extend(tree_to_undo(args).map(|tree| format!("&tree={}", encode(&tree))));
@@ -232,6 +239,7 @@ fn uri(args: &Args, dry_run: bool) -> String {
         uri.push_str("&rollback=true");
         uri.extend(args.timeout.timeout.map(|timeout| format!("&timeout={}ms", timeout.as_millis())));
     }
+
     if let Some(tree) = &args.remove {
         uri.push_str(&format!("&remove={}", encode(tree)));
     }

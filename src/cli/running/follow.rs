@@ -152,6 +152,7 @@ impl<'a> Follower<'a> {
         let path = self.endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
         let printer =
             self.printer.get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
+
         // Without a heading, the lines would appear to come from the release that was just restored.
         let heading = match &step {
             Step::Outcome { lines, .. } if self.is_rolling_back && !lines.is_empty() => {
@@ -160,6 +161,7 @@ impl<'a> Follower<'a> {
             _ => String::new(),
         };
         let text = heading + &printer.step(&step, clock::wall());
+
         match step {
             Step::Outcome { path, row: Some(row), problem, .. } if output.wait && row.state == State::Up => {
                 // A running root does not mean that its services are up, so the summary is made later.
@@ -237,6 +239,7 @@ fn stored_outcome(
                     let (Some(error), Some(code)) = (&revision.error, revision.code) else {
                         return Some(Ok(()));
                     };
+
                     let rollback = match revision.rolled_back_by.and_then(find).map(|it| &it.error) {
                         Some(None) => "; rolled back to the previous configuration".to_owned(),
                         Some(Some(also)) => format!("\nthe rollback failed too: {also}"),
@@ -255,6 +258,7 @@ fn stored_outcome(
             Err(_) if clock::now().since(answered) > RECONNECT_TIMEOUT => return None,
             Err(_) => {}
         }
+
         Client::pause(POLL_INTERVAL);
     }
 }
@@ -272,6 +276,7 @@ fn follow_again(
             "lost the connection to the daemon; waiting for the outcome of revision {number} of {tree}"
         ));
         let outcome = stored_outcome(client, endpoint, tree, number)?;
+
         if output.json {
             let problem = outcome
                 .clone()
@@ -288,6 +293,7 @@ fn follow_again(
         } else if outcome.is_ok() {
             wait::print(&final_summary(client, endpoint, tree, None));
         }
+
         result = result.and(outcome);
     }
     Some(result)

@@ -112,6 +112,7 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     let settings = settings::load(&args.set).map_err(cannot_run_with_settings)?;
     settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
     let settings = settings.settings;
+
     let (id, ids) = identify(&mut args.trees, &settings)?;
     #[cfg(feature = "full")]
     crate::cli::installed::refuse_second_copy(
@@ -120,6 +121,7 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     )?;
     // Check an explicit socket before creating anything, so that a refused run leaves nothing behind.
     args.socket.as_deref().map_or(Ok(()), ensure_socket_is_free)?;
+
     let init = args.trees.init || std::process::id() == 1;
     let host = Host::here(&settings);
     let mut places = host.places(&id, args.socket.as_deref(), args.state.as_deref()).map_err(|e| {
@@ -130,12 +132,14 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
         // The operator expects this directory to be used, so the daemon must report that it cannot write there.
         places.history = Some(settings.state_directory.join(&id));
     }
+
     if init
         && !host.runtime.iter().take(1).any(|first| places.socket.starts_with(first))
         && args.socket.is_none()
     {
         print_stderr(format_args!("woodward: the socket is {}", places.socket.display()));
     }
+
     ensure_socket_is_free(&places.socket).map_err(|failure| match failure.code {
         // This socket is named after the tree, so the tree is running and another socket would not help.
         Code::TryAgain if args.socket.is_none() => failure
@@ -145,17 +149,20 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     if args.socket.is_none() {
         ensure_trees_are_not_running(ids.as_deref().unwrap_or(std::slice::from_ref(&id)), &host)?;
     }
+
     reject_copied_state(&places.run, &format!("run {id}"))?;
     let is_in_any_session = host.has_sessions() && args.state.is_none();
     lost_state::recover(&places, is_in_any_session, &format!("run {id}"))?;
     forget_killed_container(&places, init);
     ids.iter().for_each(|ids| announce_other_trees(&places.run, ids));
+
     if woodward_keeper::served(&places.run).is_none() {
         link_socket(
             &places.run,
             (is_in_any_session && args.socket.is_none()).then_some(places.socket.as_path()),
         );
     }
+
     let notify = std::env::var("NOTIFY_SOCKET").ok().filter(|address| !address.is_empty());
     let daemon = daemon_command(args, &places, notify.is_some())?;
     let state = places.run.clone();
@@ -288,6 +295,7 @@ fn daemon_command(args: &Args, places: &Places, notified: bool) -> Result<Vec<CS
     let failed = |why: String| Failure::new(Code::Failed, format!("cannot run: {why}"));
     let program =
         std::env::current_exe().map_err(|e| failed(format!("cannot find the woodward executable: {e}")))?;
+
     let mut line: Vec<OsString> = vec![program.into(), "daemon".into()];
     for (option, path) in [
         ("--socket", Some(&places.socket)),
@@ -298,6 +306,7 @@ fn daemon_command(args: &Args, places: &Places, notified: bool) -> Result<Vec<CS
             line.extend([option.into(), absolute(path).into_os_string()]);
         }
     }
+
     if args.trees.init || std::process::id() == 1 {
         line.push("--init".into());
     }
@@ -312,8 +321,10 @@ fn daemon_command(args: &Args, places: &Places, notified: bool) -> Result<Vec<CS
     if let Some(at) = &args.trees.at {
         line.extend(["--at".into(), at.into()]);
     }
+
     line.push("--".into());
     line.extend(args.trees.files.iter().map(|file| through_links(file).into_os_string()));
+
     let word = |word: OsString| CString::new(word.into_vec()).map_err(|e| failed(e.to_string()));
     line.into_iter().map(word).collect()
 }

@@ -119,17 +119,20 @@ fn select_daemons<'c>(
     if args.all {
         return Ok(all);
     }
+
     if let Some(own) = stops_unit.filter(|_| args.trees.is_empty()) {
         // This unit's daemon may have exited already. The daemon of another unit must not be chosen instead.
         let unit = |endpoint: &Endpoint| Unit::containing(i32::try_from(endpoint.daemon.pid).ok()?);
         all.retain(|endpoint| unit(endpoint).is_none_or(|unit| unit == *own));
     }
+
     // A daemon that does not respond is still running, and may be the intended one.
     let silent = client.silent().filter(|_| stops_unit.is_none());
     let is_clear = all.len() == 1 && silent.is_none() || all.is_empty() && stops_unit.is_some();
     if args.trees.is_empty() && is_clear {
         return Ok(all);
     }
+
     let trees: Vec<&String> = all.iter().flat_map(|endpoint| &endpoint.daemon.trees).collect();
     if args.trees.is_empty() {
         let silent = silent.map_or(String::new(), |silent| format!("\n{}", silent.error));
@@ -137,6 +140,7 @@ fn select_daemons<'c>(
             format!("cannot choose a woodward to shut down; several are running:{}{silent}", listed(&trees));
         return Err(Failure::usage(message).hint("run woodward shutdown TREE, or add --all"));
     }
+
     let mut found: Vec<&Endpoint> = Vec::new();
     for asked in &args.trees {
         let Some(endpoint) = all.iter().find(|endpoint| endpoint.daemon.trees.contains(asked)) else {
@@ -153,6 +157,7 @@ fn select_daemons<'c>(
                 Err(_) => "list the running trees with woodward status".to_owned(),
             }));
         };
+
         if !found.iter().any(|other| other.socket == endpoint.socket) {
             found.push(endpoint);
         }

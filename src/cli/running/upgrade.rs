@@ -40,6 +40,7 @@ pub fn run(args: Args) -> ExitCode {
 fn upgrade(args: &Args) -> Result<Code, Failure> {
     let wait = WaitMonitor::start("upgrade", &args.timeout);
     let cannot = |why: String| Failure::new(Code::Failed, format!("cannot upgrade: {why}"));
+
     let file = match &args.file {
         Some(file) => std::path::absolute(file),
         None => std::env::current_exe(),
@@ -47,12 +48,14 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
     let file = file.map_err(|e| cannot(e.to_string()))?;
     let inode = |path: &Path| std::fs::metadata(path).map(|meta| (meta.dev(), meta.ino()));
     let wanted = inode(&file).map_err(|e| cannot(format!("{}: {e}", file.display())))?;
+
     let client = args.target.client()?;
     let mut code = Code::Done;
     let mut left_out = |failure: Failure| {
         code = failure.code;
         print_stderr(failure.render());
     };
+
     for endpoint in client.endpoints() {
         let question = format!("/v1/upgrade?file={}", encode(&file.display().to_string()));
         wait.waiting_for(format!("the daemon to test {}", file.display()));
@@ -65,6 +68,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             left_out(problem.into());
             continue;
         }
+
         wait.waiting_for("the new daemon to respond");
         let Some(daemon) = wait_for_new_daemon(&client, endpoint, args.timeout.timeout.unwrap_or(TIMEOUT))
         else {
@@ -72,6 +76,7 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             left_out(cannot(why).hint("see the standard error of woodward run"));
             continue;
         };
+
         let trees = daemon.trees.join(", ");
 
         // The PID that the daemon reports is that of another process if it runs in another PID namespace.
@@ -82,9 +87,11 @@ fn upgrade(args: &Args) -> Result<Code, Failure> {
             left_out(cannot(why).hint("see the standard error of woodward run; the services are unaffected"));
             continue;
         }
+
         let [before, after] = [&endpoint.daemon, &daemon].map(|d| describe(&d.woodward, d.commit.as_deref()));
         print(&format!("{trees}: woodward {before} replaced by {after}, daemon pid {}\n", daemon.pid));
     }
+
     // A daemon that does not respond was not upgraded.
     if let Some(silent) = client.silent() {
         left_out(silent.clone().into());

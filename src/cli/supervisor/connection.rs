@@ -95,15 +95,18 @@ impl Connection {
         let named =
             get("supervisorctl", "serverurl").and_then(|url| Some(url.strip_prefix("unix://")?.to_owned()));
         let named = named.or_else(|| get("unix_http_server", "file")).map(PathBuf::from);
+
         let socket = socket.map(Path::to_owned).or_else(|| named.filter(|socket| socket.exists()));
         let takes_any = socket.is_some() || !is_given;
         let client = Client::find(socket.or_else(|| Target::any().socket()).as_deref(), &target::host())?;
+
         let mut found = Vec::new();
         for endpoint in client.endpoints() {
             // A daemon of an earlier release does not have this endpoint, and runs no such file.
             let listings: Vec<Listing> = client.get(endpoint, "/v1/programs").unwrap_or_default();
             found.extend(listings.into_iter().map(|listing| (endpoint.clone(), listing)));
         }
+
         let wanted = file.and_then(|file| file.canonicalize().ok());
         let same = found
             .iter()
@@ -114,6 +117,7 @@ impl Connection {
                 "cannot reach supervisord: no woodward runs this configuration file",
             )
         })?;
+
         let (endpoint, Listing { tree, groups, .. }) = found.swap_remove(at);
         Ok(Connection { client, endpoint, tree, groups })
     }

@@ -46,6 +46,7 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
         print_line(HELP);
         return Ok(0);
     }
+
     let (&name, arguments) =
         words.split_first().ok_or("no action was given, and there is no interactive shell")?;
     // The second value is the exit code if the daemon is not running.
@@ -70,10 +71,12 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
             return Ok(1);
         }
     };
+
     if !arguments.is_empty() && matches!(name, "version" | "reread" | "avail" | "reload" | "shutdown") {
         print_line(format_args!("Error: {name} accepts no arguments"));
         return Ok(1);
     }
+
     let given = options.get("configuration");
     let file = if given.is_some() { Some(find_file(given)?) } else { find_file(None).ok() };
     let socket = options.get("serverurl").map_or(Ok(None), |url| socket_of(url))?;
@@ -84,6 +87,7 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
         },
         Err(problem) => (unreachable, problem),
     };
+
     print_line(format_args!("ERROR: {}", problem.error));
     Ok(code)
 }

@@ -41,10 +41,12 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
         print_line(format_args!("ERROR: no such group: {name}"));
         code = 1;
     }
+
     for (name, word) in differences(&connection.groups, &in_file) {
         if !names.is_empty() && !names.contains(&name) {
             continue;
         }
+
         if word != "available" {
             connection.change("remove", Some(name))?;
             print_line(format_args!("{name}: stopped"));
@@ -52,6 +54,7 @@ pub(super) fn update(connection: &Connection, names: &[&str]) -> Result<u8, Prob
         if word != "disappeared" {
             connection.change("add", Some(name))?;
         }
+
         let done = match word {
             "disappeared" => "removed",
             "changed" => "updated",

@@ -72,6 +72,7 @@ fn parse_options(
                 )
             }
         };
+
         let &(_, name, has_value) = found.ok_or_else(|| format!("option {arg} is not supported"))?;
         let value = match (has_value, attached) {
             (true, Some(value)) => value.to_owned(),
@@ -86,6 +87,7 @@ fn parse_options(
         };
         options.insert(name, value);
     }
+
     Ok(options)
 }
 
@@ -102,6 +104,7 @@ fn find_file(given: Option<&String>) -> Result<PathBuf, String> {
     let program =
         program.or_else(|| std::env::current_exe().ok()).and_then(|path| std::path::absolute(path).ok());
     let prefix = program.as_deref().and_then(|program| program.parent()?.parent()).unwrap_or(Path::new("/"));
+
     let candidates = match given {
         Some(file) => vec![PathBuf::from(file)],
         None => ["etc/supervisord.conf", "supervisord.conf"]
@@ -118,6 +121,7 @@ fn find_file(given: Option<&String>) -> Result<PathBuf, String> {
             )
             .collect(),
     };
+
     candidates.iter().find(|file| file.is_file()).and_then(|file| std::path::absolute(file).ok()).ok_or_else(
         || {
             let names: Vec<String> = candidates.iter().map(|file| file.display().to_string()).collect();

@@ -69,6 +69,7 @@ pub(super) fn status(connection: &Connection, names: &[&str]) -> Result<u8, Prob
 
 fn description(info: &Info<'_>) -> String {
     let Some(row) = &info.row else { return String::new() };
+
     match info.state {
         "RUNNING" => {
             let seconds = age(row) / 1000;
@@ -125,6 +126,7 @@ impl Command<'_> {
                     continue;
                 }
             };
+
             let (why, status) = self.inapplicable;
             if let Some(info) =
                 processes.first().filter(|info| !is_many && info.is_running() != self.needs_running)
@@ -132,9 +134,11 @@ impl Command<'_> {
                 print_line(format_args!("{}: ERROR ({why})", info.name()));
                 code = if status == 0 { code } else { status };
             }
+
             processes.retain(|info| info.is_running() == self.needs_running);
             processes.sort_by_key(|info| info.process.priority);
             let errors = connection.command(self.request, &processes)?;
+
             // supervisorctl reports errors that it finds at once before those that take a failed run.
             let mut results: Vec<_> = processes
                 .iter()
@@ -151,6 +155,7 @@ impl Command<'_> {
                 }
             }
         }
+
         Ok(code)
     }
 }
@@ -255,6 +260,7 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
     let Ok(bytes) = option.filter(|option| *option != "f").map_or(Ok(TAIL_BYTES), str::parse::<usize>) else {
         return usage_error(&format!("bad argument -{}", option.unwrap_or_default()), 1);
     };
+
     let all = connection.processes()?;
     let found = select(&all, name)
         .ok()
@@ -267,6 +273,7 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
         ));
         return Ok(1);
     };
+
     // Lines have no stream if both streams go to the same place.
     let text_of = |line: Line| line.stream.is_none_or(|own| own == stream).then(|| line.text + "\n");
     let uri = format!("/v1/logs?path={}", encode(&info.process.path));
@@ -283,6 +290,7 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
         )?;
         return Ok(0);
     }
+
     let lines: Vec<Line> = connection.client.get(&connection.endpoint, &format!("{uri}&n={}", u32::MAX))?;
     let text: String = lines.into_iter().filter_map(text_of).collect();
     print_line(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]));

@@ -140,6 +140,7 @@ impl Auditor<'_> {
         let record = &self.records[of];
         let mut lives: Vec<EpochRun> = Vec::new();
         let mut boot = None;
+
         for (n, fact) in record.facts.iter().enumerate() {
             let own = fact.path == self.group;
             let open = lives.last_mut().filter(|life| life.until.is_none() && life.at_the_latest.is_none());
@@ -185,6 +186,7 @@ impl Auditor<'_> {
                 _ => {}
             }
         }
+
         lives
     }
 
@@ -197,6 +199,7 @@ impl Auditor<'_> {
         if a.epoch == b.epoch && !is_restart {
             return Sequencing::Overlap(format!("{names}: one epoch has two owners"));
         }
+
         let gap = |until: u64| b.from as i64 - self.clocks.convert(a.record, b.record, until);
         if a.record == b.record {
             return match a.lines.1 {
@@ -212,6 +215,7 @@ impl Auditor<'_> {
         if let (Some(until), true) = (a.until, self.was_handed_over(a, b)) {
             return Sequencing::Proved("cause", gap(until));
         }
+
         let error = i64::try_from(self.clocks.error).unwrap_or(i64::MAX);
         match (a.until.map(gap), a.at_the_latest.map(gap)) {
             (Some(gap), _) if gap > error && !self.clocks.was_set_back(a, b) => {

@@ -174,6 +174,7 @@ impl Segment {
         let common = other.facts.iter().zip(&places).filter(|(noted, _)| is_unique(&noted.fact));
         let common: HashMap<usize, i64> =
             common.filter_map(|(noted, place)| Some(((*place)?, ahead((*place)?, &noted.fact)))).collect();
+
         // Work backward: the clock offset measured at a shared event applies to the earlier events of the
         // same boot.
         let mut by = common.iter().max().map_or(0, |(_, by)| *by);
@@ -200,10 +201,12 @@ impl Segment {
                     behind.push(noted);
                 }
             }
+
             if begins_a_boot {
                 by = 0;
             }
         }
+
         self.facts.extend(behind.into_iter().rev());
     }
 }

@@ -137,6 +137,7 @@ fn clock_offsets_are_measured_from_moves_that_both_nodes_logged() {
         }
         record
     };
+
     let mut a = moves(0, "a");
     a.facts.extend(
         record(
@@ -150,6 +151,7 @@ fn clock_offsets_are_measured_from_moves_that_both_nodes_logged() {
     );
     let mut b = moves(10_000, "b");
     b.facts.extend(record("b", &[(18_500, "acs", "group_starting", &[("epoch", "20")])]).facts);
+
     let found = audit_one_group(&[a, b]);
     assert!(found.overlaps[0].contains("500 ms before"), "{found:?}");
 }
@@ -214,11 +216,13 @@ fn overlapping_copies_of_a_log_are_merged_into_one_node() {
                 if n == 0 { &[("term", "1")] } else { &[("term", "2")] },
             ));
         }
+
         lines.push((at + 10, "acs", "group_starting", epoch));
         lines.push((at + 11, "acs/web", "started", &[("pid", "7")]));
         lines.push((at + 5000, "acs", "group_down", epoch));
         lines.push((at + 5001, "", "node_dead", &[("about", "b"), ("silent", "3000")]));
     }
+
     let all = numbered_events("a", &lines);
     let found = |records: &[NodeLog]| serde_json::to_value(audit_one_group(records)).expect("plain values");
     let alone = audit_one_group(&nodes::merge_by_node(vec![all.clone()]));
@@ -228,6 +232,7 @@ fn overlapping_copies_of_a_log_are_merged_into_one_node() {
 
     let len = all.len();
     let part = |from: usize, to: usize| all[from..to].to_vec();
+
     // The log as it was printed before the clock was corrected. The clock was one minute slow in the first
     // boot and two in the second.
     let before = |facts: &[FactLine]| -> Vec<FactLine> {
@@ -238,6 +243,7 @@ fn overlapping_copies_of_a_log_are_merged_into_one_node() {
         let name = |fact: &FactLine| fact.clone().with("node", name);
         facts.iter().map(name).collect()
     };
+
     let mut ways: Vec<(String, Vec<Vec<FactLine>>)> = Vec::new();
     for cut in 1..len {
         for from in [0, cut / 2, cut] {
@@ -255,8 +261,10 @@ fn overlapping_copies_of_a_log_are_merged_into_one_node() {
             vec![part(0, cut), all.clone(), part(0, cut)],
         ));
     }
+
     let few = all.iter().filter(|fact| !fact.path.is_empty()).cloned().collect();
     ways.push(("a file of one tree".to_owned(), vec![few, all.clone()]));
+
     for (way, sources) in ways {
         for sources in [sources.clone(), sources.into_iter().rev().collect()] {
             let records = nodes::merge_by_node(sources);

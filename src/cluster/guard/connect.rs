@@ -39,6 +39,7 @@ pub struct Args {
 pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     let group = super::group(args.group.as_ref())?;
     super::token()?;
+
     let Some(listen) = &args.listen else {
         let proxy = connect(&args.proxy, &group)?;
         let back = proxy.try_clone().map_err(connection_lost)?;
@@ -50,17 +51,20 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
         forward(&back, io::stdout().lock()).map_err(connection_lost)?;
         return Ok(Code::Done.into());
     };
+
     let cannot = |e| Failure::new(Code::Failed, format!("cannot listen at {listen}: {e}"));
     let listener = TcpListener::bind(listen).map_err(cannot)?;
     if let Ok(at) = listener.local_addr() {
         print_stderr(format_args!("listening at {at}, for {}", args.proxy));
     }
+
     loop {
         let Ok((client, _)) = listener.accept() else {
             // The process is out of file descriptors until a connection closes.
             std::thread::park_timeout(RETRY_DELAY);
             continue;
         };
+
         let proxy = args.proxy.clone();
         let group = group.clone();
         let begun = std::thread::Builder::new().spawn(move || match connect(&proxy, &group) {

@@ -64,6 +64,7 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     if args.fuse < args.every * 2 {
         return Err(Failure::usage("cannot guard: --fuse must be at least twice as long as --every"));
     }
+
     let lock = Lock {
         record: LockContents {
             group: super::group(args.group.as_ref())?,
@@ -73,16 +74,19 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
         file: args.file,
     };
     lock.take().map_err(|why| lock.failure("take", &why))?;
+
     let cannot =
         |e: io::Error| Failure::new(Code::Failed, format!("cannot run {}: {e}", args.command[0].display()));
     let mut dead_man_timer = DeadManTimer::arm(args.fuse).map_err(cannot)?;
     let mut command = BoundCommand::start(&args.command).map_err(cannot)?;
+
     let (tell, told) = channel();
     let every = args.every;
     let mut looking = lock.clone();
     // The file is watched on another thread. A hung file server is not a reason to kill the command, and must
     // not block this loop.
     std::thread::spawn(move || looking.watch(every, &tell));
+
     loop {
         dead_man_timer.renew().map_err(cannot)?;
         if let Some(code) = command.wait(every).map_err(cannot)? {
@@ -220,6 +224,7 @@ impl Lock {
         let mut silent = false;
         loop {
             std::thread::park_timeout(every);
+
             // If the running group has received a newer token, the lock follows it.
             self.record.epoch = super::token().unwrap_or(self.record.epoch).max(self.record.epoch);
             let looked = match self.needs_write() {
@@ -234,6 +239,7 @@ impl Lock {
                 Ok(false) => Ok(()),
                 Err(why) => Err(why),
             };
+
             match looked {
                 Ok(()) => silent = false,
                 Err(LockError::Io(e)) if silent => drop(e),

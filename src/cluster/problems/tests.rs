@@ -23,6 +23,7 @@ fn view(owner: Option<&str>, why: Why, other: Sight) -> View {
         prepares: false,
         priority: 0,
     };
+
     let view = View {
         register: Register::default(),
         me: "a".into(),
@@ -34,6 +35,7 @@ fn view(owner: Option<&str>, why: Why, other: Sight) -> View {
         pause: None,
         seen: vec![("a".into(), ALIVE), ("b".into(), other)],
     };
+
     let member = Member {
         term: Term(1),
         fenced: None,

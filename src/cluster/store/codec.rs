@@ -139,6 +139,7 @@ fn read_value(key: &Key, value: &[u8]) -> Result<Value, String> {
     fn from_json<T: DeserializeOwned>(value: &[u8]) -> Result<T, String> {
         serde_json::from_slice(value).map_err(|error| error.to_string())
     }
+
     Ok(match key {
         Key::Epoch(_) => Value::Epoch(from_json::<MemberJson>(value)?.into()),
         Key::Beat(_) => Value::Beat(from_json(value)?),
@@ -531,6 +532,7 @@ mod tests {
             lost_links: Some(vec![(db.clone(), "eth1".into())]),
             since: 1,
         };
+
         let mut all = vec![
             (
                 Key::Epoch(h1.clone()),
@@ -562,11 +564,13 @@ mod tests {
             (Key::Move(db.clone()), Value::Move(Wish { to: None, order: order() })),
             (Key::Move(db.clone()), Value::Move(Wish { to: Some(h1.clone()), order: Order::default() })),
         ];
+
         for phase in [Phase::Starting, Phase::Active, Phase::Stopping, Phase::Stopped] {
             let state =
                 State { epoch: Epoch(9), phase, start_took: Some(1), stop_took: None, since: u64::MAX };
             all.push((Key::State(db.clone()), Value::State(state)));
         }
+
         let whys = [
             Why::First,
             Why::Dead { silent: 1500, fenced: None },
@@ -592,6 +596,7 @@ mod tests {
                 Value::Owner(Owner { node: Some(h1.clone()), from: None, ..owner }),
             ));
         }
+
         all
     }
 
@@ -623,6 +628,7 @@ mod tests {
     fn malformed_entries_give_an_error_and_never_a_panic() {
         let prefix = Prefix::of("c");
         let all = sample_entries();
+
         for (key, written) in &all {
             let stood = prefix.key(key);
             let text = value(written);
@@ -635,6 +641,7 @@ mod tests {
             }
             assert!(prefix.read(stood.as_bytes(), &[0xff, 0xfe]).is_err());
         }
+
         for key in [
             "",
             "/",
@@ -648,6 +655,7 @@ mod tests {
             assert_eq!(prefix.read_key(key), None, "{key}");
             assert!(prefix.read(key.as_bytes(), b"1").is_err());
         }
+
         let result = prefix.read(b"/woodward/c/node/h1/beat", b"x").expect_err("it is not a number");
         assert!(result.to_string().starts_with("cannot read /woodward/c/node/h1/beat in etcd: "), "{result}");
     }

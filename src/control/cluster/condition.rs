@@ -204,6 +204,7 @@ fn assess(sheet: &Sheet, part: &Part, published: Option<Verdict>) -> Verdict {
             () => Verdict::new(Failed, format!("It is not running on any node: {}.", part.why)),
         };
     };
+
     if let Some(waits) = &part.waits {
         return Verdict::new(Failed, format!("It {waits}."));
     }
@@ -211,6 +212,7 @@ fn assess(sheet: &Sheet, part: &Part, published: Option<Verdict>) -> Verdict {
     if is_cut_off || sheet.node(name).is_none_or(|node| node.state != Seen::Alive) {
         return Verdict::new(Unknown, format!("Its node {name} sends no heartbeats."));
     }
+
     match part.phase.as_deref() {
         Some("active") => {
             published.unwrap_or_else(|| Verdict::new(Healthy, format!("It is running on {name}.")))

@@ -123,6 +123,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let order = Order { by, text };
     let order = if params.flag("now")? { crate::cluster::deferral::hurried(order) } else { order };
     params.finish()?;
+
     let missing = |what: &str| {
         Problem::with_code(Code::Usage, format!("cannot {verb}: `{what}=` is missing in the query"))
     };
@@ -153,6 +154,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
                 .hint(COMMANDS));
         }
     };
+
     let verb = if verb == "restored" { "confirm" } else { verb.as_str() };
     outage::check(&handle, &request, &format!("{verb} {what}")).await?;
 

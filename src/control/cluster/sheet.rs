@@ -482,11 +482,13 @@ fn group_status(view: &View, name: &Name, now: Time, wall: u64) -> Part {
     let owner = owned.map(|(_, owner)| owner);
     let epoch = owned.map_or(0, |(epoch, _)| epoch.0);
     let state = register.state(name);
+
     // A phase that the owner reported is only valid while the owner is alive.
     let at_work = owner
         .and_then(|owner| owner.node.as_ref())
         .is_none_or(|node| observed_state(view, node, now).0 == Seen::Alive);
     let phase = state.filter(|state| state.epoch.0 == epoch && at_work);
+
     let text = |name: &Option<Name>| name.as_deref().map(str::to_owned);
     Part {
         group: name.to_string(),

@@ -91,6 +91,7 @@ impl ChildCommand {
         stores: bool,
     ) -> Result<Reply, CommandError> {
         let runtime = || daemon.handle().map_err(|problem| CommandError::Saving(problem.into()));
+
         match self {
             ChildCommand::SavedStop => {
                 runtime()?.stop_and_save(&path, who).await.map_err(CommandError::Saving)
@@ -134,6 +135,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let daemon = server.daemon;
     #[cfg(feature = "full")]
     let cluster = server.cluster;
+
     let command = ChildCommand::parse(&verb, &mut params, &daemon)?;
     let asked = params.required("path")?;
     let now = matches!(command.name(), "stop" | "restart") && params.flag("now")?;
@@ -141,6 +143,7 @@ pub(super) async fn handle_command<H: DaemonApi>(
     let wait = !params.flag("no_wait")?;
     let is_attached = !params.keeps_waiting;
     params.finish()?;
+
     let path = resolve_one(&daemon, &asked)?;
     let (sender, response) = follow::json_lines_response();
     spawn(async move {

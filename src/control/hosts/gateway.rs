@@ -59,6 +59,7 @@ impl Gateway {
             Failure::new(Code::Failed, format!("cannot forward the daemons' sockets: {error}"))
         };
         let gateway = Gateway(create_directory().map_err(cannot)?);
+
         let (first_results, results) = mpsc::channel();
         for (number, (name, link)) in hosts.iter().enumerate() {
             let connecting =
@@ -76,6 +77,7 @@ impl Gateway {
         std::thread::Builder::new()
             .spawn(move || runtime.block_on(std::future::pending::<()>()))
             .map_err(cannot)?;
+
         let mut problems = Vec::new();
         for (answered, result) in results.iter().take(hosts.len()).enumerate() {
             match result {
@@ -148,16 +150,19 @@ impl Forwarded {
         let mut servers = Vec::new();
         let mut failure = self.resize(&mut servers, 1, &stem).err();
         let mut delay = SURVEY_INTERVAL;
+
         loop {
             let answer = transport.survey(&self.name, link.take(), &query).await;
             link = answer.as_ref().ok().map(|(link, _)| link.clone());
             delay = if link.is_some() { SURVEY_INTERVAL } else { longer_delay(delay) };
+
             let wanted = match &answer {
                 Ok((_, survey)) => survey.sockets.len() + usize::from(survey.problem.is_some()),
                 Err(_) => servers.len(),
             };
             *self.answer.locked() = answer;
             failure = self.resize(&mut servers, wanted, &stem).err().or(failure);
+
             if let Some(sender) = first_result.take() {
                 let _ = sender.send(failure.take().or_else(|| self.daemon(0).err()));
             }
@@ -229,6 +234,7 @@ impl Forwarded {
         let failed = |error: &dyn std::fmt::Display| link.problem(&std::io::Error::other(error.to_string()));
         let prefix = format!("{}:", self.name);
         let channel = link.request(&Request::Connect(socket)).await;
+
         let uri = rename::request(&request.uri.to_string(), &prefix);
         let uri = uri.parse::<Uri>().map_err(|error| failed(&error))?;
         // The names of failover groups are the same on every node, and stay as they are.
@@ -237,11 +243,13 @@ impl Forwarded {
             .await
             .map_err(|error| failed(&error))?
             .into_parts();
+
         let (lines, mut response) = json_lines_response();
         *response.status_mut() = head.status;
         if let Some(kind) = head.headers.get(hyper::header::CONTENT_TYPE) {
             response.headers_mut().insert(hyper::header::CONTENT_TYPE, kind.clone());
         }
+
         spawn(async move {
             let mut rest = Vec::new();
             loop {
@@ -251,11 +259,13 @@ impl Forwarded {
                 let end = memchr::memrchr(b'\n', &data).map(|at| rest.len() + at + 1);
                 rest.extend_from_slice(&data);
                 let Some(end) = end else { continue };
+
                 let complete = rest[..end].split_inclusive(|byte| *byte == b'\n');
                 let renamed: Vec<u8> = complete.flat_map(|line| rename::response(line, &prefix)).collect();
                 rest.drain(..end);
                 let _ = lines.send(renamed.into()).await;
             }
+
             if !rest.is_empty() {
                 let _ = lines.send(rename::response(&rest, &prefix).into()).await;
             }

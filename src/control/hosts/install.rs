@@ -59,6 +59,7 @@ impl Installation {
     pub(super) fn with_plan(bundle: &Bundle) -> Result<(Installation, Plan), Problem> {
         let Destination { socket, run, trees, applied, file } = Destination::find(bundle)?;
         let staged = stage(bundle, &file, &trees)?;
+
         let source = applied.sources().iter().find(|source| source.file == file);
         let mut vars = source.map(|source| source.vars.clone()).unwrap_or_default();
         vars.retain(|(name, _)| !bundle.vars.iter().any(|(given, _)| given == name));
@@ -74,6 +75,7 @@ impl Installation {
                     format!("cannot apply {}: it is invalid{details}", bundle.name.display()),
                 )
             })?;
+
         let cannot = |why: String| {
             Problem::with_code(Code::Usage, format!("cannot apply {}: {why}", bundle.name.display()))
         };
@@ -90,6 +92,7 @@ impl Installation {
             }
             _ => {}
         }
+
         let mut new = FileSet::default();
         let mut old = FileSet::default();
         let mut summary = Vec::new();
@@ -102,6 +105,7 @@ impl Installation {
                 (None, Some(_)) => "create",
                 (Some(_), None) => "remove",
             };
+
             let dir = path.ancestors().skip(1).find(|dir| dir.exists()).unwrap_or(&path);
             access(dir, AccessFlags::W_OK).map_err(|error| cannot_write(&path, &error.into()))?;
             if path != real_path(&manifest_path(&file)) {
@@ -110,11 +114,13 @@ impl Installation {
             old.0.insert(path.clone(), before);
             new.0.insert(path, content);
         }
+
         let running = running_plan(&applied, &file);
         summary.extend(describe_services(running.as_ref(), &plan));
         if summary.is_empty() {
             summary.push(format!("{} is up to date", file.display()));
         }
+
         let tree = plan.tree.id.to_string();
         let version = plan.version;
         Ok((Installation { socket, file, summary, run, tree, version, staged, new, old }, plan))
@@ -164,6 +170,7 @@ impl Destination {
         let socket = bundle.socket.clone().or_else(|| target::Target::any().socket());
         let client = Client::find(socket.as_deref(), &target::host())?;
         let name = bundle.name.display();
+
         let mut all = Vec::new();
         for endpoint in client.endpoints() {
             let (run, trees) = directories(&client, endpoint)?;
@@ -180,6 +187,7 @@ impl Destination {
                 return Err(Problem::with_code(Code::NotPermitted, error)
                     .hint("log in as the daemon's user or as root"));
             };
+
             let source = applied.sources().iter().find(|source| match &bundle.id {
                 Some(id) => source.id == *id,
                 None => source.file.ends_with(&bundle.name),
@@ -188,11 +196,13 @@ impl Destination {
             let is_running = file.is_some();
             let file = file.unwrap_or_else(|| trees.join(&bundle.name));
             let destination = Destination { socket: endpoint.socket.clone(), run, trees, applied, file };
+
             if is_running {
                 return Ok(destination);
             }
             all.push(destination);
         }
+
         if let Some(silent) = client.silent() {
             return Err(silent.clone());
         }
@@ -224,6 +234,7 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
             Err(_) => dir.join(name),
         };
         let path = real_path(&path);
+
         let starts_at_boot = is_toml(&path) && path.parent() == Some(&real_path(trees));
         if starts_at_boot && *name != bundle.name && !path.exists() {
             let error =
@@ -232,6 +243,7 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
                 Problem::with_code(Code::Config, error).hint("move included files into a subdirectory")
             );
         }
+
         if is_layer(&path) {
             layers.push(path.clone());
         }
@@ -240,6 +252,7 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
         })?;
         staged.0.insert(path, Some((bytes, content.mode)));
     }
+
     // A layer takes effect by existing. So layers that were copied earlier must go when their originals have gone, while the
     // host's own layers stay.
     for layer in copied_layers(file) {

@@ -119,9 +119,11 @@ impl Transport {
                 Some(link) => link,
                 None => self.connect(host).await?,
             };
+
             let asked = clock::wall();
             let survey = protocol::read(&mut link.request(&Request::Survey(query.clone())).await).await;
             let mut survey: Survey = survey.map_err(|error| link.problem(&error))?;
+
             // The host reads its clock last, but the response may have been slow.
             let answered = clock::wall();
             let plausible = asked.saturating_sub(CLOCK_TOLERANCE)..=answered + CLOCK_TOLERANCE;
@@ -130,6 +132,7 @@ impl Transport {
             }
             Ok((link, survey))
         };
+
         timeout(self.timeout, ask).await.unwrap_or_else(|_| {
             let error = format!("cannot reach {host}: no answer within {}", span(self.timeout));
             Err(Problem::with_code(Code::TryAgain, error)
@@ -145,15 +148,18 @@ impl Transport {
             )
             .hint("install an ssh client, or change the setting ssh_command")
         })?;
+
         let (reader, writer) = stream.into_split();
         let mut reader = BufReader::new(reader);
         if !find_greeting(&mut reader).await {
             let (code, message) = ssh.finish().await;
             return Err(self.explain(host, code, &message));
         }
+
         let link = Link { host: host.into(), mux: Mux::new(writer), lost: Arc::default() };
         let watched = link.clone();
         let silence = self.timeout.max(4 * HEARTBEAT_INTERVAL);
+
         // When this program exits, ssh sees the end of its input and exits too. Killing it would also cut the other sessions
         // of a shared connection.
         let child = ssh.process.0.take();
@@ -175,6 +181,7 @@ impl Transport {
     fn spawn(&self, host: &str) -> io::Result<(Ssh, UnixStream)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let (errors, error_writer) = io::pipe()?;
+
         let mut command = std::process::Command::new(&self.ssh[0]);
         if self.ssh[0].rsplit('/').next() == Some("ssh") {
             command.args(SSH_OPTIONS);
@@ -183,6 +190,7 @@ impl Transport {
             // Options do not reach the ssh that ProxyJump starts, but the environment does.
             command.env("SSH_ASKPASS", "false").env("SSH_ASKPASS_REQUIRE", "force");
         }
+
         let child = command
             .args(&self.ssh[1..])
             .arg(host)
@@ -193,6 +201,7 @@ impl Transport {
             .stderr(error_writer)
             .spawn()?;
         let process = Process(Some(child));
+
         let mut errors = pipe::Receiver::from_owned_fd(errors.into())?;
         let stderr = Arc::new(Mutex::new(Vec::new()));
         let kept = stderr.clone();
@@ -205,6 +214,7 @@ impl Transport {
                 kept.drain(..excess);
             }
         });
+
         ours.set_nonblocking(true)?;
         Ok((Ssh { process, stderr, reading }, UnixStream::from_std(ours)?))
     }

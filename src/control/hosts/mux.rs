@@ -124,6 +124,7 @@ impl Mux {
         let (incoming, mut received) = mpsc::channel::<Vec<u8>>(WINDOW);
         let window = Arc::new(Semaphore::new(WINDOW));
         self.channels.locked().insert(id, Channel { incoming: Some(incoming), window: window.clone() });
+
         let mux = self.clone();
         spawn(async move {
             let (mut reader, mut writer) = tokio::io::split(ours);
@@ -137,6 +138,7 @@ impl Mux {
                 }
                 mux.send(END, id, &[]);
             };
+
             let inbound = async {
                 while let Some(data) = received.recv().await {
                     // Data for a reader that has gone is discarded until the peer has seen our `END`.
@@ -145,6 +147,7 @@ impl Mux {
                 }
                 let _ = writer.shutdown().await;
             };
+
             tokio::join!(outbound, inbound);
             mux.channels.locked().remove(&id);
         });

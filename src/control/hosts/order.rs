@@ -42,6 +42,7 @@ impl Levels {
             let next = numbers.len();
             *numbers.entry(unit).or_insert(next)
         };
+
         let mut providers: HashMap<&str, Vec<usize>> = HashMap::new();
         let mut groups: HashMap<&str, Vec<usize>> = HashMap::new();
         let mut needs = Vec::new();
@@ -60,12 +61,14 @@ impl Levels {
                 }
             }
         }
+
         let mut edges = vec![BTreeSet::new(); numbers.len()];
         for (unit, path) in needs {
             // A group that runs nowhere has no rows.
             edges[unit]
                 .extend(providers.get(path).or_else(|| groups.get(tree_of(path))).into_iter().flatten());
         }
+
         let levels = levels(&edges, &probing);
         let levels = numbers.into_iter().map(|(unit, number)| (unit, levels[number])).collect();
         Levels { levels, first_probing: edges.len() }
@@ -97,6 +100,7 @@ pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed:
             .map(|group| Unit::of(host, survey, &group.name))
             .collect()
     };
+
     let owned: Vec<Vec<Unit>> = steps.iter().map(|step| groups(step, true)).collect();
     let mut keys = Vec::new();
     for (number, step) in steps.iter().enumerate() {
@@ -108,6 +112,7 @@ pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed:
             None => (level(step), usize::MAX, false),
         });
     }
+
     let distinct: BTreeSet<(usize, usize, bool)> = keys.iter().copied().collect();
     keys.iter().map(|key| distinct.range(..*key).count()).collect()
 }

@@ -25,6 +25,7 @@ pub(super) fn restore(
     let revisions = stored_files(&run, &revert.tree);
     let Some(target) = revert.to.and_then(|number| revisions.get(&number)) else { return Ok(None) };
     let file = target.source.file.clone();
+
     let on_disk = |path: &Path| read_if_exists(path).map_err(|error| cannot_write(path, &error));
     let is_stored = |path: &Path, bytes: &[u8]| {
         revisions.values().any(|revision| revision.files.get(path).is_some_and(|stored| stored == bytes))
@@ -35,6 +36,7 @@ pub(super) fn restore(
         let options = Options { vars: target.source.vars.clone(), files, ..options };
         (tree::read(&file, &options).plan, options.files.used().paths())
     };
+
     // A file that has been deleted since gets the permissions of the tree file.
     let mode = on_disk(&file)?.map_or(0o600, |(_, mode)| mode);
     let mut staged = FileSet::default();
@@ -47,6 +49,7 @@ pub(super) fn restore(
             _ => drop(staged.0.insert(real_path(path), Some((bytes.clone(), mode)))),
         }
     }
+
     // Layers, and the files that `each` matches, take effect by existing.
     for path in read(&staged).1.iter().map(|path| to_path(path)) {
         let is_later = summary.is_empty() && !target.files.contains_key(&path);
@@ -54,11 +57,13 @@ pub(super) fn restore(
             staged.0.insert(real_path(&path), None);
         }
     }
+
     let mut layers = copied_layers(&file);
     layers.retain(|layer| !matches!(staged.0.get(layer), Some(None)));
     let is_recreated = |path: &&PathBuf| is_layer(path) && !path.exists();
     layers.extend(staged.0.keys().filter(is_recreated).cloned());
     staged.list_layers(&file, &layers);
+
     let (mut new, mut old) = (FileSet::default(), FileSet::default());
     for (path, content) in staged.0.clone() {
         let before = on_disk(&path)?;
@@ -67,6 +72,7 @@ pub(super) fn restore(
             new.0.insert(path, content);
         }
     }
+
     let plan = read(&staged).0;
     let tree = revert.tree.clone();
     let version = plan.as_ref().map_or(0, |plan| plan.version);

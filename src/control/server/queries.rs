@@ -100,12 +100,14 @@ pub(in crate::control) async fn about<H: DaemonApi>(
         trees: server.daemon.heads().iter().map(|plan| plan.name().to_owned()).collect(),
         dropped: server.dropped.load(Ordering::Relaxed),
     };
+
     let mut answer = serde_json::json!(answer);
     let warnings = server.daemon.storage_warnings();
     #[cfg(feature = "full")]
     let warnings =
         [warnings, server.alert_tester.channels().iter().filter_map(|one| one.warning()).collect()].concat();
     answer["warnings"] = warnings.into();
+
     #[cfg(feature = "full")]
     let in_cluster = server.cluster.is_some();
     #[cfg(not(feature = "full"))]
@@ -115,6 +117,7 @@ pub(in crate::control) async fn about<H: DaemonApi>(
     if let Some(monitor) = &server.alert_tester.monitor {
         answer["has_problems"] = monitor.may_have_problems().into();
     }
+
     Ok(json(StatusCode::OK, &answer))
 }
 

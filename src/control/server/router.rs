@@ -43,6 +43,7 @@ pub async fn serve<H: DaemonApi>(
 fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
     let access = Access::of(&server_config);
     let server = ServerState::new(daemon, server_config);
+
     Router::new()
         .route("/v1", get(queries::about::<H>))
         .route("/v1/status", get(queries::status::<H>))

@@ -477,6 +477,7 @@ fn a_slow_follower_is_told_how_many_lines_it_missed() {
     let fake = FakeDaemon::with_paths(PATHS);
     let sender = fake.lines.clone();
     let served = start_server(fake);
+
     let mut stream = UnixStream::connect(&served.socket).unwrap();
     stream.set_read_timeout(Some(crate::wait::timeout())).unwrap();
     write!(stream, "GET /v1/logs?follow=true HTTP/1.1\r\nHost: w\r\n\r\n").unwrap();
@@ -486,6 +487,7 @@ fn a_slow_follower_is_told_how_many_lines_it_missed() {
         text.clear();
         reader.read_line(&mut text).unwrap();
     }
+
     // Send more than the socket, the batches and the broadcast can hold while the client is not reading. The
     // sender never blocks.
     let long = "x".repeat(64 * 1024);
@@ -493,6 +495,7 @@ fn a_slow_follower_is_told_how_many_lines_it_missed() {
         sender.send(Arc::new(Line { text: long.clone(), ..(*line(seq)).clone() })).unwrap();
     }
     check(&served.socket, "GET /v1", "200", "woodward");
+
     let mut dropped = 0;
     let mut last = 3;
     while last < 299 {
@@ -505,6 +508,7 @@ fn a_slow_follower_is_told_how_many_lines_it_missed() {
             dropped += gap.dropped;
         }
     }
+
     assert!(dropped > 0);
     check(&served.socket, "GET /v1", "200", &format!("\"dropped\":{dropped}"));
 }

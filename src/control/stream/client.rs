@@ -72,6 +72,7 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
     let is_sending = send.is_some();
     let on_terminal = send.is_none() && is_interactive();
     let deadline = timeout.or(is_sending.then_some(SEND_TIMEOUT)).map(|time| clock::now() + time);
+
     let mut request = AttachRequest {
         mode: if read_only { AttachMode::Watch } else { AttachMode::Type },
         size: WindowSize::of(io::stdout()).filter(|_| on_terminal),
@@ -81,6 +82,7 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
     };
     let mut connection =
         Connection::open(service, "attach", Frame::json(frame::REQUEST, &request), deadline)?;
+
     let mut client = Client::new(on_terminal, deadline)?;
     (client.is_console, client.is_silent) = (true, is_sending);
     (client.reads_input, client.discards_input) = (on_terminal || !(read_only || is_sending), read_only);
@@ -88,6 +90,7 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         let how = if read_only { ", read-only" } else { "" };
         client.notice(&format!("attached to {}{how}; Ctrl-] detaches", connection.path));
     }
+
     if let Some(mut line) = send {
         if !line.ends_with(b"\n") {
             line.push(b'\r');
@@ -95,6 +98,7 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
         connection.send(&Frame::new(frame::INPUT, line));
         connection.send(&Frame::new(frame::END, []));
     }
+
     loop {
         match client.run(&mut connection)? {
             Ending::Exit(code) => return Ok(code),
@@ -108,10 +112,12 @@ pub(crate) fn attach(service: &Service<'_>, options: AttachOptions) -> Result<u8
             }
             Ending::Disconnected => {}
         }
+
         client.notice("lost the connection to the daemon; waiting for the next one to start");
         if connection.unacknowledged > 0 {
             client.notice("the most recent input may not have been sent");
         }
+
         if !read_only {
             request.mode = if client.is_typist { AttachMode::Type } else { AttachMode::Wait };
         }
@@ -187,6 +193,7 @@ impl Connection {
             unacknowledged: 0,
             unsent: VecDeque::new(),
         };
+
         let left = deadline.map_or(RESPONSE_TIMEOUT, |deadline| deadline.since(clock::now()));
         match connection.handshake(verb, service.path, &request, left.clamp(RETRY_DELAY, RESPONSE_TIMEOUT)) {
             Ok(Ok(())) => Ok(connection),
@@ -213,6 +220,7 @@ impl Connection {
             "POST {uri} HTTP/1.1\r\nhost: woodward\r\nconnection: upgrade\r\nupgrade: {PROTOCOL}\r\n\r\n"
         );
         self.stream.write_all(head.as_bytes())?;
+
         let end = loop {
             match memchr::memmem::find(&self.received, b"\r\n\r\n") {
                 Some(end) => break end + 4,
@@ -229,6 +237,7 @@ impl Connection {
                 }
             }
         }
+
         self.stream.write_all(&request.encode())?;
         loop {
             match Frame::take(&mut self.received)? {
@@ -341,6 +350,7 @@ impl Client {
                         Ok(())
                     }
                 };
+
                 match written {
                     Ok(()) => {}
                     // The reader has gone away, as with `| head`. A local command would die of SIGPIPE.
@@ -353,6 +363,7 @@ impl Client {
                     }
                 }
             }
+
             connection.send_input();
             if self.detaches_by.is_some() && connection.unacknowledged == 0 {
                 return Ok(self.detach());
@@ -415,6 +426,7 @@ impl Client {
         if left.is_some_and(|left| left.is_zero()) {
             return Ok(Some(Ending::TimedOut));
         }
+
         let has_room = connection.as_ref().is_none_or(|connection| connection.unacknowledged < INPUT_WINDOW);
         // The key that detaches must work even if the service has stopped reading.
         let may_detach = self.is_console
@@ -426,6 +438,7 @@ impl Client {
             (self.reads_input && (has_room || may_detach)).then(|| stdin.as_fd()),
             self.raw_mode.as_ref().map(|raw| raw.signals.fd()),
         ];
+
         let mut polled: Vec<PollFd> =
             sources.iter().flatten().map(|fd| PollFd::new(*fd, PollFlags::POLLIN)).collect();
         // `poll` counts whole milliseconds, and must not return before the deadline.
@@ -448,6 +461,7 @@ impl Client {
             (Some(libc::SIGWINCH) | None, _, _) => {}
             (Some(number), _, _) => return Ok(Some(Ending::Exit(128 + number as u8))),
         }
+
         if has_input && let Some(ending) = self.forward_input(connection.as_deref_mut())? {
             return Ok(Some(ending));
         }
@@ -466,10 +480,12 @@ impl Client {
                 return Err(Failure::new(Code::Failed, format!("cannot read standard input: {error}")));
             }
         };
+
         let on_terminal = self.raw_mode.is_some();
         if length == 0 && on_terminal {
             return Ok(Some(Ending::Exit(128 + libc::SIGHUP as u8)));
         }
+
         let detach =
             piece[..length].iter().position(|key| *key == DETACH).filter(|_| self.is_console && on_terminal);
         let keys = &piece[..detach.unwrap_or(length)];
@@ -486,6 +502,7 @@ impl Client {
             Some(connection) => connection.unsent.extend(keys),
             None => self.notice("input not sent: no daemon is connected; press Ctrl-] to detach"),
         }
+
         if detach.is_some() {
             (self.reads_input, self.detaches_by) = (false, Some(clock::now() + DETACH_TIMEOUT));
         }

@@ -268,6 +268,7 @@ async fn type_input(
     let cannot = |why: &str| Failure::new(Code::Failed, format!("cannot type into {path}: {why}"));
     let filtered =
         |key: &u8| CONTROL_KEYS.iter().find(|(control, _)| control == key && !request.control_keys);
+
     while let Some(mut keys) = input.recv().await.ok_or(Abort::Disconnected)? {
         if let Some((_, name)) = keys.iter().find_map(filtered) {
             if request.strict {
@@ -281,6 +282,7 @@ async fn type_input(
             writer.send(Frame::new(frame::NOTICE, text)).await?;
             keys.retain(|key| filtered(key).is_none());
         }
+
         let is_batch = request.strict || keys.len() >= MIN_PASTE;
         match attachment.type_keys(&keys, is_batch).await {
             Err(why) if request.strict => return Err(cannot(&why).into()),
@@ -301,6 +303,7 @@ async fn type_input(
             }
             _ => {}
         }
+
         writer.send(Frame::new(frame::ACK, [])).await?;
     }
     Ok(())
@@ -311,6 +314,7 @@ async fn exec(session: Session, reader: &mut Reader, writer: &Writer) -> Result<
     if !session.is_trusted {
         return Err(not_permitted("run a command in", &session));
     }
+
     let Session { handle, path, who, .. } = session;
     let Execution { streams, mut process } = handle.execute(&path, command, terminal, who).await?;
     let (pty, stdin, pipes) = match streams {
@@ -320,6 +324,7 @@ async fn exec(session: Session, reader: &mut Reader, writer: &Writer) -> Result<
     let master = pty.as_ref().map(|pty| &pty.master);
     let output = master.or(pipes.as_ref().map(|(output, _)| output));
     let errors = pipes.as_ref().map(|(_, errors)| errors);
+
     let (exited, has_exited) = tokio::sync::watch::channel(false);
     let mut finished = None;
     let (sender, input) = mpsc::channel(INPUT_WINDOW + 1);
@@ -339,6 +344,7 @@ async fn exec(session: Session, reader: &mut Reader, writer: &Writer) -> Result<
             }
         }
     };
+
     let ran: Result<(), Abort> = run.await;
     let Some(finished) = finished else {
         // Closing the streams first hangs up the terminal, which also reaches a shell's foreground job.
@@ -346,6 +352,7 @@ async fn exec(session: Session, reader: &mut Reader, writer: &Writer) -> Result<
         process.hang_up().await;
         return ran.and(Err(Abort::Disconnected));
     };
+
     ran?;
     if let Some(error) = finished.error {
         writer.send(Frame::new(frame::NOTICE, error)).await?;

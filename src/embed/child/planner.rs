@@ -57,6 +57,7 @@ impl Planner {
     fn supervisor(&mut self, of: &Supervisor, path: &str) -> Result<spec::Supervisor, BuildError> {
         let wrong = |why: String| Err(BuildError { path: path.to_owned(), why });
         self.supervisors.push(SupervisorPlan { path: path.to_owned(), description: of.description.clone() });
+
         let mut children: Vec<spec::Child> = Vec::new();
         for child in &of.kind.children {
             let made = self.child(child, path)?;
@@ -73,6 +74,7 @@ impl Planner {
             }
             children.push(made);
         }
+
         if of.kind.flags.strategy == Strategy::SimpleOneForOne {
             let template = children.pop().filter(|child| children.is_empty() && is_worker(child));
             return match template {
@@ -85,6 +87,7 @@ impl Planner {
                 }
             };
         }
+
         let unknown = |id: &&str| !children.iter().any(|child| *child.id == **id);
         if let Some(id) = children.iter().flat_map(|child| &child.after).map(|id| &**id).find(unknown) {
             return wrong(format!("a child must start after {id:?}, which does not exist"));
@@ -92,6 +95,7 @@ impl Planner {
         if outline::is_cyclic(&children) {
             return wrong("its children have a dependency cycle".to_owned());
         }
+
         let ordered = children.iter().any(|child| !child.after.is_empty());
         let order = if ordered { Order::Dependencies } else { of.kind.flags.order };
         Ok(spec::Supervisor { order, children: spec::Children::List(children), ..of.kind.flags.clone() })
@@ -134,6 +138,7 @@ impl Planner {
                 "its health check must be a probe that can be repeated: Tcp, Unix, Http, Exec or Corbaloc";
             return Err(BuildError { path, why: why.to_owned() });
         }
+
         let is_usable = |probe: &Probe| match probe {
             Probe::Notify => !plan.task,
             Probe::File { contains, .. } => contains.is_none(),
@@ -143,6 +148,7 @@ impl Planner {
             let why = "its busy condition must be a probe that can be repeated, a File without `contains`, or Notify for a service";
             return Err(BuildError { path, why: why.to_owned() });
         }
+
         if checks.iter().any(|(name, _)| name == super::DRAIN) {
             let Some(busy) = &mut plan.busy else {
                 return Err(BuildError { path, why: "it has `drain` but no `busy` condition".to_owned() });
@@ -150,6 +156,7 @@ impl Planner {
             busy.drain = Some(vec![super::DRAIN.to_owned()]);
             busy.resume = Some(vec![super::RESUME.to_owned()]);
         }
+
         worker.ready.probe = plan.ready.is_some() || !plan.after_ready.is_empty();
         worker.key =
             Key(u32::try_from(self.workers.len()).expect("the tree has too many services and tasks"));

@@ -87,6 +87,7 @@ impl Engine {
             Ok(root) => root,
             Err(kind) => return self.reply(id, Reply::Error(kind)),
         };
+
         let Apply { tree, instances } = apply;
         let token = Arc::new(instances);
         if let Some(of) = self.trees.iter_mut().find(|t| t.root == root) {
@@ -95,12 +96,14 @@ impl Engine {
                 self.reply(earlier, Reply::Error(ErrorKind::Overtaken));
             }
         }
+
         let item = Arc::new(forest::root_spec(tree));
         let place = self.child[root].path;
         let old = self.child[root].item.clone();
         if let (Some(old), Some(new)) = (old.supervisor(), item.supervisor()) {
             self.update_planned_paths(place, old, new);
         }
+
         self.set_expected_trials();
         let is_revived = self.is_unparked_by(root, &item) && !self.is_held(root);
         self.update_spec(root, item);
@@ -174,6 +177,7 @@ impl Engine {
         self.current_incident = part.incident;
         let conflicting =
             self.find_operations(node_index, |op| !self.can_apply_beside(node_index, op, &part));
+
         let waits = self.nodes[node_index].swap.take();
         for child_index in waits.iter().flat_map(|swap| &swap.marked).copied() {
             if self.is_child_of(child_index, node_index)
@@ -185,12 +189,14 @@ impl Engine {
             }
         }
         self.nodes[node_index].roll = None;
+
         let Difference { removed, mut changed, along } = self.difference(node_index, &part.sup, &part.token);
         let rolling = self.children_to_roll(node_index, &part.sup, &changed);
         changed.retain(|child_index| !rolling.contains(child_index));
         if self.nodes[node_index].sup.is_pool() && part.sup.is_pool() && removed.is_empty() {
             return self.apply_to_pool(node_index, part, changed);
         }
+
         // Children that an earlier part stopped, or is stopping, start with this part unless it removes them.
         let mut to_start = Vec::new();
         if let Some(swap) = waits {
@@ -208,6 +214,7 @@ impl Engine {
             self.is_child_of(child_index, node_index) && !removed.contains(&child_index)
         });
         to_start.iter().for_each(|&child_index| self.child[child_index].desired = DesiredState::Up);
+
         for &child_index in &removed {
             self.child[child_index].desired = DesiredState::Down;
             self.child[child_index].incident = self.current_incident;
@@ -215,6 +222,7 @@ impl Engine {
                 self.record_fact(child_index, What::ByApply { what: ByApply::Stopped });
             }
         }
+
         for &child_index in &changed {
             self.child[child_index].desired = DesiredState::Up;
             self.child[child_index].incident = self.current_incident;
@@ -227,6 +235,7 @@ impl Engine {
                 self.record_sibling_restart(other, because);
             }
         }
+
         // The restart type in the new plan decides whether a child that stops now starts again.
         let planned: HashMap<&str, Restart> =
             part.sup.items.iter().map(|item| (&*item.id, item.restart)).collect();
@@ -235,6 +244,7 @@ impl Engine {
             child.summary.restart = planned.get(&*child.item.id).copied().unwrap_or(child.summary.restart);
             child.history.restarts += u32::from(child.state.is_live());
         }
+
         to_start.extend(changed.iter().copied().chain(along.iter().map(|&(other, _)| other)));
         let must_be_down: Vec<ChildIndex> = removed.into_iter().chain(to_start.iter().copied()).collect();
         let mut live: Vec<ChildIndex> = must_be_down
@@ -244,6 +254,7 @@ impl Engine {
             .collect();
         live.sort_by_key(|&child_index| self.child[child_index].seq);
         live.dedup();
+
         if self.nodes[node_index].by_dependencies() {
             let mut marked = Vec::new();
             live.retain(|&child_index| !self.is_being_cancelled(child_index));
@@ -264,6 +275,7 @@ impl Engine {
             let op = Op { stop, swap, token, incident: self.current_incident, ..Op::default() };
             self.merge_operations(node_index, op, &conflicting);
         }
+
         self.mark_children_dirty(node_index);
     }
 
@@ -306,6 +318,7 @@ impl Engine {
     pub(crate) fn swap_plans(&mut self, node_index: NodeIndex, swap: PendingSwap) {
         let PendingSwap { part, to_start: mut again, rolling: mut rolled, .. } = swap;
         self.current_incident = part.incident;
+
         let removed = self.difference(node_index, &part.sup, &part.token).removed;
         for child_index in removed
             .into_iter()
@@ -319,6 +332,7 @@ impl Engine {
             self.drop_child(child_index);
         }
         again.retain(|&child_index| self.is_child_of(child_index, node_index));
+
         let was_listed = !self.nodes[node_index].by_dependencies();
         let old = std::mem::replace(&mut self.nodes[node_index].sup, part.sup.clone());
         let mut fresh = Vec::new();
@@ -352,6 +366,7 @@ impl Engine {
                 }
             }
         }
+
         for (at, item) in fresh {
             let place = self.intern_planned_path(self.nodes[node_index].path, at, &item);
             let child_index = self.add_planned(node_index, item, place);
@@ -361,12 +376,14 @@ impl Engine {
                 again.push(child_index);
             }
         }
+
         self.sort_children_by_plan(node_index);
         self.suspicions.is_plan_changed = true;
         for &child_index in &again {
             self.put_on_trial(self.child[child_index].path);
             self.queue_for_start(child_index);
         }
+
         rolled.retain(|&child_index| self.is_child_of(child_index, node_index));
         self.start_under_new_plan(node_index, &again, was_listed, part.token.clone());
         self.begin_rolling_restart(node_index, rolled, &again, part.token);
@@ -515,6 +532,7 @@ impl Engine {
             self.update_spec(child_index, template.clone());
             self.set_wanted_key(child_index, wanted);
         }
+
         // Instances that do not serve are replaced first, all at once.
         let (serving, others): (Vec<ChildIndex>, Vec<ChildIndex>) = changed
             .into_iter()
@@ -527,6 +545,7 @@ impl Engine {
             self.clear_parked(child_index);
             self.queue_for_start(child_index);
         }
+
         if !others.is_empty() {
             let stop = others
                 .iter()
@@ -540,6 +559,7 @@ impl Engine {
                 Op { stop, start, token, incident: self.current_incident, ..Op::default() },
             );
         }
+
         self.begin_rolling_restart(node_index, serving, &others, part.token);
     }
 

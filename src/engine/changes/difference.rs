@@ -64,6 +64,7 @@ impl Engine {
         let old = &self.nodes[node_index].sup;
         let mut difference = Difference::default();
         let alike = |a: &ChildSpec, b: &ChildSpec| a.supervisor().is_some() == b.supervisor().is_some();
+
         if old.is_pool() || new.is_pool() {
             let (a, b) = (&old.items.first(), &new.items.first());
             let same =
@@ -80,6 +81,7 @@ impl Engine {
             }
             return difference;
         }
+
         let before: HashSet<&str> = old.items.iter().map(|item| &*item.id).collect();
         let after: HashMap<&str, (usize, &ChildSpec)> =
             new.items.iter().enumerate().map(|(i, item)| (&*item.id, (i, &**item))).collect();
@@ -99,6 +101,7 @@ impl Engine {
                 _ => difference.removed.push(child_index),
             }
         }
+
         stay.sort_by_key(|&(i, _)| i);
         let places: HashMap<ChildIndex, usize> =
             stay.iter().enumerate().map(|(at, &(_, child_index))| (child_index, at)).collect();
@@ -183,12 +186,14 @@ impl Engine {
         if changed.is_empty() || new.strategy == Strategy::OneForOne {
             return along;
         }
+
         let takes_part = |other: ChildIndex| !self.sits_out(other);
         let id_of = |child_index: ChildIndex| &*self.child[child_index].item.id;
         let after = |other: ChildIndex| {
             let own = &self.child[other].item.after;
             planned.get(id_of(other)).map_or(own, |(_, item)| &item.after)
         };
+
         let places: HashMap<&str, usize> =
             stay.iter().enumerate().map(|(at, &(_, other))| (id_of(other), at)).collect();
         let edges = |&(_, other): &(usize, ChildIndex)| {
@@ -196,6 +201,7 @@ impl Engine {
         };
         let edges: Vec<Vec<usize>> = stay.iter().map(edges).collect();
         let group = restart_groups(new.strategy, new.order, &edges);
+
         let mut known = vec![false; stay.len()];
         for &child_index in changed {
             // If a child is already in a restart group, its own group adds no further members.
@@ -268,6 +274,7 @@ impl Engine {
             key,
             in_turn: false,
         });
+
         let Some(new) = item.supervisor() else { return };
         match child.sub.filter(|&node_index| self.nodes[node_index].phase != Phase::Opening) {
             Some(node_index) if *what == Outlook::Stays && !self.nodes[node_index].is_ending() => {
@@ -314,6 +321,7 @@ impl Engine {
                     .filter(|&child_index| self.gains_autostart(child_index, item))
             })
             .collect();
+
         let outlook_of = |child_index: ChildIndex| {
             let own = &*self.child[child_index].item;
             let item = planned.get(&*own.id).copied().unwrap_or(own);
@@ -332,6 +340,7 @@ impl Engine {
                 None => Outlook::Stays,
             }
         };
+
         let was = &self.nodes[node_index].sup;
         let mut listed = HashSet::new();
         for item in new.items.iter().filter(|_| !new.is_pool()) {
@@ -411,6 +420,7 @@ impl Engine {
     ) {
         let items: HashMap<&str, &Arc<ChildSpec>> =
             new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, item)).collect();
+
         let mut there = HashSet::new();
         for child_index in self.children(node_index) {
             let id = &*self.child[child_index].item.id;
@@ -428,6 +438,7 @@ impl Engine {
             let item = planned.unwrap_or(&self.child[child_index].item).clone();
             self.preview_child(child_index, &item, &what, &ApplyToken::default(), prospects);
         }
+
         for item in new.items.iter().filter(|item| !new.is_pool() && !there.contains(&*item.id)) {
             self.preview_new_child(&self.paths.spell(above), item, prospects);
         }

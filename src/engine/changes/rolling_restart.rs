@@ -135,6 +135,7 @@ impl Engine {
         if new.strategy != Strategy::OneForOne || self.nodes[node_index].sup.is_pool() {
             return Vec::new();
         }
+
         let mut sizes: HashMap<u32, u32> = HashMap::new();
         let mut pools: HashMap<&str, u32> = HashMap::new();
         for item in &new.items {
@@ -142,6 +143,7 @@ impl Engine {
             *sizes.entry(pool).or_default() += 1;
             pools.insert(&item.id, pool);
         }
+
         let is_one_of_many = |child_index: ChildIndex| {
             let pool = pools.get(&*self.child[child_index].item.id).copied().unwrap_or(0);
             pool != 0 && sizes.get(&pool).is_some_and(|&size| size > 1)
@@ -167,6 +169,7 @@ impl Engine {
         if instances.is_empty() {
             return;
         }
+
         let pool = |child_index: ChildIndex| self.child[child_index].worker().map_or(0, |worker| worker.pool);
         let pools: HashMap<u32, ChildIndex> =
             instances.iter().map(|&child_index| (pool(child_index), child_index)).collect();
@@ -183,18 +186,21 @@ impl Engine {
                 || needed.contains(&self.child[child_index].path)
                 || is_earlier_oneshot(child_index)
         };
+
         // A roll that continues an earlier one, after a daemon restart or a repeated apply, waits where that one waited.
         let unfinished: Vec<ChildIndex> = self
             .children(node_index)
             .filter(|&child_index| self.is_unfinished(self.child[child_index].path))
             .collect();
         let awaited = again.iter().chain(&unfinished).copied().filter(comes_first).collect();
+
         let is_replaced = |child_index: &ChildIndex| {
             pools.contains_key(&pool(*child_index))
                 && !again.contains(child_index)
                 && self.child[*child_index].key == self.child[*child_index].wanted_key
         };
         let canary = unfinished.into_iter().find(is_replaced);
+
         let remaining = instances
             .into_iter()
             .map(|child_index| (child_index, self.child[child_index].generation))
@@ -259,6 +265,7 @@ impl Engine {
                     ChildStatus::Up { ready: true } | ChildStatus::Done | ChildStatus::Down
                 )
         };
+
         let has_failed = |child_index: &ChildIndex| {
             self.is_child_of(*child_index, node_index) && self.has_failed_trial(self.child[*child_index].path)
         };
@@ -266,6 +273,7 @@ impl Engine {
             roll.canary.filter(|child_index| has_failed(child_index) && !roll.awaited.contains(child_index));
         roll.awaited.extend(failed);
         roll.awaited.retain(is_awaited);
+
         if !roll.awaited.is_empty() {
             if roll.awaited.iter().any(|&child_index| self.is_stalled(child_index)) {
                 roll.token = None;
@@ -273,6 +281,7 @@ impl Engine {
             self.nodes[node_index].roll = Some(roll);
             return false;
         }
+
         while let Some((child_index, generation)) = roll.remaining.pop_front() {
             let still = self.is_child_of(child_index, node_index)
                 && self.is_current(child_index, generation)
@@ -287,10 +296,12 @@ impl Engine {
                 self.nodes[node_index].roll = Some(roll);
                 return false;
             }
+
             roll.awaited.push(child_index);
             roll.canary.get_or_insert(child_index);
             self.current_incident = roll.incident;
             self.nodes[node_index].roll = Some(roll);
+
             self.child[child_index].incident = self.current_incident;
             self.record_fact(child_index, What::ByApply { what: ByApply::Restarted });
             self.child[child_index].history.restarts += 1;
@@ -301,6 +312,7 @@ impl Engine {
             }
             return true;
         }
+
         false
     }
 }

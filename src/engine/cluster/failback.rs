@@ -101,6 +101,7 @@ impl Cluster {
         if let Some(group) = self.group_with_other_release(i, to) {
             return FailbackCheck::Blocked(format!("{to} has a different release of {group}"), None);
         }
+
         let Some(steady) = self.peers.get(to).map(|seen| seen.steady + earned.steady) else {
             return FailbackCheck::Blocked(format!("no heartbeat from {to} has been seen"), None);
         };
@@ -110,6 +111,7 @@ impl Cluster {
                 Some(steady),
             );
         }
+
         if quiet + earned.quiet > now {
             return FailbackCheck::Blocked(
                 "the group has not been running for long enough without a restart (see `failback.quiet`)"
@@ -124,6 +126,7 @@ impl Cluster {
                 Some(flap),
             );
         }
+
         if self.is_overdue(to) {
             let again = now + self.config.timing.beat;
             return FailbackCheck::Blocked(format!("a heartbeat of {to} is overdue"), Some(again));

@@ -74,6 +74,7 @@ impl Cluster {
         if !self.may_decide() {
             return;
         }
+
         let current = |node: &Name, fence: &FenceAttempt| {
             let key = super::Key::Epoch(node.clone());
             self.register.revision_of(&key) == fence.revision
@@ -92,10 +93,12 @@ impl Cluster {
                 self.boot_grace.insert(node, boot.saturating_mul(2).max(self.config.timing.wait));
             }
         }
+
         self.accept_manual_confirmations();
         if self.register.maintenance().is_some() {
             return;
         }
+
         for node in self.nodes().cloned().collect::<Vec<_>>() {
             let groups = self.groups_awaiting_fencing(&node);
             if groups.is_empty() {
@@ -206,10 +209,12 @@ impl Cluster {
         if result.is_ok() {
             self.powered_off_at.insert(node.clone(), now);
         }
+
         let Some(fence) = self.fences.get_mut(node) else { return };
         if let FenceState::Done { .. } = fence.state {
             return;
         }
+
         self.dirty = true;
         let before = fence.state.failure();
         fence.state = match &result {
@@ -220,6 +225,7 @@ impl Cluster {
                 why: why.clone(),
             },
         };
+
         // A node may stay dead for days, so the same failure is not reported on every retry.
         if before.is_none_or(|(_, why)| result != Err(why)) {
             effects.push(Effect::Fact(Fact::Fenced { node: node.clone(), result }));

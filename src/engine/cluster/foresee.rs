@@ -77,6 +77,7 @@ impl View {
         for node in dead {
             placement.presence.insert(node.clone(), Presence::Silent);
         }
+
         let mut started: BTreeMap<Name, usize> = BTreeMap::new();
         let mut foreseen = Vec::new();
         let foreign = self.foreign_groups();
@@ -88,6 +89,7 @@ impl View {
             if !dead.contains(&from) {
                 continue;
             }
+
             let to = match placement.place(group, PlacementOptions::default()) {
                 _ if self.register.wish(&group.name).is_some_and(Wish::is_stop) => {
                     Err("it is being stopped".into())
@@ -100,6 +102,7 @@ impl View {
                 PlacementResult::NoEligibleNode(reasons) => Err(reasons),
             };
             placement.give(&group.name, to.as_ref().ok().cloned());
+
             let order = to.as_ref().map_or(0, |node| {
                 let order = started.entry(node.clone()).or_default();
                 *order += 1;
@@ -110,6 +113,7 @@ impl View {
                 to.as_ref().ok().filter(|_| has_rules).and_then(|_| self.predict_downtime(group, &from));
             foreseen.push(Foreseen { group: group.name.clone(), from, to, order, predicted });
         }
+
         foreseen
     }
 

@@ -172,6 +172,7 @@ impl Cluster {
         if !self.watch.is_known() || self.leaving.is_some() {
             return;
         }
+
         let term = standing.term;
         let oldest = standing.seen;
         for i in 0..self.local_groups.len() {
@@ -181,6 +182,7 @@ impl Cluster {
             if !new || self.violates_apart(i) || !self.may_start(i) {
                 continue;
             }
+
             let part = &mut self.local_groups[i];
             part.set_state(GroupState::Starting { epoch, since: self.now });
             part.waits = None;
@@ -189,6 +191,7 @@ impl Cluster {
             effects.push(Effect::Fact(Fact::Starting { group: group.clone(), epoch }));
             effects.push(Effect::Start { group, epoch, term });
         }
+
         // The newest accepted epoch is saved, so that the next daemon accepts only later ones.
         let newest = self.local_groups.iter().map(|part| part.seen.0).max().unwrap_or(0);
         if let Some(standing) = self.active_term_mut() {
@@ -273,6 +276,7 @@ impl Cluster {
         let Some(i) = self.group_index(group).filter(|&i| self.local_groups[i].epoch() == Some(epoch)) else {
             return;
         };
+
         let is_stopped = how == Down::Stopped;
         let (took, then) = match (&self.local_groups[i].here, how) {
             (GroupState::Absent | GroupState::Released { .. }, _) => return,
@@ -286,12 +290,14 @@ impl Cluster {
             (_, Down::Stopped) => (None, Handover::because(stopped_by_an_operator())),
         };
         let took = took.map(|since| self.now.since(since).as_millis() as u64);
+
         let part = &mut self.local_groups[i];
         part.stop_took = took.or(part.stop_took);
         part.set_state(GroupState::Released { epoch, then });
         if is_stopped {
             self.note_stop(group, epoch);
         }
+
         effects.push(Effect::Fact(Fact::Down { group: group.clone(), epoch, took: took.unwrap_or(0) }));
         self.dirty = true;
     }

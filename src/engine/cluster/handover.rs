@@ -53,12 +53,14 @@ impl Cluster {
         if !self.config.groups[i].nodes.contains(&self.config.me) {
             return Some(Handover::because(Why::Left));
         }
+
         if let Some(then) = self.requested_move(i) {
             return Some(then);
         }
         if let Some(then) = self.leave_lost_link(i) {
             return Some(then);
         }
+
         if self.register.maintenance().is_some() {
             return None;
         }
@@ -70,6 +72,7 @@ impl Cluster {
         if let Some(then) = self.follow_colocated_group(i, epoch) {
             return Some(then);
         }
+
         if !self.start_timed_out(i) {
             return None;
         }
@@ -115,10 +118,12 @@ impl Cluster {
                 self.local_groups[i].forget = None;
                 continue;
             };
+
             let revision = self.register.revision_of(&Key::Move(group.clone()));
             if wish.is_stop() || self.local_groups[i].forget == Some(revision) {
                 continue;
             }
+
             let placement = self.placement();
             let rules = &self.config.groups[i];
             let why = match &wish.to {
@@ -130,6 +135,7 @@ impl Cluster {
                     none.then(|| "no other node can run it".into())
                 }
             };
+
             // The request is kept if the target node may still turn out to be alive.
             let Some(why) = why else { continue };
             effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why }));

@@ -56,10 +56,12 @@ impl Cluster {
             proved: false,
             silent: false,
         });
+
         if epoch || now.since(seen.at) > gap {
             seen.steady = now;
         }
         seen.at = now;
+
         let now_proved = live || (!epoch && (seen.proved || known));
         let proved = std::mem::replace(&mut seen.proved, now_proved);
         if std::mem::take(&mut seen.silent) {

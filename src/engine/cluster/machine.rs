@@ -136,6 +136,7 @@ impl Cluster {
         sort_into_start_order(&mut config.groups);
         let local_groups = config.groups.iter().map(|_| LocalGroup::default()).collect();
         let last_own_term = config.after;
+
         Cluster {
             wanted_timing: config.timing,
             config,
@@ -185,6 +186,7 @@ impl Cluster {
         }
         self.now = self.now.max(now);
         self.wall = wall;
+
         self.check_term_timeouts(effects);
         self.dispatch_event(event, effects);
         self.handle_failsafe_messages(effects);
@@ -193,6 +195,7 @@ impl Cluster {
         self.detect_silent_nodes(effects);
         self.join_if_needed(effects);
         self.send_heartbeat_if_due(effects);
+
         if self.dirty || self.reevaluate_at.is_some_and(|wake| wake <= self.now) {
             self.dirty = false;
             self.reevaluate_at = None;
@@ -208,6 +211,7 @@ impl Cluster {
             self.publish_status(effects);
             self.leave_if_ready(effects);
         }
+
         self.ask_standbys_if_due(effects);
     }
 

@@ -87,6 +87,7 @@ impl Cluster {
         if !self.slot_is_free(|cluster| &mut cluster.decision_slot) {
             return;
         }
+
         let mut draft = TransactionDraft::default();
         let mut wake = Vec::new();
         let mut placement = self.placement();
@@ -96,16 +97,19 @@ impl Cluster {
             claimed = self.take_over_from_dead_node(&mut placement, &mut draft, &mut wake);
             self.assign_unowned_groups(&mut placement, &mut draft, &mut wake);
         }
+
         self.delete_expired_avoids(&mut draft, &mut wake);
         self.delete_dropped_moves(&mut draft);
         self.delete_expired_pause(&mut draft, &mut wake);
         drop(placement);
+
         if let Some(node) = claimed {
             self.record_claim(node);
         }
         for at in wake {
             self.wake_at(at);
         }
+
         if !draft.writes.is_empty() {
             let revision = self.active_term().map_or(0, |standing| standing.revision);
             draft.require(Key::Epoch(self.config.me.clone()), revision);
@@ -131,6 +135,7 @@ impl Cluster {
             let key = Key::Move(group.clone());
             draft.require(key.clone(), self.register.revision_of(&key));
         }
+
         let before = self.register.owner(group);
         let key = Key::Owner(group.clone());
         draft.require(key.clone(), self.register.revision_of(&key));
@@ -139,6 +144,7 @@ impl Cluster {
             let revision = self.register.revision_of(&epoch);
             draft.require(epoch, revision);
         }
+
         let from = before.and_then(|(_, owner)| owner.node.clone().or_else(|| owner.from.clone()));
         draft.put(
             key,
@@ -155,6 +161,7 @@ impl Cluster {
                 draft.writes.push(Write::Delete(key));
             }
         }
+
         placement.give(group, to.cloned());
     }
 
@@ -172,6 +179,7 @@ impl Cluster {
             if draft.is_full() {
                 return;
             }
+
             let stops = self.requested_stop(&self.config.groups[i].name).is_some();
             match &self.local_groups[i].here {
                 GroupState::Released { .. } if self.is_retained(&self.config.groups[i].name) => {}
@@ -212,15 +220,18 @@ impl Cluster {
             }
             placement.shunned.push((group.name.clone(), me.clone(), words.clone()));
         }
+
         if let Why::Stopped(_) = then.why {
             if let Some(state) = self.state_if_changed(i, epoch, Phase::Stopped) {
                 draft.put(Key::State(group.name.clone()), Value::State(state));
             }
             return self.assign(i, None, then.why.clone(), placement, draft);
         }
+
         if let Some(state) = self.state_if_changed(i, epoch, Phase::Stopping) {
             draft.put(Key::State(group.name.clone()), Value::State(state));
         }
+
         let wish = self.register.wish(&group.name).and_then(|wish| wish.to.as_ref());
         let elsewhere =
             PlacementOptions { prefer: then.to.as_ref().or(wish), except: Some(me), patient: false };
@@ -281,6 +292,7 @@ impl Cluster {
             if !self.owns_anything(node) {
                 continue;
             }
+
             let wait = self.register.wait_for(node).unwrap_or(member.timing.wait);
             let Some(allowed) = self.takeover_time(node) else { continue };
             let moment = allowed.max(seen.at + wait).max(self.time_to_rejoin(node, seen.at))
@@ -289,6 +301,7 @@ impl Cluster {
                 wake.push(moment);
                 continue;
             }
+
             for key in [Key::Epoch(node.clone()), Key::Beat(node.clone())] {
                 let revision = self.register.revision_of(&key);
                 draft.require(key, revision);
@@ -299,6 +312,7 @@ impl Cluster {
                 ..member.clone()
             };
             draft.put(Key::Epoch(node.clone()), Value::Epoch(ended));
+
             let silent = self.now.since(seen.at).as_millis() as u64;
             for i in 0..self.local_groups.len() {
                 let group = &self.config.groups[i];
@@ -319,6 +333,7 @@ impl Cluster {
             }
             return Some(node.clone());
         }
+
         None
     }
 
@@ -398,6 +413,7 @@ impl Cluster {
     ) {
         let Some(standing) = self.active_term() else { return };
         let watched = standing.since + self.config.timing.wait;
+
         for i in 0..self.local_groups.len() {
             let group = &self.config.groups[i];
             if draft.is_full() {
@@ -407,6 +423,7 @@ impl Cluster {
             if !self.may_claim(&group.name, wake) {
                 continue;
             }
+
             let (why, since) = match free {
                 Unowned::NoOwner => (Why::First, since),
                 Unowned::OwnerGone { node, why } => match (why, group.fencing) {
@@ -423,6 +440,7 @@ impl Cluster {
                     (why, _) => (why, since),
                 },
             };
+
             let never = self.register.owner(&group.name).is_none();
             let patient = self.now < watched && never;
             match placement.place(group, PlacementOptions { patient, ..PlacementOptions::default() }) {

@@ -81,6 +81,7 @@ impl Cluster {
         if !self.may_decide() {
             return;
         }
+
         let leaves = self.leaving.is_some();
         let paused = self.current_pause().filter(|_| self.config.lasting);
         let now = self.now;
@@ -95,6 +96,7 @@ impl Cluster {
         if let Some((_, until)) = paused {
             self.extend_pause(until, effects);
         }
+
         let (Some(standing), Some(known)) = (self.active_term(), self.register.member(&self.config.me))
         else {
             return;
@@ -111,9 +113,11 @@ impl Cluster {
                 .unwrap_or(known.timing),
             LeaseMode::Shortened { .. } => known.timing,
         };
+
         let Member { versions, groups, apart, lost_links, .. } = self.own_member_record(standing.term, None);
         let groups = if leaves { Vec::new() } else { groups };
         let member = Member { timing, versions, groups, apart, lost_links, ..known.clone() };
+
         // Writing the same value again changes the key's revision, which voids any earlier write that is still in flight.
         let must_write =
             self.wants_longer_hold() && !standing.may_lengthen && standing.lease_mode == LeaseMode::Normal;
@@ -125,6 +129,7 @@ impl Cluster {
         if let Some(at) = standing.rewriting_since.map(|at| at + hold).filter(|at| *at > self.now) {
             return self.wake_at(at);
         }
+
         let revision = standing.revision;
         if !self.begin_announcement(&member) {
             return;
@@ -142,6 +147,7 @@ impl Cluster {
             under: 0,
             what: Purpose::Announce,
         });
+
         let now = self.now;
         if let Some(standing) = self.active_term_mut() {
             standing.rewriting_since = Some(now);
@@ -184,10 +190,12 @@ impl Cluster {
         let in_effect = self.config.timing.hold;
         let may_lengthen = self.wants_longer_hold() && timing == self.wanted_timing;
         let until = self.current_pause().filter(|_| self.config.lasting).map(|(_, until)| until);
+
         let Some(standing) = self.active_term_mut() else { return };
         standing.revision = revision;
         standing.rewriting_since = None;
         standing.may_lengthen = may_lengthen;
+
         let longer = timing.hold > usual;
         standing.lease_mode = match (&standing.lease_mode, until) {
             (LeaseMode::Normal, Some(until)) if longer => {

@@ -164,6 +164,7 @@ impl<'a> Placement<'a> {
         if !group.nodes.contains(node) {
             found.push(Obstacle::NotListed);
         }
+
         // A node that is leaving announces that it has no trees.
         let leaves = self.register.member(node).is_some_and(|member| member.groups.is_empty());
         let presence = if leaves { Presence::Absent } else { self.presence(node) };
@@ -175,11 +176,13 @@ impl<'a> Placement<'a> {
         if let Some(order) = self.register.drained(node) {
             found.push(Obstacle::Drained(order.clone()));
         }
+
         let shunned = self.shunned.iter().find(|(g, n, _)| *g == group.name && n == node);
         let noted = self.register.avoid(&group.name, node).map(|avoid| &avoid.why);
         if let Some(why) = shunned.map(|(_, _, why)| why).or(noted) {
             found.push(Obstacle::Avoided(why.clone()));
         }
+
         for (a, b) in &self.apart {
             let other = match (a, b) {
                 (a, b) if *a == group.name => b,
@@ -190,6 +193,7 @@ impl<'a> Placement<'a> {
                 found.push(Obstacle::Apart(other.clone()));
             }
         }
+
         found
     }
 
@@ -214,11 +218,13 @@ impl<'a> Placement<'a> {
         let mut best: Option<(Rank, &Name)> = None;
         let mut hoped: Option<(Rank, &Name)> = None;
         let mut reasons = Vec::new();
+
         for (index, node) in group.nodes.iter().enumerate() {
             let mut obstacles = self.obstacles(group, node);
             if wanted.except == Some(node) {
                 obstacles.push(Obstacle::Leaves);
             }
+
             let is_outdated = self.register.is_outdated(&group.name, node);
             let rank =
                 (wanted.prefer != Some(node), is_outdated, self.separated_group_count(group, node), index);
@@ -227,6 +233,7 @@ impl<'a> Placement<'a> {
                 [Obstacle::Away(presence)] => wanted.patient || *presence == Presence::Doubtful,
                 _ => false,
             };
+
             if obstacles.is_empty() && better(&best) {
                 best = Some((rank, node));
             } else if may_come && better(&hoped) {
@@ -236,6 +243,7 @@ impl<'a> Placement<'a> {
                 reasons.push(format!("{node}: {first}"));
             }
         }
+
         match (best, hoped) {
             (Some((rank, _)), Some((hope, node))) if wanted.patient && hope < rank => {
                 PlacementResult::WaitsFor(node.clone())

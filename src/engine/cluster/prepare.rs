@@ -86,6 +86,7 @@ impl Cluster {
         if !prepares || !is_up {
             return true;
         }
+
         let revision = match then.why {
             Why::Moved(_) | Why::Stopped(_) => {
                 self.register.revision_of(&Key::Move(self.config.groups[i].name.clone()))
@@ -96,6 +97,7 @@ impl Cluster {
         if let Some(last) = &mut self.local_groups[i].preparation {
             last.is_wanted = last.epoch == epoch && last.why == then.why && last.revision == revision;
         }
+
         let last = self.local_groups[i].preparation.as_ref().filter(|last| last.epoch == epoch);
         match last.map(|last| (&last.state, last.why == then.why, last.revision == revision)) {
             Some((PreparationState::Running, ..)) | Some((PreparationState::Failed(None), true, true)) => {
@@ -109,6 +111,7 @@ impl Cluster {
             }
             _ => {}
         }
+
         let why = then.why.clone();
         let state = PreparationState::Running;
         self.local_groups[i].preparation = Some(Preparation { epoch, why, revision, state, is_wanted: true });
@@ -135,11 +138,13 @@ impl Cluster {
         let running =
             |last: &&mut Preparation| last.epoch == epoch && last.state == PreparationState::Running;
         let Some(last) = self.local_groups[i].preparation.as_mut().filter(running) else { return };
+
         let by_person = matches!(last.why, Why::Moved(_) | Why::Drained(_) | Why::Stopped(_));
         last.state = match &result {
             Ok(()) => PreparationState::Done(now),
             Err(_) => PreparationState::Failed((!by_person).then(|| now + RETRY_DELAY)),
         };
+
         // A stop runs no command, so it fails here only if an operator has cancelled its wait.
         let is_cancelled_stop =
             matches!(last.why, Why::Stopped(_)) && last.is_wanted && self.leaving.is_none();

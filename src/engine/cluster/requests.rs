@@ -37,11 +37,13 @@ impl Cluster {
         {
             return effects.push(Effect::Reply { id, result: Ok(()) });
         }
+
         let removed = match &request {
             Request::Remove { node } => Some(node.clone()),
             _ => None,
         };
         let rest = removed.filter(|node| self.keys_to_remove(node).len() > MAX_KEYS_PER_TRANSACTION);
+
         let transaction = if self.watch.is_known() {
             self.transaction_for(request)
         } else {
@@ -115,6 +117,7 @@ impl Cluster {
         if to.as_ref() == Some(owner) {
             return Err(format!("{group} is on {owner} already"));
         }
+
         let rules = &self.config.groups[i];
         let placement = self.placement();
         let able = |node: &Name| *node != *owner && placement.obstacle(rules, node).is_none();
@@ -127,10 +130,12 @@ impl Cluster {
             None if rules.nodes.iter().any(able) => {}
             None => return Err(format!("no other node can run {group}")),
         }
+
         let presence = placement.presence(owner);
         if !matches!(presence, Presence::Alive | Presence::Doubtful) {
             return Err(format!("{owner}, which has {group}: {}", Obstacle::Away(presence)));
         }
+
         let mut transaction = put_transaction(Key::Move(group.clone()), Value::Move(Wish { to, order }));
         transaction.conditions.push(Condition::At(Key::Owner(group), epoch.0));
         Ok(transaction)

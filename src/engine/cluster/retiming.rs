@@ -47,10 +47,12 @@ impl Cluster {
         if old == new {
             return;
         }
+
         let Some(standing) = self.active_term_mut() else { return };
         if standing.lease_mode != LeaseMode::Normal || standing.revision != under {
             return;
         }
+
         if new.hold > old.hold {
             if !std::mem::take(&mut standing.may_lengthen) {
                 return;
@@ -68,6 +70,7 @@ impl Cluster {
             self.config.timing = new;
             self.shorten_lease(effects);
         }
+
         self.dirty = true;
     }
 }

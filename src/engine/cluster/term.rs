@@ -171,6 +171,7 @@ impl Cluster {
         {
             self.shorten_lease(effects);
         }
+
         match &mut self.membership {
             Membership::Member(standing) => {
                 standing.resumed = standing.resumed.filter(|at| now < *at + timing.hold);
@@ -225,11 +226,13 @@ impl Cluster {
         if again > self.now || self.name_in_use_until().is_some() {
             return;
         }
+
         self.name_conflict = false;
         self.config.timing = self.wanted_timing;
         let me = self.config.me.clone();
         let before = self.register.member(&me).map_or(Term(0), |member| member.term);
         let term = Term(before.max(self.config.after).0 + 1);
+
         let key = Key::Epoch(me);
         let mut writes = vec![Write::Put(key.clone(), Value::Epoch(self.own_member_record(term, None)))];
         let off = Key::Off(self.config.me.clone());
@@ -237,6 +240,7 @@ impl Cluster {
             writes.push(Write::Delete(off));
         }
         let conditions = vec![Condition::At(key.clone(), self.register.revision_of(&key))];
+
         let id = self.commit(Transaction { conditions, writes }, false, effects);
         self.pending.push(PendingTransaction {
             id,
@@ -245,6 +249,7 @@ impl Cluster {
             under: 0,
             what: Purpose::Join,
         });
+
         self.config.after = term;
         self.membership = Membership::Joining { id, sent: self.now, term };
     }
@@ -505,23 +510,27 @@ impl Cluster {
         if self.leaving.is_none() {
             return;
         }
+
         let hold = self.config.timing.hold;
         if let Some(sent) = self.pending.iter().find(|p| p.what == Purpose::Leave).map(|p| p.sent)
             && self.now < sent + hold
         {
             return self.wake_at(sent + hold);
         }
+
         let Some(standing) = self.active_term() else { return };
         let runs = self.local_groups.iter().any(|part| part.epoch().is_some());
         if runs || self.has_groups_to_reassign() || self.register.revision < standing.revision {
             return;
         }
+
         let key = Key::Epoch(self.config.me.clone());
         let me = self.config.me.clone();
         let transaction = Transaction {
             conditions: vec![Condition::At(key.clone(), standing.revision)],
             writes: vec![Write::Put(key, Value::Epoch(self.own_member_record(standing.term, Some(me))))],
         };
+
         let id = self.commit(transaction, false, effects);
         self.pending.retain(|p| p.what != Purpose::Leave);
         self.pending.push(PendingTransaction {

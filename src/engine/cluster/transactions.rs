@@ -98,6 +98,7 @@ impl Cluster {
     pub(super) fn handle_transaction_result(&mut self, id: u64, answer: Answer, effects: &mut Vec<Effect>) {
         let Some(at) = self.pending.iter().position(|p| p.id == id) else { return };
         let pending = self.pending.remove(at);
+
         if let Answer::Done(revision) = answer {
             if revision < pending.seen {
                 if let Purpose::Request(id) = pending.what {
@@ -110,6 +111,7 @@ impl Cluster {
         if pending.what != Purpose::Beat {
             self.mark_stale();
         }
+
         match (pending.what, answer) {
             (Purpose::Beat, Answer::Done(_)) => {
                 self.handle_heartbeat_confirmed(pending.sent, pending.under, effects)

@@ -99,6 +99,7 @@ impl Cluster {
         self.watch = WatchState::Known;
         self.outdated_revision = None;
         self.dirty = true;
+
         let mut current: BTreeMap<Key, (u64, Value)> =
             entries.into_iter().map(|(key, revision, value)| (key, (revision, value))).collect();
         let maintenance = self.register.maintenance().is_some();
@@ -107,6 +108,7 @@ impl Cluster {
         // A partial watch may have delivered heartbeats that are newer than this read.
         let newer = before.iter().filter(|(key, (at, _))| matches!(key, Key::Beat(_)) && *at > revision);
         current.extend(newer.map(|(key, entry)| (key.clone(), entry.clone())));
+
         for key in before.keys().filter(|key| !current.contains_key(*key)) {
             self.handle_key_change(key, None, false, effects);
         }
@@ -118,6 +120,7 @@ impl Cluster {
                 }
             }
         }
+
         self.register.entries = current;
         self.date_unwatched_heartbeats(earlier);
         self.report_maintenance_change(maintenance, effects);
@@ -213,6 +216,7 @@ impl Cluster {
         if first {
             effects.push(Effect::Fact(Fact::StoreOlder { revision, seen: self.seen }));
         }
+
         let older = "etcd has older data than this node has already seen";
         self.removing.clear();
         let lost = std::mem::take(&mut self.awaiting_watch).into_iter();
@@ -221,6 +225,7 @@ impl Cluster {
         if first {
             self.delay_rejoin();
         }
+
         let at_work = self.peers.iter().filter_map(|(node, seen)| {
             let member = self.register.member(node).filter(|member| member.fenced.is_none())?;
             if self.is_watched(node) {
@@ -232,6 +237,7 @@ impl Cluster {
         });
         self.others_active_until =
             at_work.fold(self.others_active_until, Time::max).max(self.promises_end(|_, _| true));
+
         self.register = super::Register::default();
         self.peers.clear();
         self.scope = None;
@@ -292,6 +298,7 @@ impl Cluster {
             }
             _ => {}
         }
+
         self.dirty |= !matches!(key, Key::Beat(_));
     }
 

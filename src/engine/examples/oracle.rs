@@ -23,10 +23,12 @@ fn main() -> ExitCode {
             _ => file = Some(arg),
         }
     }
+
     let Some(file) = file else {
         eprintln!("usage: oracle [--shuffle SEED] SCENARIOS.jsonl > traces.jsonl   (\"-\": standard input)");
         return ExitCode::from(64);
     };
+
     let mut text = String::new();
     let read = if file == "-" {
         std::io::stdin().read_to_string(&mut text).map(drop)
@@ -37,6 +39,7 @@ fn main() -> ExitCode {
         eprintln!("cannot read {file}: {error}");
         return ExitCode::from(66);
     }
+
     let mut out = BufWriter::new(std::io::stdout().lock());
     for (i, line) in text.lines().filter(|l| !l.trim().is_empty()).enumerate() {
         let scenario = match serde_json::from_str(line) {
@@ -51,5 +54,6 @@ fn main() -> ExitCode {
             return ExitCode::FAILURE;
         }
     }
+
     ExitCode::SUCCESS
 }

@@ -146,11 +146,13 @@ impl Account {
             if new == 0 {
                 continue;
             }
+
             self.crashes += 1;
             crashed.push(name.clone());
             self.over |= member.record_crash(name, new, look, &mut self.restarts, now);
             member.last_crash = self.crashes;
         }
+
         if self.over {
             return Vec::new();
         }
@@ -172,6 +174,7 @@ impl Account {
         let (Some(member), Some(look)) = (self.members.get(name), looks.get(name)) else {
             return (Answer::Start(now), Vec::new());
         };
+
         let own = member.last_crash > member.crashes_seen;
         let others: Vec<&ChildRecord> = (look.with.iter().filter_map(|with| self.members.get(with)))
             .filter(|other| other.last_crash > member.crashes_seen)
@@ -183,6 +186,7 @@ impl Account {
         let by_hand = !own && others.is_empty();
         let parked = member.parked;
         let over = self.over;
+
         let stopped = |(other, look): (&String, &Look)| {
             let member = self.members.get(other)?;
             let goes = !look.lives && !look.ended && !member.parked && look.restart != Restart::Temporary;
@@ -190,6 +194,7 @@ impl Account {
         };
         let with: Vec<String> =
             looks.iter().filter(|_| by_hand && !over).filter_map(stopped).filter(|o| o != name).collect();
+
         let answered = self.crashes;
         let Some(member) = self.members.get_mut(name) else { return (Answer::Skip, Vec::new()) };
         member.crashes_seen = answered;
@@ -201,6 +206,7 @@ impl Account {
                 member.restarts.clear();
             }
         }
+
         let answer = match (parked, over) {
             (true, _) if own => Answer::Park,
             (true, _) if !by_hand => Answer::Skip,
@@ -257,6 +263,7 @@ impl ChildRecord {
         let ran = look.left > self.started_at;
         self.crashed_at = if ran { look.left } else { self.started_at };
         self.backoff_until = now;
+
         if let Some(backoff) = &self.terms.backoff {
             if ran && look.ready >= self.started_at && look.left.since(look.ready) >= backoff.reset_after {
                 self.tries = 0;
@@ -266,6 +273,7 @@ impl ChildRecord {
                 from + restart::backoff_delay(backoff, self.tries, restart::jitter_salt(0, name));
         }
         self.tries = self.tries.saturating_add(1);
+
         match &self.terms.limit {
             Some(limit) => {
                 let many = count_exceeds_limit(&mut self.restarts, new, (limit.intensity, limit.period), now);

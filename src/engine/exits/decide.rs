@@ -31,12 +31,14 @@ impl Engine {
         if self.child[child_index].summary.job {
             return self.finish_job_run(child_index, reason, Reply::Ok);
         }
+
         let exit = self.child[child_index].history.exit.unwrap_or(Exit::Unknown);
         if node_index == FOREST_NODE && !early {
             self.set_state(child_index, ChildStatus::Down);
             self.report_tree_ended(child_index);
             return;
         }
+
         let SpecSummary { restart, plain, .. } = self.child[child_index].summary;
         let ends = if plain { None } else { self.child[child_index].worker().map(|worker| &worker.ends) };
         let verdict = restart::verdict(restart, reason, exit, ends);
@@ -53,6 +55,7 @@ impl Engine {
             self.fail_start(child_index, why);
             return;
         }
+
         if restart == Restart::Permanent || !reason.is_normal() {
             self.record_fact(child_index, What::ReportChildTerminated { reason });
         }
@@ -156,6 +159,7 @@ impl Engine {
         {
             return;
         }
+
         let plain = self.child[child_index].summary.plain;
         let own = if plain {
             None
@@ -164,6 +168,7 @@ impl Engine {
         };
         let is_external = own.is_some() && self.is_external(child_index);
         let after_long_run = self.follows_long_run(child_index);
+
         let node = &mut self.nodes[node_index];
         let (count, intensity, period) = match &own {
             // The period of 0 distinguishes this restart from others that are not counted.
@@ -178,6 +183,7 @@ impl Engine {
                 (node.window.add(self.now, node.sup.period), node.sup.intensity, node.sup.period)
             }
         };
+
         if count > intensity {
             self.handle_limit_exceeded(node_index, child_index, own);
             return;
@@ -185,6 +191,7 @@ impl Engine {
         if count > 0 {
             self.note_charge(child_index);
         }
+
         // With a minimum uptime of zero, only the backoff keeps a crash loop from using a whole CPU.
         let delay = if after_long_run && self.min_uptime(child_index) != Some(Duration::ZERO) {
             self.child[child_index].history.tries = 0;
@@ -192,6 +199,7 @@ impl Engine {
         } else {
             self.next_backoff_delay(child_index)
         };
+
         let (alone, many);
         let group: &[ChildIndex] = if self.is_restarted_alone(node_index) {
             alone = [child_index];
@@ -200,6 +208,7 @@ impl Engine {
             many = self.restart_group_of(node_index, child_index);
             &many
         };
+
         let others = group.len() as u32 - 1;
         let strategy = self.nodes[node_index].sup.strategy;
         self.child[child_index].incident = self.current_incident;
@@ -298,6 +307,7 @@ impl Engine {
             self.begin_group_restart(node_index, child_index, group, true);
             return;
         }
+
         let nth = self.child[child_index].history.tries.saturating_sub(1);
         self.child[child_index].desired = DesiredState::Up;
         if lives {
@@ -311,6 +321,7 @@ impl Engine {
                 return;
             }
         }
+
         self.begin_group_restart(node_index, child_index, group, false);
     }
 
@@ -333,6 +344,7 @@ impl Engine {
         if let ChildStatus::Ended { .. } = self.child[child_index].state {
             self.set_state(child_index, ChildStatus::Waiting);
         }
+
         for &other in group {
             if other != child_index && self.sits_out(other) {
                 if self.shelters_held(other) {
@@ -346,6 +358,7 @@ impl Engine {
                 u32::from(if other == child_index { now } else { child.state.is_live() });
             self.mark_dirty(other);
         }
+
         if self.nodes[node_index].by_dependencies() {
             self.restart_group_by_dependencies(node_index, child_index, group, now);
         } else if group.len() == 1 && now && !self.child[child_index].state.is_live() {
@@ -385,6 +398,7 @@ impl Engine {
             self.bring_down(child_index);
             return;
         }
+
         let path = self.child[child_index].path;
         self.cancel_timer(child_index);
         self.paths.stick(path, |sticky| sticky.parked = Some(until));
@@ -394,11 +408,13 @@ impl Engine {
         if let Some(until) = until {
             self.set_timer(child_index, until, Alarm::Unpark(child_index));
         }
+
         if self.is_on_trial(child_index) {
             // A failed trial does not end the tree, even if the child is essential or significant.
             self.wake(node_index);
             return;
         }
+
         // Parking an essential worker ends the tree even if a retry is planned, so that whatever runs the
         // tree notices the failure.
         let is_over = until.is_none() || self.child[child_index].worker().is_some();
@@ -408,6 +424,7 @@ impl Engine {
         if until.is_none() && !self.is_root(child_index) && self.end_if_essential_is_stranded(child_index) {
             return;
         }
+
         if self.triggers_auto_shutdown(node_index, child_index) {
             self.record_fact(child_index, What::AutoShutdown);
             self.stop_supervisor(node_index, Reason::Shutdown);
@@ -473,6 +490,7 @@ impl Engine {
         for &child_index in &down {
             self.set_state(child_index, ChildStatus::Waiting);
         }
+
         let overdue = |child_index: &ChildIndex| {
             self.paths[self.child[*child_index].path].parked().flatten().is_some_and(|at| at <= self.now)
         };
@@ -486,6 +504,7 @@ impl Engine {
         for child_index in parked {
             self.unpark(child_index);
         }
+
         if !self.nodes[node_index].by_dependencies() && !down.is_empty() {
             self.start_listed(node_index, down);
         }

@@ -39,6 +39,7 @@ impl Engine {
     pub(crate) fn start_generation(&mut self, child_index: ChildIndex) {
         let generation = self.new_generation();
         self.generations.insert(generation, child_index);
+
         let child = &mut self.child[child_index];
         child.generation = generation;
         child.incident = self.current_incident;
@@ -47,8 +48,10 @@ impl Engine {
         let path = child.path;
         child.history.generation = generation;
         let first = !std::mem::replace(&mut child.history.started, true);
+
         self.set_state(child_index, ChildStatus::Starting);
         self.record_fact(child_index, What::Starting);
+
         let child = &mut self.child[child_index];
         let key = child.key;
         if child.summary.plain {
@@ -58,6 +61,7 @@ impl Engine {
         if let Some(extensions) = &mut child.extensions {
             extensions.gave_up = None;
         }
+
         match &child.item.kind {
             ChildKind::Worker(_) => {
                 self.emit(Effect::Start { generation, path, key, first });
@@ -270,6 +274,7 @@ impl Engine {
         {
             self.child[child_index].extensions().unexecuted = self.child[child_index].generation;
         }
+
         let error = Reply::Error(ErrorKind::StartFailed);
         if self.nodes[node_index].is_ending() {
             self.set_state(child_index, ChildStatus::Down);
@@ -291,6 +296,7 @@ impl Engine {
             self.record_fact(child_index, What::ReportStartError);
             self.decide_after_failed_start(child_index);
         }
+
         self.wake(node_index);
     }
 
@@ -304,6 +310,7 @@ impl Engine {
             self.fail_trial(child_index);
             return;
         }
+
         if self.is_initial_start(child_index)
             && self.nodes[node_index].sup.initial_start == InitialStart::Fail
             && !self.is_external(child_index)
@@ -313,6 +320,7 @@ impl Engine {
             self.stop_supervisor(node_index, Reason::FailedStart);
             return;
         }
+
         self.trim_operation_after_failure(node_index, child_index);
         let is_final = self.child[child_index].is_temporary() && self.min_uptime(child_index).is_none();
         if is_final && self.blocks_siblings(child_index) {
@@ -362,10 +370,12 @@ impl Engine {
         if !state.is_live() || matches!(state, ChildStatus::Ended { .. }) {
             return;
         }
+
         let generation = self.child[child_index].generation;
         self.generations.remove(&generation);
         self.cancel_timer(child_index);
         self.child[child_index].history.exit = Some(exit);
+
         let ends = if self.child[child_index].summary.plain && !asked {
             Some(&DEFAULT_ENDS)
         } else {
@@ -382,6 +392,7 @@ impl Engine {
             ),
             (_, None) => Reason::Crash,
         };
+
         let mut blamed = None;
         if state == (ChildStatus::Up { ready: true })
             && !self.child[child_index].is_supervisor()
@@ -402,12 +413,14 @@ impl Engine {
         if let Some(dependency) = blamed {
             self.note_independence(child_index, dependency);
         }
+
         self.reset_backoff_if_stable(child_index);
         let is_short_run = self.has_reached_min_uptime(child_index) == Some(false);
         self.clear_count_after_long_run(child_index);
         self.child[child_index].at = self.now;
         self.child[child_index].history.reason = Some(reason);
         self.record_fact(child_index, What::Ended { exit, reason, asked });
+
         if self.child[child_index].summary.job {
             return self.handle_job_exit(child_index, reason);
         }
@@ -416,6 +429,7 @@ impl Engine {
             self.park(child_index, until);
             return;
         }
+
         match state {
             ChildStatus::Stopping { why, .. } => self.finish_stop(child_index, why, reason),
             ChildStatus::Up { ready: true } => {
@@ -483,6 +497,7 @@ impl Engine {
         let is_done = worker.is_some_and(|worker| worker.oneshot)
             && matches!(reason, Reason::Normal | Reason::Shutdown | Reason::ShutdownTerm);
         let prevented = self.prevents_restart(child_index, reason, exit);
+
         if is_done {
             self.record_fact(child_index, What::Done);
             self.finish_without_process(child_index, Reply::Ok, false);

@@ -235,6 +235,7 @@ impl Engine {
                 (None, Some(extensions), Some(limit)) => extensions.window.count(self.now, limit.period),
                 _ => 0,
             };
+
         let waits_for = child
             .edges
             .as_ref()
@@ -254,6 +255,7 @@ impl Engine {
                 })
             })
             .map(|&dependency| self.child[dependency].path);
+
         let awaited =
             child.awaited_dependency().filter(|&path| child.state.is_pending() && self.paths.contains(path));
         let ends = child.sub.is_some_and(|node_index| self.nodes[node_index].is_ending());

@@ -38,6 +38,7 @@ impl Engine {
                     return self.advance_operation(node_index);
                 }
             }
+
             for child_index in batch.drain(..) {
                 if self.child[child_index].node == node_index {
                     self.advance_child(node_index, child_index);
@@ -45,6 +46,7 @@ impl Engine {
                 }
             }
         }
+
         match self.nodes[node_index].phase {
             Phase::Ending(reason) => {
                 if self.nodes[node_index].live == 0 {

@@ -366,6 +366,7 @@ impl Engine {
             if other != child_index && self.sits_out(other) {
                 continue;
             }
+
             // A temporary child is never restarted, but one that still waits has not had its first start.
             let has_yet_to_start = self.child[other].state == ChildStatus::Waiting;
             if self.child[other].state.is_live() {
@@ -377,12 +378,14 @@ impl Engine {
                 self.cancel_timer(other);
                 self.set_state(other, ChildStatus::Waiting);
             }
+
             self.child[other].desired = DesiredState::Up;
             let takes_part = has_yet_to_start || !self.child[other].is_temporary();
             if other == child_index || takes_part || self.has_waiter(other, WaitKind::OperatorStart) {
                 start.push(other);
             }
         }
+
         let start = if now { start.into_iter().rev().collect() } else { ChildStack::default() };
         self.begin_operation(
             node_index,

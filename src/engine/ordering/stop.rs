@@ -31,6 +31,7 @@ impl Engine {
         if why == Stop::Asked {
             self.child[child_index].incident = self.current_incident;
         }
+
         let within = self.stop_timeout(child_index);
         if within == Some(Duration::ZERO) && self.child[child_index].shutdown() == Shutdown::BrutalKill {
             if let Some(sub) = self.child[child_index].sub {
@@ -42,9 +43,11 @@ impl Engine {
             }
             return;
         }
+
         self.record_fact(child_index, What::Asked { within });
         self.set_state(child_index, ChildStatus::Stopping { why, killed: false });
         self.cancel_timer(child_index);
+
         if let Some(sub) = self.child[child_index].sub {
             if let Some(within) = within {
                 self.nodes[sub].deadline = Some(StopDeadline::new(self.now, within));
@@ -294,6 +297,7 @@ impl Engine {
         let node_index = self.child[child_index].node;
         self.clear_stop_mark(child_index);
         self.cancel_timer(child_index);
+
         let ending = self.nodes[node_index].is_ending();
         let path = self.child[child_index].path;
         let ran = self.child[child_index].state.is_live();
@@ -306,6 +310,7 @@ impl Engine {
         if self.child[child_index].state == ChildStatus::Parked {
             return;
         }
+
         if !goes_up {
             self.reply_to_waiters(
                 child_index,
@@ -314,6 +319,7 @@ impl Engine {
             );
         }
         self.reply_to_waiters(child_index, |of| of == WaitKind::Stopped, Reply::Ok);
+
         let delay = self.child[child_index]
             .extensions
             .as_mut()

@@ -327,6 +327,7 @@ impl Engine {
         let node = &mut self.nodes[child.node];
         let before =
             (child.state.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
+
         child.history.trial = child.trial_at(self.now);
         child.history.trial_by_operator &= child.history.trial != Trial::None;
         child.state = state;
@@ -343,10 +344,12 @@ impl Engine {
         if let ChildStatus::Up { ready: true } = state {
             child.was_ready = true;
         }
+
         let after = (child.state.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
         adjust_counter(&mut node.live, before.0, after.0);
         adjust_counter(&mut node.live_significant, before.1, after.1);
         adjust_counter(&mut node.unready, before.2, after.2);
+
         node.notice(child_index);
         let node_index = child.node;
         let wanted = node.wants_to_look();
@@ -370,6 +373,7 @@ impl Engine {
         self.paths[path].is_undeclared = false;
         node.last_seq += 1;
         node.len += 1;
+
         let key = item.key;
         let child_index = self.child.add(Child {
             node: node_index,
@@ -396,6 +400,7 @@ impl Engine {
             edges: None,
             extensions: None,
         });
+
         if node.last == NO_CHILD {
             node.first = child_index;
         } else {

@@ -153,6 +153,7 @@ impl Engine {
                 self.record_fact(child_index, What::ReportShutdownError { reason, count: Some(count) });
             }
         }
+
         let blamed = self.culprit_status(node_index);
         self.drop_all_children(node_index);
         let node = &mut self.nodes[node_index];
@@ -163,6 +164,7 @@ impl Engine {
         let child = node.child;
         let gave_up = node.gave_up;
         let cause = node.ops.pop().map(|op| op.incident);
+
         for msg in mail {
             if let Msg::Request(request) = msg {
                 self.reply(request.id, Reply::Error(ErrorKind::Noproc));
@@ -172,6 +174,7 @@ impl Engine {
             self.reply(id, Reply::Ok);
         }
         self.nodes.free(node_index);
+
         let Some(child_index) = child else { return };
         if let Some(exhausted) = gave_up
             && self.is_root(child_index)
@@ -185,6 +188,7 @@ impl Engine {
         if let Some(cause) = cause {
             self.child[child_index].incident = cause;
         }
+
         let generation = self.child[child_index].generation;
         let path = self.child[child_index].path;
         self.emit(Effect::Close { generation, path });
@@ -205,11 +209,13 @@ impl Engine {
         let node = &mut self.nodes[node_index];
         node.child = None;
         node.suspended = false;
+
         let waiters = std::mem::take(&mut node.waiters);
         let stoppers = std::mem::take(&mut node.stoppers);
         for id in waiters.iter().map(|waiter| waiter.id).chain(stoppers) {
             self.reply(id, Reply::Error(ErrorKind::Noproc));
         }
+
         if self.nodes[node_index].phase == Phase::Opening {
             self.nodes[node_index].phase = Phase::Gone;
             self.nodes.free(node_index);
@@ -229,6 +235,7 @@ impl Engine {
                     }
                 }
             }
+
             if self.nodes[node_index].by_dependencies() {
                 self.mark_all_to_stop(node_index)
             } else {
@@ -236,6 +243,7 @@ impl Engine {
             }
             self.wake(node_index);
         }
+
         self.handle_exit(child_index, Exit::Reason(Reason::Killed), None);
     }
 }

@@ -145,11 +145,13 @@ impl SupervisorSpec {
             Children::List(children) => children,
             Children::Template(child) => vec![*child],
         };
+
         let mut neighbours = Vec::new();
         let item = |child| Arc::new(ChildSpec::new_sharing(child, &mut neighbours));
         let mut items: Vec<Arc<ChildSpec>> = children.into_iter().map(item).collect();
         // `collect` reuses the allocation of `children`, whose elements are about forty times as large.
         items.shrink_to_fit();
+
         let valid = items.iter().all(|item| item.fits(supervisor.auto_shutdown))
             && ids_are_unique(&items)
             && dependencies_are_valid(&items);
@@ -201,6 +203,7 @@ fn dependencies_are_valid(items: &[Arc<ChildSpec>]) -> bool {
     if items.iter().all(|item| item.after.is_empty()) {
         return true;
     }
+
     let index: HashMap<&str, usize> = items.iter().enumerate().map(|(i, item)| (&*item.id, i)).collect();
     let mut missing: Vec<usize> = items.iter().map(|item| item.after.len()).collect();
     let mut dependents = vec![Vec::new(); items.len()];
@@ -212,6 +215,7 @@ fn dependencies_are_valid(items: &[Arc<ChildSpec>]) -> bool {
             }
         }
     }
+
     let mut free: Vec<usize> = (0..items.len()).filter(|&i| missing[i] == 0).collect();
     let mut reached = 0;
     while let Some(i) = free.pop() {

@@ -194,6 +194,7 @@ impl Engine {
         if id == FOREST || !self.paths.contains(id) {
             return None;
         }
+
         let place = &self.paths[id];
         let sticky = place.sticky.as_deref().cloned().unwrap_or_default();
         let saved_path =
@@ -204,6 +205,7 @@ impl Engine {
         if is_nothing {
             return None;
         }
+
         let len = self.restart_window(id).map_or(0, |window| window.runs().count());
         Some(SavedPath {
             path: self.paths.spell(id),
@@ -228,6 +230,7 @@ impl Engine {
         let child = &self.child[child_index];
         let node = &self.nodes[child.node];
         let seq = |other: ChildIndex| self.child[other].seq;
+
         SavedChild {
             state: child.state,
             wanted: child.desired == DesiredState::Up,
@@ -319,6 +322,7 @@ impl Engine {
             let place =
                 self.paths.find(&saved_path.path).or_else(|| self.intern_instance_path(&saved_path.path));
             let Some(id) = place else { continue };
+
             let place = &mut self.paths[id];
             place.instances = place.instances.max(saved_path.instances);
             place.remember(PathHistory {
@@ -331,6 +335,7 @@ impl Engine {
                 trial_by_operator: saved_path.trial_by_operator,
                 ..place.history()
             });
+
             self.paths.stick(id, |sticky| {
                 (sticky.hold, sticky.stopped, sticky.parked) =
                     (saved_path.hold, saved_path.stopped, saved_path.parked)

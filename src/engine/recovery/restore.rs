@@ -80,6 +80,7 @@ impl Engine {
         if let Some(child) = &child {
             self.restore_saved_fields(child_index, child);
         }
+
         let sup = self.child[child_index].item.supervisor().filter(|sup| sup.valid).cloned();
         match (sup, memory.found.remove(&path)) {
             (Some(sup), _) => {
@@ -138,6 +139,7 @@ impl Engine {
         if is_new && parked.is_some() && state == ChildStatus::Waiting {
             self.paths.stick(path, |sticky| sticky.parked = None);
         }
+
         let node_index = self.child[child_index].node;
         let generation = self.child[child_index].generation;
         match state {
@@ -171,6 +173,7 @@ impl Engine {
             .filter(|saved_path| saved_path.generation == generation)
             .and_then(|saved_path| saved_path.child);
         let until = saved.as_ref().and_then(|saved| saved.until);
+
         self.register_generation(child_index, generation);
         if saved.as_ref().is_some_and(|saved| saved.sick) {
             self.child[child_index].extensions().sick = generation;
@@ -181,6 +184,7 @@ impl Engine {
         }
         self.child[child_index].desired =
             saved.as_ref().map_or(DesiredState::Up, |_| self.child[child_index].desired);
+
         // The adoption is not part of the incident that the child belongs to.
         let fact = Fact {
             incident: self.current_incident,
@@ -189,6 +193,7 @@ impl Engine {
             what: What::Adopted,
         };
         self.emit(Effect::Fact(fact));
+
         let state = saved.map(|saved| saved.state).filter(|state| state.is_live());
         match (state, fate) {
             (
@@ -295,11 +300,13 @@ impl Engine {
                 (child.supervisor, child.state, child.until, saved_path.generation);
             window = RestartWindow::from_runs(saved_path.window.runs);
         }
+
         if open.is_none() {
             generation = self.new_generation();
         }
         self.register_generation(child_index, generation);
         self.restore_state(child_index, if state.is_live() { state } else { ChildStatus::Starting });
+
         let phase =
             if open.as_ref().is_none_or(|open| open.boots) { Phase::Starting } else { Phase::Running };
         let mut node = Node::new(Some(child_index), path, sup.clone(), phase);
@@ -307,6 +314,7 @@ impl Engine {
         let node_index = self.nodes.add(node);
         self.child[child_index].sub = Some(node_index);
         self.emit(Effect::Open { generation, path });
+
         self.restore_children(node_index, open.is_some(), memory);
         if let Some(open) = &open
             && let Some(reason) = open.ending
@@ -319,12 +327,14 @@ impl Engine {
             }
             self.stop_children(node_index, reason);
         }
+
         self.wake(node_index);
     }
 
     fn restore_children(&mut self, node_index: NodeIndex, was_open: bool, memory: &mut RestoreInput) {
         let path = self.nodes[node_index].path;
         let sup = self.nodes[node_index].sup.clone();
+
         let mut list = Vec::new();
         if sup.is_pool() {
             let is_there = |saved_path: &SavedPath| was_open && saved_path.child.is_some();
@@ -347,6 +357,7 @@ impl Engine {
                 }
             }
         }
+
         let mut marks = Vec::new();
         let mut stop = Vec::new();
         let mut start = Vec::new();
@@ -358,12 +369,14 @@ impl Engine {
                 .map(|saved_path| saved_path.window.runs.clone());
             let child = saved_path.and_then(|saved_path| saved_path.child.as_ref()).filter(|_| was_open);
             let (stops, starts) = child.map_or((false, true), |child| (child.stops, child.starts));
+
             let since = self.paths[id].history().since;
             let child_index = self.add_child(node_index, item, id, ChildStatus::Down);
             self.child[child_index].history.since = since;
             if let Some(runs) = own_window.filter(|runs| !runs.is_empty()) {
                 self.child[child_index].extensions().window = RestartWindow::from_runs(runs);
             }
+
             children.push(child_index);
             if stops {
                 marks.push(child_index);
@@ -373,6 +386,7 @@ impl Engine {
                 start.push(child_index);
             }
         }
+
         let by_dependencies = self.nodes[node_index].by_dependencies();
         if by_dependencies {
             self.link_all_edges(node_index);
@@ -381,6 +395,7 @@ impl Engine {
         for &child_index in &children {
             self.restore_child(child_index, memory, &mut ends);
         }
+
         if by_dependencies {
             marks.retain(|&child_index| self.child[child_index].state != ChildStatus::Down);
             marks.into_iter().for_each(|child_index| self.mark_to_stop(child_index));
@@ -402,10 +417,12 @@ impl Engine {
             };
             self.nodes[node_index].ops = Vec::from_iter(op.current().is_some().then_some(op));
         }
+
         for (child_index, exit) in ends {
             self.handle_exit(child_index, exit, None);
         }
         self.restart_outdated_adoptees(node_index);
+
         let waits = |&&child_index: &&ChildIndex| {
             self.child[child_index].state == ChildStatus::Down
                 && self.child[child_index].desired == DesiredState::Up

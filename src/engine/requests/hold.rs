@@ -56,11 +56,13 @@ impl Engine {
             }
             _ => {}
         }
+
         let Some(node_index) = self.node_at(self.paths[to].parent) else {
             let stop = matches!(request.verb, Verb::Stop { .. });
             self.reply(id, if stop { Reply::Ok } else { Reply::Error(ErrorKind::Noproc) });
             return;
         };
+
         if matches!(request.verb, Verb::Stop { .. })
             && let Some(child_index) = self.paths[to].child
             && self.child[child_index].node == node_index
@@ -71,6 +73,7 @@ impl Engine {
             }
             return;
         }
+
         self.post(node_index, Msg::Request(Box::new(request)));
     }
 
@@ -79,6 +82,7 @@ impl Engine {
     fn start_below(&mut self, id: ReqId, path: PathId) {
         let mut down = Vec::new();
         self.collect_kept_down(path, &mut down);
+
         let mut requests = Vec::new();
         for to in down {
             if self.spec_at(to).is_some_and(|item| item.worker().is_some_and(|worker| worker.job)) {
@@ -97,6 +101,7 @@ impl Engine {
             }
             self.paths.stick(to, |sticky| sticky.stopped = false);
         }
+
         if !requests.is_empty() {
             self.shared_replies.insert(id, SharedReply { left: requests.len() + 1, error: None });
         }

@@ -372,6 +372,7 @@ impl Engine {
         else {
             return self.serve_dropped_child(node_index, id, to, verb);
         };
+
         match verb {
             Verb::Start => {
                 if self.child[child_index].is_supervisor() && !self.child[child_index].state.is_live() {
@@ -466,6 +467,7 @@ impl Engine {
                 self.bring_up(child_index);
             }
         }
+
         None
     }
 
@@ -484,6 +486,7 @@ impl Engine {
             .iter()
             .find(|item| item.id == name && !self.nodes[node_index].sup.is_pool())
             .cloned();
+
         match (verb, planned) {
             _ if self.is_deleted(to) => Some(Reply::Error(ErrorKind::NotFound)),
             (Verb::Restart { .. }, Some(_)) if self.paths[to].is_stopped() => {

@@ -116,10 +116,12 @@ fn check(name: &str, mix: FaultMix) {
         println!("{}", report(name, seed, &plan));
         return;
     }
+
     let first = env_number("WOODWARD_SEED").unwrap_or(1);
     let worlds = env_number("WOODWARD_WORLDS").unwrap_or(60);
     let mut moves = 0;
     let mut failed = Vec::new();
+
     for seed in first..first + worlds {
         let plan = Plan::new(seed, mix);
         let (wrong, _, moved) = simulate(&plan, false);
@@ -132,6 +134,7 @@ fn check(name: &str, mix: FaultMix) {
             }
         }
     }
+
     println!("{name}: {worlds} seeds, {moves} moves");
     if let Some((seed, wrong)) = failed.first() {
         let plan = shrink(Plan::new(*seed, mix), wrong);

@@ -70,6 +70,7 @@ impl QuietWorld {
     fn feed_engine(&mut self, event: Event) {
         let mut effects = Vec::new();
         self.engine.handle(self.now, event, &mut effects);
+
         for effect in effects {
             match effect {
                 Effect::Start { generation, path, key, .. } => {
@@ -249,6 +250,7 @@ fn an_apply_does_exactly_what_its_preview_predicts() {
     for_each_seed(|seed| {
         let mut world = QuietWorld::new(seed);
         world.run_until_idle();
+
         for _ in 0..3 {
             let paths: Vec<String> = world.running.keys().cloned().collect();
             for _ in 0..world.random.below(3) {
@@ -262,6 +264,7 @@ fn an_apply_does_exactly_what_its_preview_predicts() {
                 world.send_request(&path, verb);
             }
             world.run_until_idle();
+
             let apply = world.mutated_plan();
             let before = world.running.clone();
             let old = world.tree.clone();
@@ -269,8 +272,10 @@ fn an_apply_does_exactly_what_its_preview_predicts() {
             // new child may have to wait.
             let waited = world.waiting();
             let foreseen = world.engine.foresee("t", &apply).expect("a sound plan");
+
             world.apply(apply);
             world.run_until_idle();
+
             let waits = world.waiting();
             let mut seen = BTreeSet::new();
             for Prospect { path, what, .. } in &foreseen {

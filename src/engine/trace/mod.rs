@@ -208,6 +208,7 @@ fn write_supervisor(
 ) -> fmt::Result {
     let mut keys = format!("strategy={}", name_of(STRATEGIES, sup.strategy));
     let _ = write!(keys, " intensity={} period={}", sup.intensity, sup.period);
+
     let default = Supervisor::default();
     if sup.auto_shutdown != default.auto_shutdown {
         let _ = write!(keys, " auto_shutdown={}", name_of(AUTO_SHUTDOWNS, sup.auto_shutdown));
@@ -230,6 +231,7 @@ fn write_supervisor(
     if let Some(after) = sup.retry_after {
         let _ = write!(keys, " retry_after={}", after.as_millis());
     }
+
     writeln!(f, "supervisor {path} {keys}{child_keys}")?;
     match &sup.children {
         Children::List(children) => children.iter().try_for_each(|child| write_child(f, path, child)),
@@ -289,6 +291,7 @@ fn worker_keys(worker: &Worker) -> String {
     if worker.pool != 0 {
         let _ = write!(keys, " pool={}", worker.pool);
     }
+
     let times = [("within", worker.ready.within), ("runtime_max", worker.runtime_max)];
     for (name, time) in times.into_iter().filter_map(|(name, time)| Some((name, time?))) {
         let _ = write!(keys, " {name}={}", time.as_millis());
@@ -299,6 +302,7 @@ fn worker_keys(worker: &Worker) -> String {
     if let Some(written) = worker.shutdown_if_sick {
         keys += &shutdown_key("shutdown_if_sick", written);
     }
+
     if let Some(limit) = &worker.limit {
         let _ = write!(
             keys,
@@ -314,6 +318,7 @@ fn worker_keys(worker: &Worker) -> String {
             let _ = write!(keys, " min_uptime={}", least.as_millis());
         }
     }
+
     let ends = &worker.ends;
     for (name, list) in [("success", &ends.success), ("prevent", &ends.prevent), ("force", &ends.force)] {
         if !list.is_empty() {
@@ -330,6 +335,7 @@ fn worker_keys(worker: &Worker) -> String {
     if ends.stop_signal != 0 {
         let _ = write!(keys, " stop_signal={}", ends.stop_signal);
     }
+
     keys
 }
 

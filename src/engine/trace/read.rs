@@ -109,6 +109,7 @@ fn define<'a>(
 
 fn read_event(words: &[&str], definitions: &mut Definitions<'_>) -> Result<Event, String> {
     let generation = |text: &str| Ok::<Gen, String>(Gen(parse_number(text)?));
+
     Ok(match words {
         ["tick"] => Event::Tick,
         ["started", g] => Event::Started { generation: generation(g)? },
@@ -245,6 +246,7 @@ fn read_supervisor(
         definitions.iter().filter(|(p, ..)| direct(p)).map(|(p, ..)| (*p).into()).collect();
     let mut children =
         names.iter().map(|path| take_child(path, definitions)).collect::<Result<Vec<Child>, String>>()?;
+
     let default = Supervisor::default();
     let strategy = keys.named("strategy", STRATEGIES)?.unwrap_or(default.strategy);
     Ok(Supervisor {
@@ -317,6 +319,7 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
             keys.time("settle")?.unwrap_or_default(),
         ));
     }
+
     let limit = match keys.list("limit").as_slice() {
         [] => None,
         [intensity, period, exhausted, after @ ..] => Some(Limit {
@@ -328,6 +331,7 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
         }),
         _ => return Err("limit must have the form intensity,period,exhausted[,retry_after]".into()),
     };
+
     let statuses =
         |name: &str| keys.list(name).into_iter().map(read_status).collect::<Result<Vec<Status>, String>>();
     Ok(Worker {

@@ -78,6 +78,7 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
     let instance = options.instance.or(deployment.instance()).unwrap_or(0);
     let manager = choose_manager_host(report, deployment, options);
     check_channels(report, deployment);
+
     let mut hosts: BTreeMap<String, Vec<PlacedContainer>> = BTreeMap::new();
     hosts.entry(manager.clone()).or_default();
     let work = ComponentIndex::new(deployment);
@@ -94,11 +95,13 @@ pub(super) fn place_containers(report: &mut Report, deployment: &Deployment, opt
         placed.host_guess_reason = guess;
         hosts.entry(host).or_default().push(placed);
     }
+
     for (host, placed) in &mut hosts {
         check_unique_ids(report, deployment, host, placed);
         assign_ports(report, deployment, host, placed, instance, options.there.get(host).map(String::as_str));
     }
     warn_dangling_references(report, deployment);
+
     Placement {
         instance,
         account: deployment.project.as_ref().and_then(|project| project.account.clone()),
@@ -190,11 +193,13 @@ fn choose_host(
             (None, None) => (manager.to_owned(), Some("no host is specified")),
         },
     };
+
     if !is_valid_host(&host) {
         let message = format!("{} is on \"{host}\", which is not a valid host name", container.name);
         report.error(container.span, message).hint("use only letters, digits, - and .");
         return None;
     }
+
     let host = if is_local(&host) { manager.to_owned() } else { short_host_name(&host, &options.here) };
     if let Some(why) = guess.filter(|_| container.host == Host::Unsaid) {
         let message = format!("{} is placed on {host}: {why}", container.name);
@@ -283,6 +288,7 @@ fn build_placed_container(
         );
         report.warning(place, message);
     }
+
     let modifiers = container.modifiers.iter().chain(of_project.iter().flat_map(|own| &own.modifiers));
     let modifiers: Vec<&str> = modifiers.map(String::as_str).collect();
     if !modifiers.is_empty() {
@@ -294,6 +300,7 @@ fn build_placed_container(
             .warning(container.span, message)
             .hint("if they matter, override the container's `command` in acs.d/*.toml");
     }
+
     let (program, flags) = split_flags(report, container);
     let startup_components = work.startup_components(name);
     Some(PlacedContainer {
@@ -336,6 +343,7 @@ fn choose_lang(
     if container.lang.is_some() {
         return container.lang;
     }
+
     let of_components: BTreeSet<Lang> =
         work.in_container(&container.name).iter().filter_map(|component| component.lang).collect();
     let guess = match (of_project.and_then(|own| own.lang), of_components.first()) {
@@ -343,6 +351,7 @@ fn choose_lang(
         (None, Some(lang)) if of_components.len() == 1 => Some((*lang, "like its components")),
         _ => None,
     };
+
     let message = format!("{} has no ImplLang", container.name);
     match guess {
         Some((lang, why)) => {
@@ -428,6 +437,7 @@ fn assign_ports(
         };
         return;
     }
+
     let kept = existing_tree.map(existing::port_offsets).unwrap_or_default();
     let mut taken = BTreeSet::new();
     let mut without = Vec::new();
@@ -438,6 +448,7 @@ fn assign_ports(
             None => without.push(placed),
         }
     }
+
     let mut free = (0..).step_by(2).filter(|port| !taken.contains(port));
     for placed in without {
         placed.port_offset = free.next().unwrap_or_default();
@@ -461,12 +472,14 @@ fn warn_dangling_references(report: &mut Report, deployment: &Deployment) {
             report.warning(component.span, message).maybe_hint(did_you_mean(container, &known));
         }
     }
+
     let components: BTreeSet<&str> =
         deployment.components.iter().map(|component| component.name.as_str()).collect();
     for name in deployment.manager.startup.iter().filter(|name| !components.contains(name.as_str())) {
         let message = format!("the manager's Startup names {name}, which is not a component");
         report.without_span(Severity::Warning, message).maybe_hint(did_you_mean(name, &components));
     }
+
     for own in deployment.project.iter().flat_map(|project| &project.containers) {
         if !known.contains(own.name.as_str()) {
             let message =

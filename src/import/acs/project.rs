@@ -134,6 +134,7 @@ pub(super) fn read_definition(report: &mut Report, file: &File) -> Option<Defini
             report.error(root.span(), message);
             return None;
         }
+
         root.warn_unknown(report, &["instance", "free_instance"], &SERVICE_ELEMENTS);
         let instance = root.get("instance");
         let mut definition = Definition {
@@ -142,6 +143,7 @@ pub(super) fn read_definition(report: &mut Report, file: &File) -> Option<Defini
         };
         let manager = root.child("manager").and_then(|manager| manager.get("host"));
         definition.host = manager.map(|attribute| attribute.value.to_owned());
+
         for service in root.children() {
             service.warn_unknown(report, &SERVICE_ATTRIBUTES, &[]);
             definition.relational |= service.name() == "rdb_cdb";
@@ -160,6 +162,7 @@ pub(super) fn read_definition(report: &mut Report, file: &File) -> Option<Defini
                 read::add_channel(&mut definition.channels, name.value);
             }
         }
+
         Some(definition)
     })
     .flatten()

@@ -42,6 +42,7 @@ pub(super) fn read_database(report: &mut Report, input: &Input, deployment: &mut
         };
         let flat = path == [&format!("{kind}.xml")];
         let name = record_name(path);
+
         match (kind, name) {
             ("Managers", Some(name)) if name == "Manager" => {
                 managers += 1;
@@ -194,6 +195,7 @@ fn read_container(report: &mut Report, root: &Element, name: String, deployment:
     if !check_root_name(report, root, &["Container"]) {
         return;
     }
+
     root.warn_unknown(report, &CONTAINER_ATTRIBUTES, &["Autoload", "LoggingConfig", "DeployInfo"]);
     count_left_to_acs(
         &mut deployment.left_to_acs,
@@ -201,6 +203,7 @@ fn read_container(report: &mut Report, root: &Element, name: String, deployment:
         &CONTAINER_LEFT_TO_ACS,
         &["Autoload", "LoggingConfig"],
     );
+
     let deploy = root.child("DeployInfo");
     if let Some(deploy) = deploy {
         deploy.warn_unknown(report, &DEPLOY_ATTRIBUTES, &[]);
@@ -215,6 +218,7 @@ fn read_container(report: &mut Report, root: &Element, name: String, deployment:
         Some("*") => Host::Any,
         Some(host) => Host::Named(host.to_owned()),
     };
+
     let ping = read_ping_interval(report, root, "PingInterval");
     let container = Container {
         lang: read_lang(report, root, "ImplLang"),

@@ -28,10 +28,12 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
         pluralize(named, "component"),
         pluralize(wildcards, "wildcard component")
     );
+
     let more = format!("and {} more", autostart.len().saturating_sub(MAX_SHOWN));
     let shown = autostart.iter().take(MAX_SHOWN).copied();
     let rest = (autostart.len() > MAX_SHOWN).then_some(&*more);
     write_list(&mut text, "components with Autostart: ", &shown.chain(rest).collect::<Vec<_>>());
+
     let startup: Vec<&str> = deployment.manager.startup.iter().map(String::as_str).collect();
     write_list(&mut text, "components that the manager starts: ", &startup);
     let channels: Vec<String> =
@@ -41,6 +43,7 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
         "additional notification services: ",
         &channels.iter().map(String::as_str).collect::<Vec<_>>(),
     );
+
     let seconds = deployment.manager.ping.as_secs_f64();
     let _ = writeln!(text, "instance {}, containers are checked every {seconds} s", placement.instance);
     for (host, containers) in &placement.hosts {
@@ -53,6 +56,7 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
         };
         let _ = writeln!(text, "{host}: {services}{}{demand}", pluralize(containers.len(), "container"));
     }
+
     let own: Vec<String> = deployment.left_to_acs.iter().map(|(what, n)| format!("{what} ({n})")).collect();
     write_list(
         &mut text,
@@ -71,6 +75,7 @@ pub(super) fn render(deployment: &Deployment, placement: &Placement) -> String {
         "skipped files that are not records: ",
         &deployment.strays.iter().map(String::as_str).collect::<Vec<_>>(),
     );
+
     text
 }
 

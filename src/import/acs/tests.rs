@@ -131,6 +131,7 @@ fn the_host_comes_from_flags_then_record_then_project_then_manager() {
                 ),
             )
         });
+
         let hosts = hosts.iter().map(|(of, host)| (of.map(str::to_owned), (*host).to_owned())).collect();
         let import = import(&input, &Options { hosts, ..options(0) }).expect("no error");
         let with = |text: &&String| text.contains("\"C\"");
@@ -139,6 +140,7 @@ fn the_host_comes_from_flags_then_record_then_project_then_manager() {
             Some(host)
         );
     };
+
     let own = "<useDedicatedSettings>true</useDedicatedSettings><remoteHost>p2</remoteHost>";
     let record = "<DeployInfo Host='r.example.org'/>";
     check(&[(Some("C"), "c"), (None, "d")], record, Some(own), "c");

@@ -52,6 +52,7 @@ fn decode_as_declared(bytes: &[u8]) -> Result<String, DecodeError> {
     let Some((at, name)) = declared_encoding(bytes) else { return utf_8(bytes) };
     let lower = name.to_ascii_lowercase();
     let is = |names: &[&str]| names.contains(&lower.as_str());
+
     if is(UTF_8) {
         utf_8(bytes)
     } else if is(LATIN_1) {

@@ -70,6 +70,7 @@ fn template_block(from: &str, to: &str) -> &'static str {
 fn root_section(placement: &Placement, host: &str, main: bool, containers: &[PlacedContainer]) -> String {
     let mut text = String::new();
     let keys = template_block("id ", "[vars]");
+
     if main {
         let groups = containers.iter().map(|container| container.needs_ifr).collect::<BTreeSet<bool>>().len();
         // The restart limit lets each child of the root crash once, except the children that have their own
@@ -95,6 +96,7 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
             }
         }
     }
+
     for line in template_block("[vars]", "[defaults]").lines() {
         let name = line.split([' ', '=']).next().unwrap_or_default();
         if name == "here" && containers.iter().any(|container| container.on_demand) {
@@ -105,6 +107,7 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
             text.push('\n');
         }
     }
+
     text += template_block("[defaults]", "[[child]]");
     text
 }
@@ -206,6 +209,7 @@ fn container_group(
     if containers.is_empty() {
         return text;
     }
+
     let real = template_child("containers");
     for line in real[..real.find("\n\n  [[child.child]]").map_or(real.len(), |end| end + 1)].lines() {
         let key = line.trim_start().split(' ').next().unwrap_or_default();
@@ -226,6 +230,7 @@ fn container_group(
         text += line.trim_end();
         text.push('\n');
     }
+
     // The manager is a sibling of the containers, because the supervisor's own `after` would not delay their restarts.
     let manager = after.is_empty().then(|| unused_id("manager", containers));
     if let Some(id) = &manager {
@@ -240,6 +245,7 @@ fn container_group(
         text.push('\n');
         text += &container_table(placement, container, manager.as_deref());
     }
+
     text.push('\n');
     text
 }
@@ -302,6 +308,7 @@ fn container_table(placement: &Placement, container: &PlacedContainer, after: Op
         ("before_start", register_command(container, &port), ""),
         ("command", container_command(container, &port), ""),
     ];
+
     if let Some(ping) = container.ping {
         lines.push(("health", format!("{{ every = \"{}\" }}", show(ping)), ""));
     }
@@ -324,6 +331,7 @@ fn container_table(placement: &Placement, container: &PlacedContainer, after: Op
         let why = "StartOnDemand: the container daemon starts it when the manager requests a component";
         lines.push(("enabled", "false".to_owned(), why));
     }
+
     let width = lines.iter().map(|(key, ..)| key.len()).max().unwrap_or_default();
     let mut text = String::new();
     if let Some(guess) = container.host_guess_reason {
@@ -371,6 +379,7 @@ fn container_command(container: &PlacedContainer, port: &str) -> String {
     let word = |text: &str| quoted(&text.replace("${", "$${"));
     let name = word(&container.name);
     let program = |usual: &str| word(container.program.as_deref().unwrap_or(usual));
+
     let mut words = vec!["\"${start}\"".to_owned()];
     match container.lang {
         Lang::Cpp => words.extend([
@@ -395,6 +404,7 @@ fn container_command(container: &PlacedContainer, port: &str) -> String {
             format!("\"giop:tcp:${{addr}}:{port}\""),
         ]),
     }
+
     words.push("\"${manager}\"".to_owned());
     words.extend(container.flags.iter().map(|flag| word(flag)));
     format!("[{}]", words.join(", "))

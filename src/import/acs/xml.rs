@@ -52,6 +52,7 @@ pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Opt
 fn check_size(text: &str) -> Result<(), Exceeded> {
     /// The parser follows at most this many references from within one entity.
     const INNER_REFERENCES: usize = 255;
+
     let mut depth = 0;
     let mut entity = 0;
     let mut rest = text;
@@ -61,6 +62,7 @@ fn check_size(text: &str) -> Result<(), Exceeded> {
             rest = markup.split_once(end).map_or("", |(_, after)| after);
             continue;
         }
+
         let mut quote = None;
         let is_end = |c: char| {
             match quote {
@@ -71,6 +73,7 @@ fn check_size(text: &str) -> Result<(), Exceeded> {
             quote.is_none() && (c == '>' || c == '[')
         };
         let (tag, after) = markup.split_once(is_end).unwrap_or((markup, ""));
+
         if tag.starts_with("!ENTITY") {
             entity = entity.max(tag.len());
             check_size(tag)?;
@@ -81,6 +84,7 @@ fn check_size(text: &str) -> Result<(), Exceeded> {
         }
         rest = after;
     }
+
     let nests = text
         .split("<!ENTITY")
         .skip(1)
@@ -95,6 +99,7 @@ fn report_parse_error(report: &mut Report, file: FileId, text: &str, error: &Err
         let end = text.trim_end().len();
         report.error(span(file, end.saturating_sub(1), end), message.to_owned());
     };
+
     match error {
         Error::NodesLimitReached => at_end(report, &Exceeded(XML_NODES).to_string()),
         Error::NoRootNode => at_end(report, "the file has no element"),

@@ -101,11 +101,13 @@ impl<'a> Project<'a> {
         if yaml.boolean_of("stdin_open") == Some(true) {
             node.set("stdin", string("open"));
         }
+
         let image = yaml.text_of("image").map(str::to_owned);
         let image = image.unwrap_or_else(|| format!("{}-{}", self.loaded.name, service.name));
         if let Some(build) = yaml.get("build") {
             self.report_build(service, build, &image);
         }
+
         let entrypoint = self.arguments(service, "entrypoint");
         match entrypoint.as_deref() {
             Some([]) => run.options.push("--entrypoint=".to_owned()),
@@ -117,6 +119,7 @@ impl<'a> Project<'a> {
         if !words.is_empty() {
             node.set("command", list(words));
         }
+
         let name = self.container_name(service, number);
         let mut pairs =
             vec![("image", string(&image)), ("engine", string(self.runtime)), ("name", string(&name))];
@@ -144,6 +147,7 @@ impl<'a> Project<'a> {
         for (key, flag) in BOOLEAN_FLAGS {
             options.extend(yaml.boolean_of(key).map(|on| format!("{flag}={on}")));
         }
+
         for (key, flag) in [("pid", "--pid"), ("ipc", "--ipc")] {
             add_flag(options, flag, &self.namespace_mode(yaml.text_of(key).unwrap_or_default()));
         }
@@ -159,6 +163,7 @@ impl<'a> Project<'a> {
             };
             add_flag(options, "--security-opt", &option);
         }
+
         for entry in yaml.texts_of("extra_hosts") {
             let (host, address) =
                 entry.split_once('=').or_else(|| entry.split_once(':')).unwrap_or((entry, ""));
@@ -176,6 +181,7 @@ impl<'a> Project<'a> {
                 &device.text().map(str::to_owned).or_else(long).unwrap_or_default(),
             );
         }
+
         let policy = yaml.parse_of("pull_policy", |policy| match policy {
             "always" | "never" | "missing" => Some(policy),
             "if_not_present" => Some("missing"),
@@ -200,6 +206,7 @@ impl<'a> Project<'a> {
                 &format!("{name}={}", limit.text().map_or_else(both, str::to_owned)),
             );
         }
+
         let Some(resources) = yaml.get("deploy").and_then(|deploy| deploy.get("resources")) else { return };
         for (part, key, flag) in [
             ("limits", "cpus", "--cpus"),
@@ -213,6 +220,7 @@ impl<'a> Project<'a> {
                 resources.get(part).and_then(|part| part.text_of(key)).unwrap_or_default(),
             );
         }
+
         if let Some(reservations) = resources.get("reservations") {
             let path = format!("{}.deploy.resources.reservations", service.path);
             self.report.ignore(reservations, &path, "cpus", SWARM_ONLY);
@@ -237,6 +245,7 @@ impl<'a> Project<'a> {
             );
         }
         words.push(if merge::is_url(context) { context.to_owned() } else { directory.display().to_string() });
+
         let words: Vec<String> = words.iter().map(|word| shell_word(word)).collect();
         let mut why = format!(
             "woodward does not build images; before the first start, run: {} build {}",

@@ -17,6 +17,7 @@ impl<'a> Project<'a> {
             let value = loaded.dotenv.get(name)?;
             (loaded.variables.get(name) == Some(value)).then_some(value.as_str())
         };
+
         let written = service.yaml.assignments_of("environment").into_iter();
         let written: Vec<(&str, Option<&str>)> =
             written.map(|(name, value)| (name, value.or_else(|| from_dotenv(name)))).collect();
@@ -25,6 +26,7 @@ impl<'a> Project<'a> {
         if !passed.is_empty() && service.is_container() {
             node.set("pass_environment", list(passed));
         }
+
         let values = || written.iter().filter_map(|(name, value)| Some((*name, (*value)?)));
         let mut differing = Variables::new();
         if let Some(entries) = service.yaml.get("env_file") {
@@ -37,6 +39,7 @@ impl<'a> Project<'a> {
                 .filter_map(|entry| self.env_file(entry, &known, &mut earlier, &mut differing));
             node.set("environment_file", list(files));
         }
+
         written.iter().for_each(|(name, _)| drop(differing.remove(*name)));
         let pairs = values().map(|(name, value)| (name, string(value)));
         let pairs: Vec<_> =
@@ -58,6 +61,7 @@ impl<'a> Project<'a> {
         let name = entry.text().or_else(|| entry.text_of("path"))?;
         let is_optional = entry.boolean_of("required") == Some(false);
         let is_raw = entry.parse_of("format", |format| (format == "raw").then_some(())).is_some();
+
         let file = self.host_file(name);
         let path = self.request.path_in_tree(&file);
         self.report.out.reads.push(file.clone());
@@ -68,6 +72,7 @@ impl<'a> Project<'a> {
             }
             return Some(format!("-{path}"));
         }
+
         let read = super::super::text::read_with_bytes(&file).and_then(|(text, bytes)| {
             let variables =
                 if is_raw { dotenv::read_raw(&text) } else { dotenv::read_after(&text, known, earlier)? };
@@ -77,6 +82,7 @@ impl<'a> Project<'a> {
             self.report.note(entry.place, name, &format!("Compose could not read this file either: {why}"));
             Vec::new()
         });
+
         let mut names = Vec::new();
         for one in variables {
             differing.remove(&one.name);
@@ -86,6 +92,7 @@ impl<'a> Project<'a> {
             }
             earlier.insert(one.name, one.value);
         }
+
         if !names.is_empty() {
             let why = format!(
                 "woodward would parse {} differently from Compose, so its values were copied into the tree file; if they are secret, restrict the tree file's permissions",

@@ -196,6 +196,7 @@ impl Loader<'_> {
                 .report
                 .error(entry.place, format!("include: {exceeded}; does the file include itself?"));
         }
+
         let resolve = |path: &str| normalize(&self.directory.join(path));
         let paths = entry.text().map_or_else(|| entry.texts_of("path"), |path| vec![path]);
         if let Some(remote) = paths.iter().find(|path| merge::is_url(path)) {
@@ -206,11 +207,13 @@ impl Loader<'_> {
         let Some(beside) = files.first().and_then(|file| file.parent()) else {
             return self.report.error(entry.place, "include: `path` is missing");
         };
+
         let directory = entry.text_of("project_directory").map_or_else(|| beside.to_owned(), resolve);
         let named: Vec<PathBuf> = entry.texts_of("env_file").into_iter().map(resolve).collect();
         let env_files = if named.is_empty() { default_env_file(&directory) } else { named };
         let mut variables = read_variables(self.report, &env_files, self.variables);
         variables.extend(self.variables.clone());
+
         let documents = files.iter().flat_map(|file| parse(self.report, file)).collect();
         let depth = self.depth + 1;
         let mut included =
@@ -220,6 +223,7 @@ impl Loader<'_> {
         // The name of the including project applies.
         included.take("name");
         included.take("version");
+
         let services = included.get_mut("services").map(Yaml::pairs_mut).unwrap_or_default();
         for environment in services.iter_mut().filter_map(|(_, service)| service.get_mut("environment")) {
             for (name, node) in
@@ -229,6 +233,7 @@ impl Loader<'_> {
                 node.value = own.cloned().map_or(Value::Null, Value::Text);
             }
         }
+
         // A definition that the document already has is merged over the included one.
         for section in merge::SECTIONS {
             let (Some(ours), Some(theirs)) = (document.get_mut(section), included.get_mut(section)) else {
@@ -246,6 +251,7 @@ impl Loader<'_> {
                 }
             }
         }
+
         merge::overlay_onto(document, included, &[]);
     }
 
@@ -281,9 +287,11 @@ impl Loader<'_> {
                 .report
                 .error(extends.place, format!("extends: {exceeded}; does the service extend itself?"));
         }
+
         let base_name = extends.text().or_else(|| extends.text_of("service")).unwrap_or_default();
         let path = extends.text_of("file").map(|path| normalize(&directory.join(path)));
         self.report.leave_unconsumed(&extends, &format!("services.{name}.extends"));
+
         let other = path.as_ref().map(|path| {
             let mut merged = Yaml::default();
             for mut document in parse(self.report, path) {
@@ -292,6 +300,7 @@ impl Loader<'_> {
             }
             merged.take("services").unwrap_or_default()
         });
+
         let services = other.as_ref().unwrap_or(services);
         let Some(mut base) = services.peek(base_name).cloned() else {
             return self.report.error(extends.place, format!("extends {base_name}: no such service"));
@@ -299,11 +308,13 @@ impl Loader<'_> {
         if let Err(exceeded) = self.report.totals.add_text(base.size()) {
             return self.report.error(extends.place, exceeded);
         }
+
         let base_directory = path.as_ref().and_then(|path| path.parent());
         self.resolve_extends(base_name, &mut base, services, base_directory.unwrap_or(directory), depth + 1);
         if let Some(directory) = base_directory {
             merge::rebase_service(directory, &mut base);
         }
+
         base.place = service.place;
         merge::overlay_onto(&mut base, std::mem::take(service), &["services", name]);
         *service = base;

@@ -24,6 +24,7 @@ pub fn normalize(document: &mut Node) {
         if ASSIGNMENTS.contains(&key.as_str()) {
             convert_to_map(node);
         }
+
         match (key.as_str(), &node.value) {
             ("depends_on", _) => {
                 for (_, short) in node.pairs_mut().iter_mut().filter(|(_, node)| node.value == Value::Null) {
@@ -91,6 +92,7 @@ pub fn overlay_onto(base: &mut Node, overlay: Node, path: &[&str]) {
         *base = overlay;
         return;
     }
+
     match (&mut base.value, overlay.value) {
         (Value::Map(base), Value::Map(more)) => {
             let positions: BTreeMap<String, usize> =

@@ -60,11 +60,13 @@ pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
     if !report.errors.is_empty() {
         return Err(report.errors);
     }
+
     let mut definitions = BTreeMap::new();
     for section in merge::SECTIONS {
         let all = loaded.document.get(section).into_iter().flat_map(Yaml::pairs);
         definitions.extend(all.map(|(name, definition)| ((section, name), definition)));
     }
+
     let mut project = Project {
         request,
         runtime,
@@ -78,6 +80,7 @@ pub fn import(request: &Asked, runtime: &str) -> Result<Imported, Vec<String>> {
         link_aliases: BTreeMap::new(),
         report,
     };
+
     let root = project.build_root();
     if project.report.errors.is_empty() {
         Ok(Imported { text: super::render_tree(&root), ..project.report.out })
@@ -97,9 +100,11 @@ impl<'a> Project<'a> {
         root.set("order", string("dependencies"));
         root.set("defaults.shutdown", string("10s"));
         root.set("defaults.limit", "{ intensity = 10, period = \"10m\", retry_after = \"1m\" }");
+
         // The name was read while loading, and Compose ignores the version.
         document.text_of("name");
         document.text_of("version");
+
         let services = document.get("services").into_iter().flat_map(Yaml::pairs);
         let services: Vec<Service<'a>> = services.map(|(name, yaml)| Service::new(name, yaml)).collect();
         if services.is_empty() {
@@ -111,6 +116,7 @@ impl<'a> Project<'a> {
             self.report.error(services[0].yaml.place, exceeded);
             return root;
         }
+
         let mut ids = UniqueIds::default();
         ids.allocate(NETWORKS);
         ids.allocate(VOLUMES);
@@ -121,6 +127,7 @@ impl<'a> Project<'a> {
                 self.link_aliases.entry(other).or_default().insert(alias);
             }
         }
+
         let mut children = Vec::new();
         for service in &services {
             children.extend(self.convert_service(service));
@@ -130,6 +137,7 @@ impl<'a> Project<'a> {
         }
         root.children.extend([NETWORKS, VOLUMES].into_iter().filter_map(|id| self.setup_oneshot(id)));
         root.children.extend(children);
+
         for (&(section, name), definition) in &self.definitions {
             if section != "services" && !self.referenced.contains(&(section, name)) {
                 definition.consume();

@@ -43,11 +43,13 @@ impl<'a> Project<'a> {
                 }
             }
         }
+
         // docker creates a missing source itself.
         if self.is_podman() && !created.is_empty() {
             let command = ["sh", "-ec", CREATE_MISSING, "sh"].map(str::to_owned).into_iter().chain(created);
             node.set("before_start", format!("[{}]", list(command)));
         }
+
         for from in yaml.texts_of("volumes_from") {
             let container = from.strip_prefix("container:").map(str::to_owned).unwrap_or_else(|| {
                 let from = from.trim_start_matches("service:");
@@ -56,6 +58,7 @@ impl<'a> Project<'a> {
             });
             add_flag(&mut run.options, "--volumes-from", &container);
         }
+
         self.convert_files(service, "secrets", "/run/secrets/", run);
         self.convert_files(service, "configs", "/", run);
     }
@@ -76,6 +79,7 @@ impl<'a> Project<'a> {
         let is_set = |key: &str| details.and_then(|details| details.boolean_of(key)) == Some(true);
         let is_read_only = volume.boolean_of("read_only") == Some(true);
         self.report.ignore(volume, path, "consistency", "this key has no effect on Linux");
+
         let mut modes: Vec<String> = is_read_only.then(|| "ro".to_owned()).into_iter().collect();
         let short = |start: String, modes: &[String]| match modes {
             [] => start,
@@ -89,6 +93,7 @@ impl<'a> Project<'a> {
             add_flag(&mut run.options, "--tmpfs", &short(target.to_owned(), &modes));
             return None;
         }
+
         let mut fields = vec![format!("type={kind}"), format!("target={target}")];
         fields.extend(is_read_only.then(|| "readonly".to_owned()));
         if kind == "bind" {
@@ -126,6 +131,7 @@ impl<'a> Project<'a> {
             }
             fields.extend((!self.is_podman() && is_set("nocopy")).then(|| "volume-nocopy".to_owned()));
         }
+
         // The option is one CSV record.
         let quote = |field: &String| {
             if field.contains([',', '"']) {
@@ -144,6 +150,7 @@ impl<'a> Project<'a> {
         let definition = self.refer_to("volumes", name);
         let (real, is_external) = self.runtime_name(name, definition);
         let Some(definition) = definition else { return real };
+
         if is_external {
             let check = format!("{} volume inspect {} >/dev/null", self.runtime, shell_word(&real));
             self.setup.insert((VOLUMES, real.clone()), check);
@@ -163,6 +170,7 @@ impl<'a> Project<'a> {
             }
             self.create_unless_exists(VOLUMES, &real, &options);
         }
+
         if node.after.iter().all(|id| id != VOLUMES) {
             node.after.push(VOLUMES.to_owned());
         }

@@ -20,6 +20,7 @@ impl<'a> Project<'a> {
             }
             return;
         }
+
         let listed = yaml.get("networks").into_iter().flat_map(Yaml::pairs);
         let mut networks: Vec<(&str, Option<&Yaml>)> =
             listed.map(|(name, given)| (name, Some(given))).collect();
@@ -29,6 +30,7 @@ impl<'a> Project<'a> {
         // This is the order in which Compose connects them.
         let priority = |given: Option<&Yaml>| given?.parse_of("priority", |text| text.parse::<i64>().ok());
         networks.sort_by_key(|&(name, given)| (Reverse(priority(given).unwrap_or(0)), name));
+
         let is_only = networks.len() == 1;
         for (name, given) in networks {
             let real = self.network(name, node);
@@ -39,6 +41,7 @@ impl<'a> Project<'a> {
             for (key, field) in [("ipv4_address", "ip"), ("ipv6_address", "ip6")] {
                 fields.extend(given.and_then(|given| given.text_of(key)).map(|address| (field, address)));
             }
+
             // docker applies the separate flags to the first network, and podman to all of them.
             if run.network.is_none() && (is_only || !self.is_podman()) {
                 fields.extend(
@@ -51,6 +54,7 @@ impl<'a> Project<'a> {
                 run.network = Some(real);
                 continue;
             }
+
             let fields: Vec<String> =
                 fields.iter().map(|(field, value)| format!("{field}={value}")).collect();
             let network = if self.is_podman() {

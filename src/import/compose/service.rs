@@ -130,6 +130,7 @@ impl<'a> Project<'a> {
         }
         self.convert_environment(service, node);
         self.convert_dependencies(service, node);
+
         if let Some(profiles) = yaml.get("profiles").filter(|_| !yaml.texts_of("profiles").is_empty()) {
             let what = format!("{}: profiles {}", service.name, yaml.texts_of("profiles").join(", "));
             if self.is_enabled(service) {
@@ -139,9 +140,11 @@ impl<'a> Project<'a> {
                 self.report.note(profiles.place, &what, NO_AUTOSTART_NOTE);
             }
         }
+
         self.convert_restart(service, node);
         self.convert_stop(service, node);
         self.convert_health(service, node);
+
         if let Some(deploy) = yaml.get("deploy") {
             SWARM_KEYS
                 .iter()
@@ -175,6 +178,7 @@ impl<'a> Project<'a> {
                 let why = "restarting the dependency does not restart this service; name both in `woodward restart`";
                 self.report.ignore(given, &path, "restart", why);
             }
+
             let other = self.service(name).filter(|other| !is_optional || self.is_enabled(other));
             match (&other, given.filter(|_| is_optional)) {
                 (None, None) => {
@@ -194,6 +198,7 @@ impl<'a> Project<'a> {
                 }
                 (Some(_), None) => {}
             }
+
             node.after.extend(other.iter().flat_map(|other| self.replica_ids(other)));
         }
     }
@@ -264,6 +269,7 @@ impl<'a> Project<'a> {
                 text.split_once(':').map_or((text, None), |(kind, count)| (kind, Some(count)))
             }
         };
+
         match (text, attempts.map(str::parse::<u32>).transpose()) {
             ("always" | "unless-stopped" | "any", Ok(None)) => Restart::Always,
             ("on-failure", Ok(count)) => Restart::OnFailure(count.filter(|count| *count > 0)),
@@ -333,6 +339,7 @@ impl<'a> Project<'a> {
             }
             return;
         };
+
         let mut time = |key: &str, default: u64| {
             let time = self.duration(check, "healthcheck: ", key).filter(|time| !time.is_zero());
             time.unwrap_or(Duration::from_secs(default))
@@ -343,6 +350,7 @@ impl<'a> Project<'a> {
         let retries = check.parse_of("retries", |text| text.parse::<u32>().ok());
         let misses = retries.filter(|retries| *retries > 0).unwrap_or(3).min(1000);
         let show = |time: Duration| string(&durations::show(time));
+
         if is_awaited {
             // Compose never kills a service for starting slowly.
             node.set("ready", table([("exec", list(&probe)), ("within", string("infinity"))]));
@@ -355,6 +363,7 @@ impl<'a> Project<'a> {
                 "the check is not run, because the service is a one-shot",
             );
         }
+
         let mut health = vec![
             ("exec", list(&probe)),
             ("every", show(every)),

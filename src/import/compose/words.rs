@@ -9,6 +9,7 @@ pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
     let mut word = None::<String>;
     let mut quote = None;
     let mut characters = text.char_indices();
+
     while let Some((at, c)) = characters.next() {
         match (c, quote) {
             ('\\', _) if quote != Some('\'') => word.get_or_insert_default().push(characters.next()?.1),
@@ -36,6 +37,7 @@ pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
             }
         }
     }
+
     words.extend(word);
     quote.is_none().then_some((words, ""))
 }

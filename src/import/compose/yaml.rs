@@ -260,6 +260,7 @@ pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
     let mut anchors: BTreeMap<usize, Node> = BTreeMap::new();
     let mut expanded = Extent::default();
     let mut anchored = Extent::default();
+
     for event in Parser::new_from_str(text) {
         let (event, span) = event.map_err(|error| match error.info() {
             why if why.contains("recursion limit") => Exceeded(YAML_NESTING).into(),
@@ -277,6 +278,7 @@ pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
             };
             Ok(Node { tag, ..Node::new(place, value) })
         };
+
         let is_list = matches!(event, Event::SequenceStart { .. });
         let (node, anchor) = match event {
             Event::Scalar { value, style, anchor_id, tag, .. } => {
@@ -317,12 +319,14 @@ pub fn read(text: &str, file: usize) -> Result<Vec<Node>, String> {
             }
             _ => continue,
         };
+
         if anchor != 0 {
             anchored.add(node.extent())?;
             anchors.insert(anchor, node.clone());
         }
         open.last_mut().map_or(&mut documents, |(_, _, entries)| entries).push(node);
     }
+
     Ok(documents)
 }
 

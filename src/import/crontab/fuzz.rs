@@ -13,6 +13,7 @@ pub(crate) fn crontab(data: &[u8]) {
     let Ok(text) = text::decode(data) else { return };
     // With `HOME` set, the import looks up no user.
     let text = format!("HOME=/h\n{text}");
+
     let mut jobs = Vec::new();
     for line in text.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#')) {
         // The import would load the file of any time zone that the input names.
@@ -27,6 +28,7 @@ pub(crate) fn crontab(data: &[u8]) {
             Line::Job(job) => jobs.push(job.rest),
         }
     }
+
     let asked =
         Asked { file: "/c".into(), id: None, tree: None, environment: BTreeMap::new(), host: "h".to_owned() };
     for is_system in [false, true] {
@@ -43,6 +45,7 @@ pub(crate) fn crontab(data: &[u8]) {
                 continue;
             }
         };
+
         let children = tree["child"].as_array().expect("the tree has children");
         let ids: BTreeSet<&str> = children.iter().filter_map(|child| child["id"].as_str()).collect();
         assert_eq!((children.len(), ids.len()), (jobs.len(), jobs.len()));

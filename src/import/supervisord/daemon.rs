@@ -100,6 +100,7 @@ impl<'a> Importer<'a> {
                 self.daemon.user = Some(user);
             }
         }
+
         if self.flag(section, "nodaemon", names, false) {
             self.excuse(
                 section,
@@ -119,6 +120,7 @@ impl<'a> Importer<'a> {
                 self.daemon.directory = Some(directory);
             }
         }
+
         if let Some(entry) = self.take(section, "environment") {
             // supervisord expands this value twice.
             let text = self.expand_for_run(entry, names).replace("%%", "%");

@@ -133,10 +133,12 @@ pub(in crate::import) fn convert(
     let variable =
         |wanted: &str| vars.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     request.id = variable(TREE_VARIABLE);
+
     let mut totals = Totals::default();
     let mut errors = Vec::new();
     let source = Source::read(&request, &mut totals, &mut errors);
     let mut importer = Importer::new(&request, &source, totals, errors);
+
     let [identifier, strip_ansi] = OPTION_VARIABLES.map(variable);
     importer.direct = Some(Direct {
         is_drop_in: request.id.is_some(),
@@ -145,10 +147,12 @@ pub(in crate::import) fn convert(
         identifier,
         strips_ansi: strip_ansi.is_some(),
     });
+
     let programs = importer.build_programs();
     // A program with several processes repeats its warnings.
     importer.warnings.sort();
     importer.warnings.dedup();
+
     let mut errors = importer.errors;
     errors.dedup();
     errors.extend(importer.out.left.iter().map(ToString::to_string));
@@ -167,6 +171,7 @@ impl Importer<'_> {
         let variables =
             [TREE_VARIABLE, LOGS_VARIABLE, LOG_SUFFIX_VARIABLE].into_iter().chain(OPTION_VARIABLES);
         root.set("vars", table(variables.map(|name| (name, string("")))));
+
         let mut children = self.convert_children();
         children.sort_by(|a, b| a.0.cmp(&b.0));
         let file = self.request.file.display().to_string();
@@ -190,6 +195,7 @@ impl Importer<'_> {
                 is_unique &= programs.insert(process.path.clone(), program).is_none();
                 processes.push(process);
             }
+
             if !is_unique {
                 self.error(
                     &file,
@@ -199,6 +205,7 @@ impl Importer<'_> {
             let digest = format!("{:016x}", fnv1a(configuration.bytes()));
             groups.push((Group { name, priority, digest, processes }, node));
         }
+
         self.report_the_rest();
         let sections = self.source.sections.iter().filter(|section| is_remote_interface(&section.name));
         let sections: Vec<String> = sections.map(|section| format!("[{}]", section.name)).collect();

@@ -113,6 +113,7 @@ impl<'a> Importer<'a> {
     fn build_root(&mut self) -> Node {
         let asked = self.request;
         let mut root = self.new_root();
+
         let mut children = self.convert_children();
         if children.is_empty() && self.errors.is_empty() {
             self.error(
@@ -120,12 +121,14 @@ impl<'a> Importer<'a> {
                 "the file has no [program:...] section with a process",
             );
         }
+
         children.sort_by(|a, b| a.0.cmp(&b.0));
         let mut ids = UniqueIds::default();
         let mut stages: BTreeMap<i64, Vec<Node>> = BTreeMap::new();
         for ((priority, _), child) in children {
             stages.entry(priority).or_default().push(Node { id: ids.allocate(&child.id), ..child });
         }
+
         if stages.len() > 1 {
             let why = "each priority became a supervisor; if a program cannot be executed at all, later priorities start only when it is parked";
             self.note(&asked.file.display().to_string(), "priority", why);
@@ -137,6 +140,7 @@ impl<'a> Importer<'a> {
             root.lines.insert(0, ("order".to_owned(), string("dependencies")));
             root.children = stages.into_values().flatten().collect();
         }
+
         self.report_the_rest();
         root.comments.push(
             "Generated from a supervisord.conf by `woodward import supervisord`. Lines that begin with \"left:\" were not imported."
@@ -201,10 +205,12 @@ impl<'a> Importer<'a> {
                 }
             }
         }
+
         if members.is_empty() {
             self.note_section(section, "this group has no processes, so it is not in the tree");
             return None;
         }
+
         members.sort_by(|a, b| a.0.cmp(&b.0));
         let priority = self.number(section, "priority", &names, DEFAULT_PRIORITY);
         Some(((priority, name.to_owned()), group(name, members)))

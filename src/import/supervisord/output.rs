@@ -52,11 +52,13 @@ impl<'a> Importer<'a> {
         if output != Target::Auto {
             node.set("output", destination);
         }
+
         if self.flag(section, "redirect_stderr", names, false) {
             let keys = "stderr_logfile stderr_logfile_maxbytes stderr_logfile_backups stderr_syslog stderr_capture_maxbytes";
             self.excuse(section, keys, "no effect, because redirect_stderr is set");
             return logs;
         }
+
         let errors = self.target(section, "stderr", names, &node.id, &mut program.stderr);
         let has_copies = [program.stdout, program.stderr] != [Copies::default(); 2];
         let is_joined = errors == output && !has_copies && errors != Target::Memory;
@@ -66,6 +68,7 @@ impl<'a> Importer<'a> {
             self.excuse(section, "stderr_logfile_maxbytes stderr_logfile_backups", why);
             return logs;
         }
+
         let destination = self.destination(section, "stderr", &errors, names);
         if !is_joined {
             node.set("stderr", destination);
@@ -156,6 +159,7 @@ impl<'a> Importer<'a> {
         let size = self.parse(section, &size_key, names, 50 << 20, parse_size);
         let is_rotated = size > 0
             && matches!(target, Target::File(file) | Target::Temporary(file) if !file.starts_with("/dev/") || file.starts_with("/dev/shm/"));
+
         let why = "no effect, because the stream does not go to a log file that is rotated";
         if !is_rotated {
             self.excuse(section, &keep_key, why);
@@ -163,6 +167,7 @@ impl<'a> Importer<'a> {
         if !is_rotated && size > 0 {
             self.note_key(section, &size_key, why);
         }
+
         match target {
             Target::Auto => string("auto"),
             Target::Nowhere | Target::Memory => string("null"),
@@ -180,6 +185,7 @@ impl<'a> Importer<'a> {
                     }
                     keys.push(("keep", keep.clamp(0, 1000).to_string()));
                 }
+
                 let mode =
                     if matches!(target, Target::Temporary(_)) { 0o600 } else { self.daemon.log_mode() };
                 keys.push(("mode", string(&format!("{mode:04o}"))));

@@ -56,6 +56,7 @@ impl<'a> Importer<'a> {
             self.error(&section.location, exceeded);
             return Vec::new();
         }
+
         let first = self.number(section, "numprocs_start", &names, 0);
         let priority = self.number(section, "priority", &names, DEFAULT_PRIORITY);
         let is_listener = listener::is_listener(section);
@@ -64,6 +65,7 @@ impl<'a> Importer<'a> {
         } else {
             priority
         };
+
         let Some(command) = self.take(section, "command") else {
             self.error(&section.location, format!("[{}] has no command", section.name));
             return Vec::new();
@@ -74,6 +76,7 @@ impl<'a> Importer<'a> {
             self.error(place, "process_name needs %(process_num)s, because numprocs is more than 1");
             return Vec::new();
         }
+
         let mut common = Node::default();
         let mut template = Program {
             group: group.to_owned(),
@@ -91,6 +94,7 @@ impl<'a> Importer<'a> {
             "stdout_events_enabled stderr_events_enabled",
             "no effect, because event listeners are not imported",
         );
+
         let mut processes = Vec::new();
         for number in first..first.saturating_add(count) {
             let mut names = Names { number: Some(number), count: Some(count), ..names.clone() };
@@ -98,6 +102,7 @@ impl<'a> Importer<'a> {
                 let text = self.expand_for_run(entry, &names);
                 names.environment = self.parse_environment(entry, &text);
             }
+
             let process = named
                 .and_then(|entry| self.expand_now("process_name", entry, &names))
                 .unwrap_or_else(|| name.to_owned());
@@ -108,6 +113,7 @@ impl<'a> Importer<'a> {
                     &format!("this is not a valid id, so the service is named {}", id(&process)),
                 );
             }
+
             let mut node = Node { id: process.clone(), ..Node::default() };
             self.convert_command(command, &names, &mut node);
             node.set("environment", self.environment_of(&process, group, &names, server_url.as_deref()));
@@ -115,11 +121,13 @@ impl<'a> Importer<'a> {
                 let directory = self.expand_for_run(entry, &names);
                 node.set("working_directory", string(&self.resolve_path(entry, &directory)));
             }
+
             let mut program = Program { name: process.clone(), ..template.clone() };
             let logs = self.convert_output(section, &names, &mut node, &mut program);
             let listed =
                 Process { name: process.clone(), path: String::new(), priority, autostart, startsecs, logs };
             self.processes.entry(group.to_owned()).or_default().push((listed, program));
+
             node.lines.extend(common.lines.iter().cloned());
             if let Err(exceeded) = self.totals.add_service(&node) {
                 self.error(&section.location, exceeded);
@@ -129,6 +137,7 @@ impl<'a> Importer<'a> {
                 break;
             }
         }
+
         processes
     }
 
@@ -193,6 +202,7 @@ impl<'a> Importer<'a> {
             disable_autostart(node);
             self.note(&section.location, &section.name, NO_AUTOSTART_NOTE);
         }
+
         let codes: Vec<u8> = self.parse(section, "exitcodes", names, vec![0], |text| match text {
             "" => Some(Vec::new()),
             text => text.split(',').map(|code| code.trim().parse().ok()).collect(),
@@ -207,6 +217,7 @@ impl<'a> Importer<'a> {
             Some(false) => node.set("restart", string("temporary")),
             None => node.set("restart", string("transient")),
         }
+
         let normal: Vec<String> = codes.iter().filter(|code| **code != 0).map(u8::to_string).collect();
         if !normal.is_empty() {
             node.set("success_exit_status", format!("[{}]", normal.join(", ")));
@@ -214,6 +225,7 @@ impl<'a> Importer<'a> {
         if always.is_none() && !codes.contains(&0) {
             node.set("restart_force_exit_status", "[0]");
         }
+
         let retries = Retries {
             count: self.number(section, "startretries", names, Retries::DEFAULT.count).clamp(0, 1_000_000),
             seconds: self.number(section, "startsecs", names, Retries::DEFAULT.seconds).max(0),
@@ -237,6 +249,7 @@ impl<'a> Importer<'a> {
         if seconds != "10" {
             node.set("shutdown", string(&format!("{seconds}s")));
         }
+
         let signal = self.parse(section, "stopsignal", names, "SIGTERM".to_owned(), |text| {
             let number = text.parse::<i32>().ok();
             let name = number.map(quantities::signal_name).unwrap_or_else(|| {
@@ -245,6 +258,7 @@ impl<'a> Importer<'a> {
             });
             quantities::signal(&name).is_ok().then_some(name)
         });
+
         let mut stop = Vec::new();
         if signal != "SIGTERM" {
             stop.push(("signal", string(&signal)));
@@ -257,6 +271,7 @@ impl<'a> Importer<'a> {
         } else if signals_all {
             self.error(&section.location, "stopasgroup=true cannot be combined with killasgroup=false");
         }
+
         if !stop.is_empty() {
             node.set("stop", table(stop));
         }

@@ -142,6 +142,7 @@ impl<'a> Importer<'a> {
                 );
             }
         }
+
         for section in &source.sections {
             let (kind, has_name) =
                 section.name.split_once(':').map_or((&*section.name, false), |(kind, _)| (kind, true));
@@ -154,6 +155,7 @@ impl<'a> Importer<'a> {
                 ("eventlistener", true) if self.direct.is_some() => self.report_keys(section, "program"),
                 _ => self.report_section(section, kind, has_name),
             }
+
             for (key, entry) in &section.replaced {
                 if !self.ledger.converted.contains(&*entry.location) {
                     self.note(

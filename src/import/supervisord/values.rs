@@ -37,6 +37,7 @@ impl<'a> Importer<'a> {
                 _ => return None,
             })
         });
+
         if uses_host {
             self.note(
                 &entry.location,

@@ -24,9 +24,11 @@ fn main() -> io::Result<()> {
         limit.rlim_cur = limit.rlim_max;
         libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
     }
+
     let channel = woodward_keeper::thread()?;
     // SAFETY: the call takes no pointers. It only makes this end of the channel blocking.
     unsafe { libc::fcntl(channel.as_raw_fd(), libc::F_SETFL, 0) };
+
     let image =
         Image { program: b"/bin/true".to_vec(), arguments: vec![b"true".to_vec()], ..Image::default() };
     let image = image.encode();
@@ -48,6 +50,7 @@ fn main() -> io::Result<()> {
         } else {
             held = (0..EXTRA_DESCRIPTORS).map(|_| File::open("/dev/null")).collect::<io::Result<Vec<_>>>()?;
         }
+
         let begin = Instant::now();
         for _ in 0..STARTS {
             generation += 1;
@@ -60,6 +63,7 @@ fn main() -> io::Result<()> {
             wait_for_exit(&channel, generation);
             send_request(&channel, &Order::Ack { slot: 0, generation }, None);
         }
+
         println!(
             "{:6} descriptors: {:4} µs per start and end",
             held.len(),

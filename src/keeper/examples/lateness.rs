@@ -65,10 +65,12 @@ fn daemon(dir: &Path, rounds: u64) {
         libc::fcntl(woodward_keeper::CHANNEL, libc::F_SETFL, 0);
         OwnedFd::from_raw_fd(woodward_keeper::CHANNEL)
     };
+
     let mounts = fs::read_to_string("/proc/self/mountinfo").expect("mounts");
     let line = mounts.lines().find(|line| line.contains(" - cgroup2 ")).expect("cgroup v2 is mounted");
     let hierarchy = PathBuf::from(line.split(' ').nth(4).expect("a place"));
     let group = hierarchy.join(dir.file_name().expect("a name"));
+
     let image = Image {
         program: b"/bin/sleep".to_vec(),
         arguments: vec![b"sleep".to_vec(), b"1000".to_vec()],
@@ -85,6 +87,7 @@ fn daemon(dir: &Path, rounds: u64) {
         &Order::Define { slot: 0, name: b"g/s", image: image.len() as u32, output: false },
         &[&memory],
     );
+
     let mut late = Vec::new();
     let mut last = Standing::default();
     for round in 1..=rounds {
@@ -94,6 +97,7 @@ fn daemon(dir: &Path, rounds: u64) {
             File::options().read(!write).write(write).open(group.join(name)).expect("a file of the group")
         };
         let files = [open("cgroup.kill", true), open("cgroup.events", false)];
+
         send_request(&channel, &Order::Begin { term: round, hold: 10_000 }, &[]);
         send_request(
             &channel,
@@ -101,11 +105,13 @@ fn daemon(dir: &Path, rounds: u64) {
             &[&files[0], &files[1]],
         );
         send_request(&channel, &Order::Arm { term: round, number: 1, deadline: now() + 9_000 }, &[]);
+
         let directory = File::open(&place).expect("the group");
         let targets = Targets::default();
         let additions = &b""[..];
         let spawn = Order::Spawn { slot: 0, generation: round, cgroup: true, targets, additions };
         send_request(&channel, &spawn, &[&directory]);
+
         let mut armed = false;
         let mut ended = false;
         while !(ended && last.term == round && last.fired > 0) {
@@ -122,12 +128,14 @@ fn daemon(dir: &Path, rounds: u64) {
                 }
             }
         }
+
         late.push(last.late);
         send_request(&channel, &Order::Ack { slot: 0, generation: round }, &[]);
         fs::remove_dir(&place).expect("empty");
         fs::remove_dir(&group).expect("empty");
         send_request(&channel, &Order::Unbind { group: b"g" }, &[]);
     }
+
     late.sort_unstable();
     let at = |part: usize| late[(late.len() * part / 1000).min(late.len() - 1)] as f64 / 1000.0;
     let has = |bit, name| if last.means & bit != 0 { name } else { "-" };

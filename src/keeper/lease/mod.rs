@@ -232,6 +232,7 @@ impl Keeper {
         {
             return Err(());
         }
+
         self.lease.changed = true;
         if let Some(term) =
             self.lease.term.as_mut().filter(|term| number == term.number && term.expired_at.is_none())
@@ -243,12 +244,14 @@ impl Keeper {
         if self.lease.term.is_some_and(|term| number <= term.number) {
             return Ok(());
         }
+
         if self.lease.term.is_some_and(|term| term.expired_at.is_none()) {
             self.expire_lease();
         }
         self.watch_clocks()?;
         self.lease.real_time.acquire();
         self.lease.warm_up();
+
         let hold = hold * MILLISECOND;
         self.set_jump_window(hold);
         self.lease.clock_jump = 0;
@@ -290,10 +293,12 @@ impl Keeper {
         let stands =
             self.lease.term.filter(|standing| standing.expired_at.is_none() && standing.number == term);
         let Some(standing) = stands else { return Ok(()) };
+
         let known = self.lease.groups.iter().position(|group| group.name == name);
         if known.is_none() && self.lease.groups.len() >= renewals::GROUPS {
             return Err(());
         }
+
         let files = files.map(|(kill, events)| (File::from(kill), File::from(events)));
         let group = BoundGroup {
             name: name.to_vec(),
@@ -309,6 +314,7 @@ impl Keeper {
             Some(at) => self.lease.groups[at] = group,
             None => self.lease.groups.push(group),
         }
+
         self.lease.real_time.acquire();
         if let Some(deadline) = standing.deadline {
             self.lease.send_netlink(When::Arm, deadline.saturating_sub(clocks::boot()));
@@ -578,6 +584,7 @@ impl Keeper {
         let term =
             Term { number, hold, deadline: some(deadline), armed, shortened_by: 0, expired_at: some(fired) };
         self.lease.term = Some(term);
+
         for GroupHandover { name, term, files, messages } in handed.groups {
             let mut files = files.into_iter().map(File::from);
             let files = files.next().zip(files.next());
@@ -588,6 +595,7 @@ impl Keeper {
         if let Some((device, timeout)) = handed.watchdog {
             self.lease.watchdog = Watchdog::new(device, timeout, Path::new(watchdog::SYSFS));
         }
+
         if self.watch_clocks().is_err() {
             // Without timers the deadline cannot be enforced, so expire the lease now.
             return self.expire_lease();
@@ -596,6 +604,7 @@ impl Keeper {
         if let (Some(deadline), Some(clocks)) = (self.lease.deadline(), &mut self.lease.clocks) {
             clocks.set_deadline(deadline);
         }
+
         if !self.lease.groups.is_empty() {
             self.lease.real_time.acquire();
             self.lease.warm_up();

@@ -351,6 +351,7 @@ fn only_forward_wall_clock_jumps_shorten_the_lease() {
         fs::write(&new, ms.to_string()).expect("a file");
         fs::rename(&new, it.bed.dir.join("wall")).expect("a file");
     };
+
     it.run_commands("begin 1 60000\nbind db 1\narm 1 1 50000\nsh 0 db/s exec sleep 1000\nspawn 0 1");
     let service = it.pid(0);
     let deadline = || {
@@ -361,13 +362,16 @@ fn only_forward_wall_clock_jumps_shorten_the_lease() {
             it.bed.wait("an answer", |lines| lines.iter().filter(is_answer).skip(before).last().cloned());
         last.rsplit('=').next().and_then(|n| n.parse::<i64>().ok()).expect("a deadline")
     };
+
     let first = deadline();
     set(-60_000);
     assert_eq!(deadline(), first);
+
     set(-50_000);
     let near = deadline();
     assert!((9_900..=10_100).contains(&(first - near)), "ten seconds nearer: {first} {near}");
     assert!(is_alive(service));
+
     set(0);
     it.run_commands("ask");
     // The report names the clock jump as the cause.
@@ -382,6 +386,7 @@ fn the_watchdog_is_fed_unless_processes_run_without_a_lease() {
     let path = CString::new(device.to_str().expect("a path")).expect("no zero byte");
     // SAFETY: a C string.
     assert_eq!(unsafe { libc::mkfifo(path.as_ptr(), 0o600) }, 0);
+
     let mut options = File::options();
     let fifo = options.read(true).write(true).custom_flags(libc::O_NONBLOCK).open(&device).expect("a pipe");
     let fed = || {
@@ -390,6 +395,7 @@ fn the_watchdog_is_fed_unless_processes_run_without_a_lease() {
         let n = unsafe { libc::read(fifo.as_raw_fd(), bytes.as_mut_ptr().cast(), bytes.len()) };
         bytes[..usize::try_from(n).unwrap_or(0)].to_vec()
     };
+
     fs::write(&events, "populated 1\n").expect("a file");
     it.run_commands(&format!(
         "watchdog {} 1\nbegin 1 60000\nfake db 1 {}\narm 1 1 50000",
@@ -398,12 +404,14 @@ fn the_watchdog_is_fed_unless_processes_run_without_a_lease() {
     ));
     it.line("lease 1 ", "watchdog");
     it.wait_until("food", || fed().contains(&0));
+
     it.run_commands("end 1");
     it.line("lease 1 ", "over");
     fed();
     // A feed is due four times a second, but is skipped because the group still has processes.
     std::thread::sleep(std::time::Duration::from_millis(900));
     assert_eq!(fed(), []);
+
     fs::write(&events, "populated 0\n").expect("a file");
     it.wait_until("food", || fed().contains(&0));
     it.run_commands("unbind db");
@@ -472,6 +480,7 @@ fn daemon(dir: &Path) {
         OwnedFd::from_raw_fd(woodward_keeper::CHANNEL)
     };
     let daemon = Daemon { channel, dir: dir.to_path_buf() };
+
     for heard in daemon.snapshot() {
         match heard {
             OwnedReport::Lease(standing) => daemon.log(&format!("found {}", describe_lease(&standing))),
@@ -482,11 +491,13 @@ fn daemon(dir: &Path) {
             _ => {}
         }
     }
+
     // Do not repeat the commands that got the previous daemon killed.
     let orders = dir.join("orders");
     let taken = dir.join(TAKEN);
     let _ = fs::remove_file(&taken);
     daemon.log(&format!("ready {}", std::process::id()));
+
     loop {
         let mut poll = libc::pollfd { fd: daemon.channel.as_raw_fd(), events: libc::POLLIN, revents: 0 };
         // SAFETY: writes to `poll`.
@@ -502,6 +513,7 @@ fn daemon(dir: &Path) {
                 }
             }
         }
+
         if fs::rename(&orders, &taken).is_ok() {
             let text = fs::read_to_string(&taken).expect("orders");
             let hangs = text.ends_with("hang");
@@ -545,6 +557,7 @@ fn run_command(daemon: &Daemon, line: &str) {
         bound,
         ..Image::default()
     };
+
     match words[0] {
         "begin" => daemon.request(&Order::Begin { term: number(1), hold: number(2) }, &[]),
         "bind" => {

@@ -36,6 +36,7 @@ fn main() {
 fn tests(filter: Option<&str>) {
     // SAFETY: no thread has been started yet.
     unsafe { common::inherited::reset() };
+
     let tests: [(&str, fn()); 14] = [
         (
             "killing_the_daemon_loses_no_exit_and_duplicates_no_start",
@@ -73,6 +74,7 @@ fn tests(filter: Option<&str>) {
         ),
         ("the_next_keeper_kills_a_helper_and_its_children", the_next_keeper_kills_a_helper_and_its_children),
     ];
+
     for (name, test) in tests.iter().filter(|(name, _)| filter.is_none_or(|f| name.contains(f))) {
         println!("test {name} ...");
         test();
@@ -99,11 +101,13 @@ fn killing_the_daemon_loses_no_exit_and_duplicates_no_start() {
         last = pid;
         killed += 1;
     }
+
     // On a busy machine some daemons die before they start anything, so let the last one catch up.
     let runs = || fs::read_to_string(bed.dir.join("runs")).unwrap_or_default();
     bed.wait("many starts", |_| (runs().lines().count() > 200).then_some(()));
     fs::write(bed.dir.join("enough"), "").expect("a file");
     bed.line("stopped");
+
     let runs = fs::read_to_string(bed.dir.join("runs")).expect("what the services wrote");
     let mut ends: HashMap<(u32, u64), u64> = HashMap::new();
     let journal = fs::read_to_string(bed.dir.join("journal")).expect("what the daemons wrote");
@@ -117,11 +121,13 @@ fn killing_the_daemon_loses_no_exit_and_duplicates_no_start() {
             assert_eq!(ends.insert(key, number(code)), None, "{key:?} ended twice");
         }
     }
+
     let mut started: HashMap<(u32, u64), u64> = HashMap::new();
     for line in runs.lines() {
         let mut words = line.split(' ');
         *started.entry((number(words.next()) as u32, number(words.next()))).or_default() += 1;
     }
+
     assert!(started.len() > 200, "only {} starts", started.len());
     for (key, times) in &started {
         assert_eq!(*times, 1, "{key:?} started more than once");
@@ -301,6 +307,7 @@ fn daemon(dir: &Path, role: &str) {
         OwnedFd::from_raw_fd(woodward_keeper::CHANNEL)
     };
     let daemon = Daemon { channel, dir: dir.to_path_buf() };
+
     let found = daemon.snapshot();
     let empty = !found.iter().any(|s| matches!(s, OwnedReport::Entry { .. }));
     for heard in &found {
@@ -311,6 +318,7 @@ fn daemon(dir: &Path, role: &str) {
         }
     }
     daemon.log(&format!("ready {}", std::process::id()));
+
     match role {
         "storm" => restart_storm(&daemon, &found),
         "hang" => start_during_hung_exec(&daemon),
@@ -379,6 +387,7 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
             _ => {}
         }
     }
+
     let script = "echo $S $G >> $RUNS; sleep 0.00$((G % 10)); exit $((G % 100))";
     let mut live = [false; SERVICES as usize];
     let mut known = [false; SERVICES as usize];
@@ -387,6 +396,7 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
         let runs = daemon.dir.join("runs");
         daemon.spawn(service, generation, &format!("S={service}\0G={generation}\0RUNS={}\0", runs.display()));
     };
+
     // Returns false if the exit was already recorded. An exit in the snapshot may be reported again.
     let end = |last: &mut [u64; SERVICES as usize], service: usize, generation: u64, code: i32| {
         let news = generation > last[service];
@@ -398,6 +408,7 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
         news
     };
     let enough = || daemon.dir.join("enough").exists();
+
     for heard in found {
         if let OwnedReport::Entry { slot, generation, state, .. } = heard {
             known[*slot as usize] = true;
@@ -410,6 +421,7 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
             }
         }
     }
+
     let mut running = 0;
     for service in 0..SERVICES {
         let place = service as usize;
@@ -424,6 +436,7 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
             running += 1;
         }
     }
+
     while running > 0 {
         for heard in daemon.receive() {
             match heard {
@@ -446,6 +459,7 @@ fn restart_storm(daemon: &Daemon, found: &[OwnedReport]) {
             }
         }
     }
+
     daemon.log("stopped");
     daemon.request(&Order::Exit { code: 0 }, &[]);
 }
@@ -459,6 +473,7 @@ fn start_during_hung_exec(daemon: &Daemon) {
         daemon.wait();
     };
     daemon.log("fanotify there");
+
     daemon.define(0, "held", program.to_str().expect("a path"), &[]);
     daemon.define(1, "other", "/bin/true", &[]);
     daemon.spawn(0, 1, "");
@@ -466,6 +481,7 @@ fn start_during_hung_exec(daemon: &Daemon) {
     let mut event = [0u8; 24];
     events.read_exact(&mut event).expect("an event");
     daemon.log("asked to hang");
+
     for generation in 1..=200 {
         daemon.spawn(1, generation, "");
         'ended: loop {
@@ -480,6 +496,7 @@ fn start_during_hung_exec(daemon: &Daemon) {
         daemon.request(&Order::Ack { slot: 1, generation }, &[]);
     }
     daemon.log("200 ended while one hangs");
+
     let mut answer = event[16..20].to_vec();
     answer.extend_from_slice(&1u32.to_ne_bytes());
     events.write_all(&answer).expect("allowed");
@@ -495,10 +512,12 @@ fn send_invalid_message(daemon: &Daemon, empty: bool) {
         daemon.spawn(0, 1, "");
         daemon.log(&format!("service {}", daemon.started(0)));
     }
+
     let log = fs::read_to_string(daemon.dir.join("log")).unwrap_or_default();
     let turn = log.lines().filter(|l| l.starts_with("ready")).count();
     let mut message = Message::default();
     let image = File::open("/dev/null").expect("a file").into();
+
     match turn % 8 {
         0 => return daemon.send(&[9; 64], &[]),
         1 => return daemon.send(&[1, 0, 0, 0, 0, 0, 0, 0, 200, 0, 1, 0], &[]),
@@ -537,6 +556,7 @@ fn send_invalid_message(daemon: &Daemon, empty: bool) {
             }
         }
     }
+
     daemon.send(message.bytes(), &[]);
     daemon.wait();
 }
@@ -559,6 +579,7 @@ fn answer_one_ping(daemon: &Daemon) {
     if daemon.dir.join("fifo").exists() {
         daemon.wait();
     }
+
     let (fifo, segment) = log_files(daemon);
     daemon.request(&Order::Log { slot: 0 }, &[&fifo, &segment]);
     daemon.request(&Order::Logs, &[]);
@@ -566,9 +587,11 @@ fn answer_one_ping(daemon: &Daemon) {
     daemon.define(0, "s", "/bin/sleep", &["1000"]);
     daemon.spawn(0, 1, "");
     daemon.started(0);
+
     let mut fifo = File::from(fifo);
     daemon.log(&format!("watched while idle: {}", is_watched_by_keeper(&fifo)));
     fifo.write_all(b"x").expect("written");
+
     let mut pings = 0;
     let mut is_taken = false;
     while pings < 2 {
@@ -597,6 +620,7 @@ fn answer_one_ping(daemon: &Daemon) {
             }
         }
     }
+
     fifo.write_all(b"last").expect("written");
     std::thread::sleep(Duration::from_secs(3600));
 }

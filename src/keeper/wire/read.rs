@@ -110,6 +110,7 @@ impl<'a> Records<'a> {
             23 => Order::Undefine { slot: check_bound(r.slot, SLOTS)? },
             _ => return Err(Malformed),
         };
+
         let expected = match &order {
             Order::Define { output, .. } => 1 + usize::from(*output),
             Order::DefineOnce { output, .. } => usize::from(*output),
@@ -125,6 +126,7 @@ impl<'a> Records<'a> {
     /// Returns the next report, or `None` at the end of the message.
     pub fn report(&mut self) -> Result<Option<Report<'a>>, Malformed> {
         let Some(r) = self.next_record()? else { return Ok(None) };
+
         Ok(Some(match r.kind {
             1 => Report::Hello { pid: r.slot },
             2 => {

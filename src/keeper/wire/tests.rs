@@ -6,6 +6,7 @@ fn requests_survive_encoding_and_decoding() {
     let patch = lease::Patch { offset: 2, form: lease::Form::Big64, unit: lease::Unit::Milliseconds };
     lease::write(&mut messages, lease::When::Arm, 12, b"0123456789", &[patch]);
     lease::write(&mut messages, lease::When::End, 0, b"gone", &[]);
+
     let orders = [
         Order::Begin { term: 5, hold: 2500 },
         Order::Bind { group: b"db", term: 5, cgroup: true, messages: &messages },
@@ -39,8 +40,10 @@ fn requests_survive_encoding_and_decoding() {
         Order::Replace,
         Order::Exit { code: 75 },
     ];
+
     let mut message = Message::default();
     orders.iter().for_each(|o| message.order(o));
+
     let mut records = Records::of(message.bytes()).unwrap();
     for order in &orders {
         assert_eq!(&records.order().unwrap().unwrap().0, order);
@@ -81,8 +84,10 @@ fn reports_survive_encoding_and_decoding() {
         Report::Ping,
         Report::Logs,
     ];
+
     let mut message = Message::default();
     reports.iter().for_each(|r| message.report(r));
+
     let mut records = Records::of(message.bytes()).unwrap();
     for report in &reports {
         assert_eq!(&records.report().unwrap().unwrap(), report);
@@ -96,18 +101,21 @@ fn corrupt_messages_are_rejected_without_a_panic() {
     message.order(&Order::Define { slot: 7, name: b"acs/naming", image: 4711, output: true });
     let targets = Targets::new(&[3, 9]).unwrap();
     message.order(&Order::Spawn { slot: 7, generation: 1, cgroup: true, targets, additions: b"A=1\0" });
+
     let mut messages = Vec::new();
     let patch = lease::Patch { offset: 2, form: lease::Form::Big64, unit: lease::Unit::Milliseconds };
     lease::write(&mut messages, lease::When::Arm, 12, b"0123456789", &[patch]);
     message.order(&Order::Bind { group: b"db", term: 5, cgroup: true, messages: &messages });
     message.order(&Order::Arm { term: 5, number: 1, deadline: 2 });
     let good = message.bytes().to_vec();
+
     let read = |bytes: &[u8]| {
         let mut records = Records::of(bytes)?;
         while records.order()?.is_some() {}
         Ok::<(), Malformed>(())
     };
     assert_eq!(read(&good), Ok(()));
+
     for cut in 0..good.len() {
         let _ = read(&good[..cut]);
         for value in [0, 1, 0x7f, 0xff] {
@@ -116,6 +124,7 @@ fn corrupt_messages_are_rejected_without_a_panic() {
             let _ = read(&bad);
         }
     }
+
     assert_eq!(read(&[]), Err(Malformed));
     assert_eq!(read(&good[..good.len() - 1]), Err(Malformed));
     assert_eq!(Targets::new(&[2]), None);

@@ -51,6 +51,7 @@ impl Limits {
             resources.given().next().is_none()
                 && controllers.is_some_and(|names| names.trim_ascii().is_empty())
         });
+
         for controller in Controller::ALL {
             let wanted = resources.given().any(|limit| limit.controller == controller);
             let (dir, ready) = match (controller.home(), group) {
@@ -82,9 +83,11 @@ impl Limits {
                     continue;
                 }
             };
+
             let written = ready.and_then(|()| write_limits(&dir, controller, resources, &mut missing));
             written.map_err(|(step, source)| SpawnError::Step { step, source })?;
         }
+
         self.set_unenforced(path, missing);
         Ok(enter)
     }

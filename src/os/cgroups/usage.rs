@@ -65,6 +65,7 @@ impl Os {
         let group = self.client.group(path, generation);
         let group =
             group.map(|group| read_cgroup_usage(group.directory(), group.limits_dir())).unwrap_or_default();
+
         let v1 = |controller, name: &str| {
             let text = fs::read_to_string(self.client.limits.v1_dir(controller, path)?.join(name)).ok()?;
             // Without a limit, a v1 file has -1, `max` or a number just below 2^63.
@@ -76,6 +77,7 @@ impl Os {
                     / v1(Controller::Cpu, "cpu.cfs_period_us")? as f64,
             )
         };
+
         // The memory counter of cgroup v1 is not used, because it omits what a process had before it was given a limit.
         let group = Usage {
             cpu_max: group.cpu_max.or_else(v1_cpus),
@@ -84,6 +86,7 @@ impl Os {
             tasks_max: group.tasks_max.or_else(|| v1(Controller::Pids, "pids.max")),
             ..group
         };
+
         let time_of =
             |group: &Group| group.all_processes().into_iter().filter_map(cpu_time_with_children).sum();
         let own = |all: u64| self.client.generation_cpu_time(path, generation, all, time_of);

@@ -47,6 +47,7 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     if sockets.is_empty() {
         return Some(());
     }
+
     let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     // Search processes with many descriptors last, since a keeper has a thousand in reserve. Linux reports
@@ -55,6 +56,7 @@ fn search(address: &Address, found: &mut Vec<i32>, in_time: &dyn Fn() -> Option<
     let sized = pids.map(|pid| in_time().map(|()| (number(pid), pid)));
     let mut sized = sized.collect::<Option<Vec<_>>>()?;
     sized.sort();
+
     for (_, pid) in sized {
         in_time()?;
         for descriptor in fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten() {

@@ -189,6 +189,7 @@ impl Client {
     fn open_socket(&self, path: &str, wanted: &Listen) -> Result<Arc<OwnedFd>, SpawnError> {
         let name = wanted.key();
         let step = |source| SpawnError::Step { step: format!("socket {}", name), source };
+
         // The file system calls below may hang, so they hold neither the lock nor the socket, which a stop has to close.
         let held = || self.held_sockets.lock().get(&*name).cloned();
         let is_held = held().is_some();
@@ -199,6 +200,7 @@ impl Client {
                 return Ok(socket);
             }
         }
+
         let socket = match create_socket(wanted) {
             Err(taken) if taken.raw_os_error() == Some(libc::EADDRINUSE) => {
                 let alone = self.spared_processes(path);
@@ -217,6 +219,7 @@ impl Client {
             }
             made => made.map_err(step)?,
         };
+
         let socket = Arc::new(socket);
         let order = Order::Put { name: name.as_bytes() };
         self.send_request(&mut self.lock(), &order, vec![Descriptor::Shared(socket.clone())]);

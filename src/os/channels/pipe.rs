@@ -135,6 +135,7 @@ impl LogPipe {
         // The directory is private, so the FIFO itself can be open to all users. That is needed because a
         // service that opens /dev/stdout reopens the FIFO, possibly as another user.
         fs::set_permissions(dir.join("log"), Permissions::from_mode(0o700))?;
+
         let removed = os.filter(|_| !fifo.exists()).and_then(|os| find_deleted_fifo(os, &fifo, path));
         let fifo = match &removed {
             Some((file, _)) => proc_fd_path(file),
@@ -143,6 +144,7 @@ impl LogPipe {
                 Err(error) => return Err(error.into()),
             },
         };
+
         let open = |write, flags: OFlag| {
             OpenOptions::new().read(true).write(write).custom_flags(flags.bits()).open(&fifo)
         };
@@ -153,6 +155,7 @@ impl LogPipe {
         // This fails if an unprivileged user has many pipes. The default capacity is then kept.
         let capacity = fcntl(&reader, FcntlArg::F_SETPIPE_SZ(CAPACITY))
             .or_else(|_| fcntl(&reader, FcntlArg::F_GETPIPE_SZ))?;
+
         let mut options = OpenOptions::new();
         let segment =
             options.read(true).write(true).create(true).truncate(false).mode(0o600).open(&segment)?;
@@ -161,6 +164,7 @@ impl LogPipe {
         let registration = os.map(|os| Registration::new(os, &reader, &segment)).transpose()?;
         let writer_start = u64::from_le(drain::read_word(segment.as_raw_fd(), WRITER_START));
         let writer_start = writer_start.min(segment.metadata()?.len());
+
         let pipe = LogPipe {
             fifo: reader,
             capacity,

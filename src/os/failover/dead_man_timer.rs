@@ -92,6 +92,7 @@ impl BoundCommand {
         let mut before = SigSet::empty();
         sigprocmask(SigmaskHow::SIG_BLOCK, Some(&set), Some(&mut before))?;
         let signals = SignalFd::with_flags(&set, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
+
         let mut builder = Command::new(&command[0]);
         builder.args(&command[1..]);
         let supervisor = std::process::id();
@@ -109,6 +110,7 @@ impl BoundCommand {
                 Ok(())
             });
         }
+
         // Become a subreaper, so that the command's orphans are reparented to this process.
         // SAFETY: the call takes no pointers.
         unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1) };

@@ -109,11 +109,13 @@ pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<Keeper, Keep
             C_HOST.get().and_then(Option::as_deref),
         )),
     };
+
     if let Some(Ok(file)) = &file {
         let channel = connect_or(state, options, || spawn(file, None, state, options))?;
         *KEEPER_FILE.locked() = Some(file.clone());
         return Ok(Keeper { channel, fallback: None });
     }
+
     let missing = file.and_then(Result::err);
     let (channel, fallback) = match connect_or(state, options, || execute_again(library, state, options)) {
         Ok(channel) => {
@@ -132,6 +134,7 @@ pub(crate) fn start(state: &Path, options: KeeperOptions) -> Result<Keeper, Keep
         }
         Err(error) => return Err(error),
     };
+
     if let Some(fallback) = &fallback {
         // A program that was written for an earlier release watches neither events nor `tracing`.
         let hint = format!("install {} on PATH, or set {VARIABLE} to its path", keeper_file::version());
@@ -191,9 +194,11 @@ fn spawn(
         (if options.keep_services { "keeps" } else { "ends" }).into(),
         (if options.remove_state { "removes" } else { "leaves" }).into(),
     ];
+
     let inherited = std::env::vars_os().filter(|(name, _)| preload.is_none() || name != PRELOAD);
     let environment = inherited.chain(preload.map(|library| (PRELOAD.into(), library.into())));
     let environment: Vec<_> = environment.map(|(name, value)| [name, value].join(OsStr::new("="))).collect();
+
     match run_to_exit(program, &args, &environment, (theirs.as_raw_fd(), number)) {
         Ok(status) if status.success() => Ok(ours),
         Ok(status) if status.code() == Some(TRY_AGAIN.into()) => Err(KeeperError::StateInUse),
@@ -219,10 +224,12 @@ fn run_to_exit(
         list.iter().map(|item| item.as_ptr().cast_mut()).chain([std::ptr::null_mut()]).collect()
     };
     let check = |errno| if errno == 0 { Ok(()) } else { Err(io::Error::from_raw_os_error(errno)) };
+
     let program = CString::new(program.as_os_str().as_bytes())?;
     let args = strings(args)?;
     let environment = strings(environment)?;
     let (argv, envp) = (pointers(&args), pointers(&environment));
+
     let mut pid = 0;
     let mut status = 0;
     // SAFETY: `actions` is initialized before use, and both lists end with a null pointer and outlive the call.
@@ -243,6 +250,7 @@ fn run_to_exit(
         libc::posix_spawn_file_actions_destroy(&mut actions);
         spawned?;
     }
+
     // SAFETY: writes to `status`.
     while unsafe { libc::waitpid(pid, &mut status, 0) } < 0 {
         let error = io::Error::last_os_error();
@@ -331,9 +339,11 @@ fn run_keeper(args: &[OsString]) -> ! {
         // SAFETY: none of the program's own code has run, so there is nothing to clean up.
         unsafe { libc::_exit(code.into()) }
     };
+
     let [state, channel, keeps, removes] = args else { leave(answer_operator(args)) };
     let Some(channel) = channel.to_str().and_then(|text| text.parse().ok()) else { leave(1) };
     close_inherited(channel);
+
     let Ok((mut status_reader, mut status_writer)) = io::pipe() else { leave(1) };
     // SAFETY: the process has only one thread, and the name is a valid C string.
     unsafe {
@@ -352,6 +362,7 @@ fn run_keeper(args: &[OsString]) -> ! {
         libc::prctl(libc::PR_SET_NAME, c"woodward-keeper".as_ptr());
     }
     drop(status_reader);
+
     // SAFETY: the host program passed this descriptor, and nothing else owns it.
     let channel = unsafe { OwnedFd::from_raw_fd(channel) };
     let state = PathBuf::from(state);
@@ -359,12 +370,14 @@ fn run_keeper(args: &[OsString]) -> ! {
     let ready = || drop(status_writer.write_all(&[0]));
     let directory = state.clone();
     let stand_in = Box::new(move || super::last_stop::begin(directory));
+
     let served = woodward_keeper::host_with_stand_in(host, stand_in, ready, || sweep(&state));
     if let Err(code) = served {
         // Do not remove the state directory, because another program may be using it.
         drop(status_writer.write_all(&[code]));
         leave(code);
     }
+
     if removes == "removes" {
         // Errors are ignored, because the directory is a temporary one.
         let _ = std::fs::remove_dir_all(&state);

@@ -48,9 +48,11 @@ pub(in crate::os) fn search(library: Option<&Path>, installed: Option<&Path>) ->
     let path = std::env::var_os("PATH").filter(|_| !is_privileged()).unwrap_or_default();
     let on_path = std::env::split_paths(&path).filter(|directory| directory.is_absolute());
     let candidates = own.chain(installed.map(Path::to_owned)).chain(on_path.map(|at| at.join(NAME)));
+
     let owner_of = |file: Option<&Path>| Some(file?.metadata().ok()?.uid());
     let trusted =
         [Some(0), Some(nix::unistd::geteuid().as_raw()), owner_of(library), owner_of(program.as_deref())];
+
     let mut first_problem = None;
     for candidate in candidates {
         let Some(owner) = owner_of(Some(&candidate)) else { continue };

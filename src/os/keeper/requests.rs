@@ -152,11 +152,13 @@ impl Client {
         let Launch { program, generation, role, additions, output, descriptors, kill, sink } = launch;
         let generation = *generation;
         let role = *role;
+
         let mut locked = self.lock();
         let table = &mut *locked;
         let slot = table.find_or_allocate(&program.path, role);
         let slot = slot.ok_or_else(|| step_failed("start", io::Error::other("too many processes")))?;
         self.ack_if_due(table, slot);
+
         if role == Role::Main {
             // A service is being started during a shutdown, so cgroups must no longer be removed in the
             // background.
@@ -169,6 +171,7 @@ impl Client {
             // it left behind is not charged to the next one.
             former.group.iter().filter(|group| !group.was_killed()).for_each(Group::mark_killed);
         }
+
         let opened = self.enter_generation(table, &program.path, generation, role, *kill);
         let child = table.children.get(&program.path);
         let group = child.and_then(|child| child.group.clone());
@@ -176,6 +179,7 @@ impl Client {
         let again = is_used.then(|| descriptors.clone());
         let open = |group: &Group| opened.map_or_else(|| group.open().map(Arc::new), Ok);
         let directory = group.as_ref().map(open).transpose().map_err(|e| step_failed("cgroup", e))?;
+
         let home = self.cgroups.as_ref().zip(group.as_ref().map(Group::limits_dir));
         let groups_of_v1 = self.limits.set(home, &program.path, &program.resources)?;
         let (mut image, variables) = program::image(program, &file)?;
@@ -198,6 +202,7 @@ impl Client {
             text.extend_from_slice(format!("{MARK}={}#{generation}\0", program.path).as_bytes());
         }
         let image = image.encode_with(variables.iter().copied());
+
         let name = match role {
             Role::Main => program.path.to_string(),
             Role::Helper(number) => format!("{}{HELPER}{number}", program.path),
@@ -205,6 +210,7 @@ impl Client {
         if name.len() > wire::NAME {
             return Err(step_failed("start", io::Error::other("path too long")));
         }
+
         let name = name.as_bytes();
         let with_output = output.is_some();
         let in_file = table.starts_in_flight() >= MAX_IN_FLIGHT || image.len() > wire::IMAGE;
@@ -241,6 +247,7 @@ impl Client {
         });
         let details = StartDetails::new(program, file);
         let in_flight = Some(table.in_flight.clone());
+
         let place = &mut table.slots[slot as usize];
         place.defined = Some(Box::new(Definition { details, in_file, in_flight, retry }));
         (place.generation, place.stage, place.pid, place.pending_main_pid) =
@@ -271,11 +278,13 @@ impl Client {
             let why = "sandboxing, cgroup v1 limits, consoles and a separate stderr need the woodward-keeper executable when woodward is a shared library: install it, or set WOODWARD_KEEPER to its path";
             return Err(step_failed("stage", io::Error::other(why)));
         };
+
         let free = descriptors.iter().map(|&(number, _)| number + 1).max().unwrap_or(3);
         let errors_at = errors.as_ref().map(|_| free + 2);
         let input_at = input.as_ref().map(|_| free + 3);
         let prepared = stage::prepare(image, program, groups_of_v1, input_at, errors_at);
         let (ours, theirs) = prepared.map_err(|e| step_failed("stage", e))?;
+
         stage::wrap(image, free, free + 1);
         descriptors.extend([(free, exe), (free + 1, Arc::new(theirs))]);
         descriptors.extend(errors.map(|errors| (free + 2, errors)));
@@ -335,11 +344,13 @@ impl Client {
             opened = child.group.as_ref().filter(may_stay).and_then(Group::open_for_reuse);
             let stays = opened.is_some();
             let again = child.group.take_if(|_| stays);
+
             let new = |cgroups: &Cgroups| match kill {
                 KillMode::Process => cgroups.nested_group(path, generation),
                 KillMode::Mixed | KillMode::Group => cgroups.group(path, generation),
             };
             let group = again.or_else(|| self.cgroups.as_ref().map(new));
+
             let former = child.group.take();
             let home = group.as_ref().map(Group::limits_dir);
             let left_home = former.as_ref().map(Group::limits_dir).filter(|former| Some(*former) != home);
@@ -353,6 +364,7 @@ impl Client {
                 ..GenerationState::new(generation, kill)
             };
         }
+
         child.empty = false;
         if role == Role::Main {
             child.kill = kill;
@@ -566,6 +578,7 @@ impl Client {
         let mut table = self.lock();
         self.cancel_waiting(&mut table, path, generation, None);
         self.track_found_generation(&mut table, path, generation);
+
         let left = match table.children.get(path).filter(|child| child.generation == generation) {
             Some(child) if child.kill == KillMode::Process => {
                 let main = table.find(path, Role::Main).map(|slot| table.slots[slot as usize].stage);
@@ -577,6 +590,7 @@ impl Client {
             }
             child => child.map(|child| self.process_set(path, child)).filter(|left| !left.is_empty()),
         };
+
         let inbox = self.inbox.clone();
         match left {
             None => {

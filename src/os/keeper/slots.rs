@@ -240,6 +240,7 @@ impl Table {
             None => (name.as_str(), Role::Main),
         };
         let path: Arc<str> = path.into();
+
         let stage = match state {
             State::Idle => SlotState::Idle,
             State::Starting => SlotState::Requested,
@@ -247,6 +248,7 @@ impl Table {
             State::Ended(_) | State::Failed { .. } => SlotState::Ended,
         };
         let ended = exit_status(state);
+
         self.grow(slot);
         self.free.remove(&slot);
         self.register_name(&path, role, slot);
@@ -263,6 +265,7 @@ impl Table {
             exit: ended,
             pending_main_pid: None,
         };
+
         (role == Role::Main && stage != SlotState::Idle).then_some(Found {
             path,
             generation,

@@ -71,6 +71,7 @@ pub(in crate::os) async fn receive(
                         descriptors.extend(numbers.into_iter().map(|n| unsafe { OwnedFd::from_raw_fd(n) }));
                     }
                 }
+
                 return Ok((message.bytes, descriptors));
             }
             Err(Errno::EAGAIN) => ready.clear_ready(),

@@ -29,6 +29,7 @@ pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
     let mut watched = watch_removals(&directory);
     let mut open = public_ancestors(&directory);
     let mut _kept = keep_from_ageing(&directory);
+
     loop {
         match &watched {
             Ok(removals) => {
@@ -40,10 +41,12 @@ pub async fn watch(directory: PathBuf, on_removal: impl Fn()) {
             Err(_) if directory.exists() => return,
             Err(_) => tokio::time::sleep(RETRY_DELAY).await,
         }
+
         let _ = DirBuilder::new().recursive(true).mode(0o700).create(&directory);
         open.iter().for_each(restore_permissions);
         open = public_ancestors(&directory);
         _kept = keep_from_ageing(&directory);
+
         // Watch first, so that a deletion during the repair is not missed.
         watched = watch_removals(&directory);
         if let Ok(groups) = &groups

@@ -37,11 +37,13 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
     let dumped = |file: PathBuf, more: &str| {
         Some(Found { text: format!("core dumped to {}{more}", file.display()), file: Some(file) })
     };
+
     let Some(handler) = pattern.strip_prefix(['|', '@']) else {
         let appends_pid = setting("core_uses_pid").is_some_and(|value| value.trim() != "0");
         let directory = std::path::absolute(directory.unwrap_or_else(|| ".".into())).ok()?;
         return dumped(search(directory.join(expand(&pattern, pid, signal, appends_pid)), pid).await?, "");
     };
+
     let handler = handler.split_whitespace().next()?;
     let text = if handler.contains("systemd") {
         for pause in SYSTEMD_PAUSES_MS {
@@ -58,6 +60,7 @@ pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) ->
             "core dumps are piped to {handler}; woodward cannot check whether it stored one for pid {pid}"
         )
     };
+
     Some(Found { text, file: None })
 }
 
@@ -134,22 +137,27 @@ fn recorded_pid(file: &Path) -> Option<i32> {
     const ET_CORE: u16 = 4;
     const NT_PRPSINFO: u32 = 3;
     const PID_OFFSET: u64 = 24;
+
     fn read<const N: usize>(file: &File, at: u64) -> Option<[u8; N]> {
         let mut bytes = [0; N];
         file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
     }
+
     let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(file).ok()?;
     if read::<5>(&file, 0)? != *b"\x7fELF\x02" || u16::from_ne_bytes(read(&file, 16)?) != ET_CORE {
         return None;
     }
+
     let segments = u64::from_ne_bytes(read(&file, 32)?);
     let mut note = u64::from_ne_bytes(read(&file, segments.checked_add(8)?)?);
+
     // The note follows the status of the first thread.
     for _ in 0..4 {
         let word = |offset: u64| read::<4>(&file, note.checked_add(offset)?).map(u32::from_ne_bytes);
         let name = u64::from(word(0)?);
         let size = u64::from(word(4)?);
         let kind = word(8)?;
+
         let contents = note + 12 + name.next_multiple_of(4);
         if kind == NT_PRPSINFO {
             return read::<4>(&file, contents + PID_OFFSET).map(i32::from_ne_bytes);

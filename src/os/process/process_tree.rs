@@ -43,6 +43,7 @@ impl ProcessTree {
             .copied()
             .filter(|&pid| session(pid) == self.leader || self.is_marked(pid))
             .collect();
+
         // Include other members of their sessions and their descendants, which may have overwritten their
         // environment.
         let sessions: Vec<i32> = left.iter().map(|&pid| session(pid)).collect();
@@ -53,12 +54,14 @@ impl ProcessTree {
         };
         let more: Vec<i32> = orphans.iter().copied().filter(related).collect();
         left.extend(more);
+
         let mut at = 0;
         while let Some(&pid) = left.get(at) {
             let below = children(pid);
             left.extend(below.into_iter().filter(|&pid| !is_zombie(pid)));
             at += 1;
         }
+
         if self.leader > 1 && process_group_is_alive(self.leader) {
             left.push(-self.leader);
         }

@@ -55,6 +55,7 @@ pub(in crate::os) fn image<'a>(
     let identity = &program.identity;
     let variable = |(name, value): &(String, String)| encoding::into_bytes([name, "=", value].concat());
     let login = login_environment(identity, &program.environment)?;
+
     let mut plain = Vec::with_capacity(program.environment.len());
     let mut others = Vec::new();
     for pair @ (name, value) in program.environment.iter() {
@@ -64,6 +65,7 @@ pub(in crate::os) fn image<'a>(
             plain.push((name.as_bytes(), value.as_bytes()))
         }
     }
+
     let image = Image {
         program: file.as_os_str().as_bytes().to_vec(),
         arguments: program.command.iter().map(|word| encoding::to_bytes(word)).collect(),
@@ -326,6 +328,7 @@ pub(in crate::os) fn start_error(attempt: &StartDetails, step: u8, errno: i32) -
     let at = |what: &str, value: &Option<String>| {
         format!("{what} {}", value.as_deref().unwrap_or("(inherited from woodward)"))
     };
+
     let step = match Step::from_number(step) {
         Some(Step::Lease) => {
             return SpawnError::NoRight;
@@ -360,6 +363,7 @@ pub(in crate::os) fn start_error(attempt: &StartDetails, step: u8, errno: i32) -
         Some(Step::Clone) => "new process".to_owned(),
         Some(Step::Prepare) | None => "preparing the process".to_owned(),
     };
+
     SpawnError::Step { step, source }
 }
 

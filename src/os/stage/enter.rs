@@ -73,6 +73,7 @@ fn set_up_and_exec(
     args: impl Iterator<Item = OsString>,
 ) -> Result<Infallible, StageError> {
     let settings = read_settings(daemon).map_err(StageError::custom("stage"))?;
+
     for (passed, standard) in [(settings.input, libc::STDIN_FILENO), (settings.errors, libc::STDERR_FILENO)] {
         let Some(passed) = passed else { continue };
         // SAFETY: the daemon passed this descriptor for this purpose, and nothing else owns it.
@@ -86,12 +87,14 @@ fn set_up_and_exec(
     if settings.input.is_some() && io::stdin().is_terminal() {
         take_terminal(&settings).map_err(StageError::custom("terminal"))?;
     }
+
     for group in &settings.groups_of_v1 {
         fs::write(group, "0").map_err(StageError::custom(format!("cgroup {}", group.display())))?;
     }
     if !settings.cpu_affinity.is_empty() {
         set_cpu_affinity(&settings.cpu_affinity)?;
     }
+
     // SAFETY: the call takes no arguments.
     let keeper = unsafe { libc::getppid() };
     if settings.isolate {
@@ -101,12 +104,15 @@ fn set_up_and_exec(
         fs::write("/proc/self/oom_score_adj", adjust.to_string())
             .map_err(StageError::custom("oom_score_adjust"))?;
     }
+
     // This follows the fork for the PID namespace, which could reset the policy, and precedes the loss of privileges.
     scheduling::apply(&settings)?;
+
     let here = std::env::current_dir().ok();
     if let Some(mounts) = &settings.mounts {
         mounts::set_up(mounts)?;
     }
+
     for &(resource, soft, hard) in &settings.limits {
         let limit = libc::rlimit { rlim_cur: soft, rlim_max: hard };
         // SAFETY: reads `limit`.
@@ -117,6 +123,7 @@ fn set_up_and_exec(
         // SAFETY: the call takes no pointers.
         unsafe { libc::umask(umask) };
     }
+
     rights::apply(&settings)?;
     if settings.bound && !settings.isolate {
         // SAFETY: the calls take no pointers.
@@ -128,6 +135,7 @@ fn set_up_and_exec(
             return Err(StageError::at_step(Step::Lease)(io::Error::from_raw_os_error(libc::ESRCH)));
         }
     }
+
     match (&settings.directory, &settings.mounts) {
         (Some(directory), _) => {
             std::env::set_current_dir(directory).map_err(StageError::at_step(Step::Directory))?
@@ -142,6 +150,7 @@ fn set_up_and_exec(
         }
         (None, None) => {}
     }
+
     if settings.no_new_privileges || !settings.read_only.is_empty() {
         // SAFETY: the call takes no pointers.
         check(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })
@@ -150,16 +159,19 @@ fn set_up_and_exec(
     if !settings.read_only.is_empty() {
         read_only::protect(&settings.read_only)?;
     }
+
     let mut args = args.map(OsString::into_vec).map(CString::new);
     let file = args.next().transpose().ok().flatten().unwrap_or_default();
     let arguments: Vec<CString> = args.filter_map(Result::ok).collect();
     let mut pointers: Vec<*const libc::c_char> = arguments.iter().map(|arg| arg.as_ptr()).collect();
     pointers.push(std::ptr::null());
+
     send_verdict(daemon, &Verdict::Leaving);
     // Install the filter last, because it blocks calls that earlier steps need.
     if settings.seccomp {
         seccomp::install()?;
     }
+
     // SAFETY: the strings stay valid until the exec, and no other thread can change the environment.
     let error = unsafe {
         // Rust ignores SIGPIPE. Restore the default that every other service gets.

@@ -36,6 +36,7 @@ fn relay_signal() -> i32 {
 /// become the warden and the init. The process must have only one thread.
 pub(super) fn enter() -> Result<(), StageError> {
     let failed = || StageError::custom("isolate");
+
     // SAFETY: the strings are valid C strings. There is only one thread, so each forked child's state is
     // consistent.
     unsafe {
@@ -45,11 +46,13 @@ pub(super) fn enter() -> Result<(), StageError> {
             (std::mem::zeroed(), std::mem::zeroed());
         libc::sigfillset(&mut all);
         check(libc::sigprocmask(libc::SIG_SETMASK, &all, &mut before)).map_err(failed())?;
+
         check(libc::unshare(libc::CLONE_NEWPID | libc::CLONE_NEWNS)).map_err(failed())?;
         let flags = libc::MS_REC | libc::MS_SLAVE;
         let none = std::ptr::null();
         let root = c"/".as_ptr();
         check(libc::mount(none, root, none, flags, std::ptr::null())).map_err(failed())?;
+
         let mut pipe = [0; 2];
         check(libc::pipe2(pipe.as_mut_ptr(), libc::O_CLOEXEC)).map_err(failed())?;
         let [status_reader, status_writer] = pipe;
@@ -57,6 +60,7 @@ pub(super) fn enter() -> Result<(), StageError> {
         if init > 0 {
             run_warden(init, status_reader);
         }
+
         check(libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL)).map_err(failed())?;
         let mut poll = libc::pollfd { fd: status_writer, events: 0, revents: 0 };
         libc::close(status_reader);
@@ -64,15 +68,18 @@ pub(super) fn enter() -> Result<(), StageError> {
             // The warden died before the `prctl` call.
             libc::_exit(1);
         }
+
         let flags = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
         let proc = c"proc".as_ptr();
         check(libc::mount(proc, c"/proc".as_ptr(), proc, flags, std::ptr::null())).map_err(failed())?;
+
         let service = check(libc::fork()).map_err(failed())? as i32;
         if service > 0 {
             run_init(service, status_writer);
         }
         check(libc::sigprocmask(libc::SIG_SETMASK, &before, std::ptr::null_mut())).map_err(failed())?;
     }
+
     update_listen_pid();
     Ok(())
 }

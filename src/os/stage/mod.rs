@@ -179,11 +179,13 @@ pub(super) fn prepare(
     errors: Option<i32>,
 ) -> io::Result<(OutcomeReader, OwnedFd)> {
     use std::os::unix::ffi::OsStrExt;
+
     let sandbox = &program.sandbox;
     let can_mount =
         (sandbox.needs_mounts() || !sandbox.read_only_paths.is_empty()) && mounting() == Mounting::Itself;
     let path = |bytes: &Vec<u8>| PathBuf::from(std::ffi::OsStr::from_bytes(bytes));
     let mounts = sandbox.needs_mounts() || (can_mount && !sandbox.read_only_paths.is_empty());
+
     let settings = Settings {
         input,
         errors,
@@ -211,6 +213,7 @@ pub(super) fn prepare(
         isolate: program.bound == Bound::Namespace,
         oom_score_adjust: image.oom_score_adjust.filter(|_| program.bound == Bound::Namespace),
     };
+
     let (ours, theirs) = UnixStream::pair()?;
     let text = settings.encode()?;
     // The stage is not reading yet, so the settings must fit into the buffer. A blocking write would deadlock

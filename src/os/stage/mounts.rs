@@ -83,6 +83,7 @@ fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
         let tree = open_tree(path).map_err(StageError::custom(format!("directory {}", path.display())))?;
         kept.push((path, tree));
     }
+
     let dev = Path::new("/dev");
     let mut devices = Vec::new();
     // The syslog(3) socket is either the socket itself or, on hosts with journald, a link to it.
@@ -94,10 +95,12 @@ fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
         let directory = path.is_dir();
         devices.push((path, tree, directory));
     }
+
     set_read_only(Path::new("/")).map_err(StageError::custom("read-only system"))?;
     for (path, tree) in kept {
         attach(&tree, path).map_err(StageError::custom(format!("directory {}", path.display())))?;
     }
+
     let build_private_dev = || {
         mount_tmpfs(dev, "mode=755")?;
         for (path, tree, directory) in devices {
@@ -112,6 +115,7 @@ fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
         LINKS.iter().try_for_each(|(name, to)| symlink(to, dev.join(name)))
     };
     build_private_dev().map_err(StageError::custom("private devices"))?;
+
     for tunable in TUNABLES.map(|name| Path::new("/proc").join(name)).iter().filter(|path| path.exists()) {
         bind_read_only(tunable)
             .map_err(StageError::custom(format!("kernel tunables {}", tunable.display())))?;

@@ -35,6 +35,7 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
     let root = unsafe { libc::geteuid() } == 0;
     let listed = settings.capabilities.as_deref();
     let runs_as_root = settings.ids.as_ref().map_or(root, |(uid, ..)| *uid == 0);
+
     if let (Some(listed), true) = (listed, root) {
         for capability in (0..=MAX_CAPABILITY).filter(|capability| !listed.contains(capability)) {
             // SAFETY: the call takes no pointers.
@@ -48,11 +49,13 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
                 other => other.map_err(failed())?,
             };
         }
+
         if !runs_as_root && !listed.is_empty() {
             // SAFETY: the call takes no pointers.
             check(unsafe { libc::prctl(libc::PR_SET_KEEPCAPS, 1, 0, 0, 0) }).map_err(failed())?;
         }
     }
+
     if let Some((uid, gid, groups)) = &settings.ids {
         // SAFETY: the calls only read `groups`, and the process has only one thread.
         unsafe {
@@ -62,10 +65,12 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
             check(libc::setresuid(*uid, *uid, *uid)).map_err(StageError::at_step(Step::User))?;
         }
     }
+
     let Some(listed) = listed else { return Ok(()) };
     if !root && !listed.is_empty() {
         return Err(failed()(io::Error::from_raw_os_error(libc::EPERM)));
     }
+
     let mut sets = [CapSets::default(); 2];
     for capability in listed {
         let set = &mut sets[usize::from(capability / 32)];
@@ -74,9 +79,11 @@ pub(super) fn apply(settings: &Settings) -> Result<(), StageError> {
         set.permitted |= bit;
         set.inheritable |= bit;
     }
+
     let head = CapHeader { version: VERSION_3, pid: 0 };
     // SAFETY: the call only reads `head` and `sets`.
     check(unsafe { libc::syscall(libc::SYS_capset, &raw const head, sets.as_ptr()) }).map_err(failed())?;
+
     for &capability in listed.iter().filter(|_| !runs_as_root) {
         let raise = libc::PR_CAP_AMBIENT_RAISE as libc::c_ulong;
         // SAFETY: the call takes no pointers.

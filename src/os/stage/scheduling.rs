@@ -27,6 +27,7 @@ fn set_cpu_policy(cpu: CpuScheduling, settings: &Settings) -> Result<(), StageEr
                 .map_err(StageError::at_step(Step::Limits))?;
         }
     }
+
     let policy = i32::from(cpu.policy) | if cpu.reset_on_fork { libc::SCHED_RESET_ON_FORK } else { 0 };
     let priority = libc::c_int::from(cpu.priority);
     // SAFETY: the call reads one `struct sched_param`, which consists of one `int`.
@@ -34,6 +35,7 @@ fn set_cpu_policy(cpu: CpuScheduling, settings: &Settings) -> Result<(), StageEr
         libc::syscall(libc::SYS_sched_setscheduler, 0, libc::c_long::from(policy), &raw const priority)
     };
     let Err(error) = check(result) else { return Ok(()) };
+
     let has_no_budget = settings.groups_of_v1.iter().any(|procs| {
         fs::read_to_string(procs.with_file_name("cpu.rt_runtime_us")).is_ok_and(|time| time.trim() == "0")
     });

@@ -117,10 +117,12 @@ impl Calendar {
         let rules = &self.zone.rules;
         let mut within = Timestamp::from_second(after).ok()?;
         let mut from = after + 1;
+
         loop {
             let offset = i64::from(rules.to_offset(within).seconds());
             let local = self.expression.first_match(from + offset);
             let change = rules.following(within).next();
+
             match (local, change) {
                 (_, Some(change))
                     if local.is_none_or(|local| local - offset >= change.timestamp().as_second()) =>

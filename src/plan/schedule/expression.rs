@@ -114,6 +114,7 @@ impl Expression {
         if words.is_empty() {
             return Err("it is empty".to_owned());
         }
+
         let list = |text, field| parse_list(text, field, "..", false);
         let mut parsed = Expression::midnight();
         if let [first, rest @ ..] = words
@@ -123,6 +124,7 @@ impl Expression {
             parsed.weekdays = sunday_last(parse_list(&names, WEEKDAY, "..", false)?);
             words = rest;
         }
+
         if let [date, rest @ ..] = words
             && let Some((before, day)) = date.rsplit_once(['-', '~'])
         {
@@ -133,6 +135,7 @@ impl Expression {
             parsed.years = if year == "*" { None } else { Some(list(year, YEAR)?) };
             words = rest;
         }
+
         if let [time, rest @ ..] = words
             && let Some((hour, after)) = time.split_once(':')
         {
@@ -142,6 +145,7 @@ impl Expression {
             parsed.seconds = list(second, SECOND)?;
             words = rest;
         }
+
         match words.first() {
             Some(word) => Err(format!("\"{word}\" is not a date such as *-*-01 or a time such as 03:00")),
             None => Ok(parsed),
@@ -288,6 +292,7 @@ fn parse_list(text: &str, field: Field, range_mark: &str, downwards: bool) -> Re
             },
             None => (item, None),
         };
+
         let (first, last) = match range.split_once(range_mark) {
             _ if range == "*" => (least, most),
             Some((first, last)) => match (parse_value(first, field)?, parse_value(last, field)?) {
@@ -303,12 +308,14 @@ fn parse_list(text: &str, field: Field, range_mark: &str, downwards: bool) -> Re
                 (value, Some(_)) => (value, most),
             },
         };
+
         if first > last {
             return Err(format!("the range {range} in the {name} field runs backwards"));
         }
         values.extend((first..=last).step_by(step.unwrap_or(1)));
         values = sorted(values);
     }
+
     Ok(sorted(values))
 }
 

@@ -87,12 +87,14 @@ impl Ledger {
         if self.settled.saturating_sub(now) > MAX_SETBACK {
             self.settle(now);
         }
+
         let Some(first) = self.next(schedule).filter(|first| *first <= now) else { return Vec::new() };
         let due = schedule.latest(first, now);
         if *job == Availability::Suspended || Some(due) == self.last_run {
             self.settle(due);
             return Vec::new();
         }
+
         let why = self.obstacle.clone().unwrap_or_else(|| absence.to_owned());
         let is_running = *job == Availability::Running;
         if is_running && schedule.overlap == Overlap::Skip {
@@ -103,6 +105,7 @@ impl Ledger {
             self.settle(due);
             return vec![Decision::Missed { first, last: due, why }];
         }
+
         let mut decisions = Vec::new();
         if first < due {
             let last = schedule.latest(first, due - 1);
@@ -113,6 +116,7 @@ impl Ledger {
             });
             self.settled = last;
         }
+
         match job {
             Availability::Blocked(why) => self.obstacle = Some(why.clone()),
             Availability::Running => {

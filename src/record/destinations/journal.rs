@@ -90,6 +90,7 @@ impl JournalWriter {
             Err(error) => Err(error),
             Ok(_) => Ok(()),
         };
+
         match result {
             Ok(()) => {
                 let lost = std::mem::take(&mut self.lost) + self.unsent.swap(0, Ordering::Relaxed);

@@ -148,6 +148,7 @@ fn run<W: JobHandler>(
                 message
             }
         };
+
         match message {
             Message::Job(job, bytes) => {
                 may_pause = W::may_pause_after(&job);

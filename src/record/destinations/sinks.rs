@@ -70,6 +70,7 @@ impl Sinks {
         let room = || space_callback(Arc::downgrade(logger));
         let settings = &places.settings;
         let queue_capacity = settings.memory_queue.bytes();
+
         let unsent = Arc::new(AtomicU64::new(0));
         let wanted = match settings.journal {
             settings::Journal::Auto => places.journal.exists(),
@@ -85,18 +86,22 @@ impl Sinks {
             .map(|journal| SinkThread::start("journal", queue_capacity, journal, room()))
             .transpose()?;
         let journal = journal.map(Arc::new);
+
         let history = places.history.as_deref().map(|history| history::open(history, settings));
         let history = history.map(|history| FileWriter::for_history(history, queue_capacity, back.clone()));
         let history =
             history.map(|files| SinkThread::start("history", queue_capacity, files, room())).transpose()?;
+
         let unwritten = Arc::new(AtomicU64::new(0));
         let console = Console::new(settings.format, unwritten.clone());
         let owns_console = places.console;
         let terminal = owns_console && console.is_terminal();
         let console = Arc::new(SinkThread::start("console", queue_capacity, console, room())?);
+
         let looked_at = Some(console.clone()).filter(|_| terminal || (owns_console && journal.is_none()));
         let to = journal.as_ref().map(|journal| (journal.clone(), unsent.clone()));
         let own = Diagnostics::new(to, looked_at, settings.log_level);
+
         Ok(Sinks {
             supervisord: supervisord::Destinations::start(drop_in, queue_capacity)?,
             unsent,

@@ -554,8 +554,10 @@ mod tests {
                 }
             }
         }
+
         let mut sources = Vec::new();
         collect(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), &mut sources);
+
         let is_kind =
             |word: &&str| word.len() > 3 && word.chars().all(|c| c.is_ascii_lowercase() || c == '_');
         let mut missing = Vec::new();
@@ -569,11 +571,13 @@ mod tests {
                 }
             }
         }
+
         // The kinds of cluster events are all in one function.
         let told = sources.iter().find_map(|text| text.split_once("pub fn fact(fact: &Fact) -> "));
         let (_, told) = told.expect("it is in cluster/messages.rs");
         let told = told.split("\n}\n").next().unwrap_or_default().split('"').skip(1).step_by(2);
         missing.extend(told.filter(is_kind).filter(|word| find(word).is_none()).map(str::to_owned));
+
         assert_eq!(missing, [] as [&str; 0], "kinds without a row in the table");
     }
 }

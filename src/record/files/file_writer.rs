@@ -126,6 +126,7 @@ impl History {
         } else {
             lines.extend_from_slice(&facts);
         }
+
         let mut result = self.file.append(&lines);
         if result.as_ref().is_err_and(|unwritten| unwritten.error.kind() == io::ErrorKind::NotFound) {
             // The directory was removed, or there was no space to create it.
@@ -133,6 +134,7 @@ impl History {
             let made = made.map_err(|error| PartialWrite { written: 0, error });
             result = made.and_then(|()| self.file.append(&lines));
         }
+
         let fails = result.is_err();
         let changed = std::mem::replace(&mut self.is_failing, fails) != fails;
         let error = match result {
@@ -143,6 +145,7 @@ impl History {
                 error_message(&error)
             }
         };
+
         let name = self.file.path().display();
         match (changed, fails) {
             (false, _) => None,

@@ -156,12 +156,14 @@ impl LogFileHandle {
         writer.file.file.waits = batch.source.backpressure.is_some();
         let has_time = matches!(self.stamp, Stamp::Time | Stamp::Both);
         writer.file.file.index = (!has_time).then(|| (self.log.spans.clone(), batch.at));
+
         let token = batch.source.token;
         if !std::mem::replace(&mut writer.has_written, true) {
             let unfinished = writer.file.file.unfinished_line();
             let written = unfinished.and_then(|unfinished| self.already_written(&unfinished, batch));
             writer.partial_line = written.map(|written| PartialLine { token, written, is_replayed: true });
         }
+
         let long = writer.partial_line.take().filter(|long| {
             long.token == token
                 && if long.is_replayed { batch.offset <= long.written } else { batch.offset == long.written }
@@ -170,11 +172,13 @@ impl LogFileHandle {
         let there = long.map_or(0, |long| long.written - batch.offset);
         let skip = usize::try_from(there).unwrap_or(end).min(end);
         let bytes = self.with_prefixes(batch, skip, long.is_some());
+
         let word = |missed: u64, error: &str| {
             let text = format!("woodward: {missed} lines dropped: {error}\n");
             [self.line_prefix(batch).as_bytes(), text.as_bytes()].concat()
         };
         let outcome = writer.file.append(&bytes, batch.lines, long.is_some(), word);
+
         let fails = matches!(outcome, AppendOutcome::Failed { .. });
         if !fails && !batch.bytes.is_empty() && !batch.bytes.ends_with(b"\n") {
             let length = batch.offset + batch.bytes.len() as u64;

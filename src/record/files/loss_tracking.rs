@@ -64,6 +64,7 @@ impl LossTrackingFile {
                 })
             }
         };
+
         match result {
             Ok(()) if missed == 0 => AppendOutcome::Written,
             Ok(()) => {
@@ -100,17 +101,20 @@ mod tests {
         let path = dir.path().join("a.log");
         let mut file = LossTrackingFile::new(RotatingFile::for_service_log(path.clone()));
         let word = |missed: u64, _: &str| format!("{missed} dropped\n").into_bytes();
+
         std::fs::create_dir(&path).expect("in the way");
         assert!(matches!(
             file.append(b"one\n", 1, false, word),
             AppendOutcome::Failed { missed: 1, first: true }
         ));
         std::fs::remove_dir(&path).expect("away");
+
         // Simulate a disk with two pages, of which one is free.
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).expect("a pipe");
         let mut disk = std::fs::File::options().read(true).write(true).open(&path).expect("open");
         nix::fcntl::fcntl(&disk, nix::fcntl::FcntlArg::F_SETPIPE_SZ(8192)).expect("a small one");
         disk.write_all(&[b'x'; 4096]).expect("room");
+
         let long = [[b'y'; 5000].as_slice(), b"\n"].concat();
         assert!(matches!(
             file.append(&long, 1, false, word),
@@ -119,6 +123,7 @@ mod tests {
         let mut text = vec![0; 8192];
         let n = disk.read(&mut text).expect("what was written");
         assert!(text[4096..n].starts_with(b"1 dropped\n"));
+
         assert!(matches!(file.append(b"end\n", 1, false, word), AppendOutcome::Recovered { missed: 2 }));
         let n = disk.read(&mut text).expect("what was written");
         assert_eq!(&text[..n], b"1 dropped\nend\n");

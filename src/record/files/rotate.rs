@@ -212,6 +212,7 @@ impl RotatingFile {
         let again_at = self.retry_at_size;
         let index = self.index.clone();
         let waits = self.waits;
+
         let open = self.ensure_open(goes_on).map_err(|error| (0, error))?;
         let goes_on = goes_on && open.ends_mid_line;
         if open.ends_mid_line && !goes_on {
@@ -219,6 +220,7 @@ impl RotatingFile {
             open.ends_mid_line = false;
             open.size += 1;
         }
+
         let max_size = max_size.filter(|_| open.regular && open.size >= again_at);
         let Some(fit) = bytes_that_fit(lines, open.size, max_size, goes_on) else {
             self.rotate();
@@ -227,6 +229,7 @@ impl RotatingFile {
         if let Some((spans, at)) = index.filter(|_| open.regular && !goes_on) {
             spans.locked().record(open.id.1, open.size, at);
         }
+
         let mut written = 0;
         while written < fit {
             match open.file.write(&lines[written..fit]) {
@@ -268,6 +271,7 @@ impl RotatingFile {
             }
             None => false,
         };
+
         if !there {
             self.missing_since = None;
             match self.open() {
@@ -317,10 +321,12 @@ impl RotatingFile {
             // Creating the directory now would put the log underneath the mount point.
             return Err(io::Error::new(io::ErrorKind::NotFound, "its file system is not mounted"));
         }
+
         access.make_directory(directory)?;
         if self.device_id.is_none() && self.max_size.is_some() {
             rotated_files::init_manifest(&place);
         }
+
         let mode = access.creation_mode(self.previous.as_ref());
         match append_options().create_new(true).mode(mode).open(&place) {
             Ok(file) => {

@@ -107,6 +107,7 @@ pub(in crate::record) fn rotate(path: &Path, keep: u32, place: DirectoryKind) ->
         DirectoryKind::Own => there.keys().copied().collect(),
         DirectoryKind::Shared => own_numbers(path, &there),
     };
+
     // Delete first, because that frees space on a full disk. Files that cannot be deleted are retried next
     // time.
     let mut stay = ours.split_off(ours.len().min(keep.saturating_sub(1) as usize));
@@ -114,6 +115,7 @@ pub(in crate::record) fn rotate(path: &Path, keep: u32, place: DirectoryKind) ->
     if keep == 0 {
         return std::fs::remove_file(path);
     }
+
     // A file whose number is needed for a newer one moves on to the next available number.
     let free = |n: u32| ours.contains(&n) || std::fs::symlink_metadata(numbered_path(path, n)).is_err();
     let next = |n: u32| (n + 1..).find(|n| free(*n)).unwrap_or(u32::MAX);
@@ -121,11 +123,13 @@ pub(in crate::record) fn rotate(path: &Path, keep: u32, place: DirectoryKind) ->
     while let Some((_, to)) = moves.last().copied().filter(|(_, to)| ours.contains(to)) {
         moves.push((to, next(to)));
     }
+
     if place == DirectoryKind::Shared {
         stay.extend(ours.iter().filter(|n| !moves.iter().any(|(from, _)| from == *n)));
         let stay = stay.into_iter().map(|n| (n, n));
         write_manifest(path, &moves.iter().copied().chain(stay).collect::<Vec<_>>())?;
     }
+
     for (from, to) in moves.into_iter().rev() {
         let from = if from == 0 { path.to_owned() } else { numbered_path(path, from) };
         match std::fs::rename(from, numbered_path(path, to)) {

@@ -115,9 +115,11 @@ impl FileCursor {
                     Err(error) => warnings.unreadable(self.parts[part].name.display(), &error),
                 }
             }
+
             self.reading = None;
             self.block.clear();
             let Some(region) = self.regions.pop_front() else { return false };
+
             let is_relevant = if self.has_time {
                 filter.overlaps(0, region.latest + CLOCK_SKEW)
             } else {
@@ -166,11 +168,13 @@ impl Cursor for FileCursor {
                 }
                 return false;
             };
+
             let stamp = if self.has_time { self.times.parse(text) } else { None };
             let (earliest, latest) = stamp.map_or((region.earliest, region.latest), |at| (at, at));
             if !filter.overlaps(earliest, latest) || stamp.is_some_and(|at| at >= self.memory_cutoff) {
                 continue;
             }
+
             if stamp.is_some() {
                 text = &text[TIMESTAMP_LENGTH..];
             }
@@ -180,6 +184,7 @@ impl Cursor for FileCursor {
             {
                 (stream, text) = (Some(if word == b"stdout " { "stdout" } else { "stderr" }), rest);
             }
+
             let line = &mut entry.line;
             line.text.clear();
             // The strict check is much faster than the lossy conversion.
@@ -190,10 +195,12 @@ impl Cursor for FileCursor {
             if !filter.matches(&line.text) {
                 continue;
             }
+
             let is_exact = stamp.is_some() || (region.is_indexed && latest - earliest <= EXACT);
             if !is_exact && (earliest < filter.since || latest > filter.until) {
                 warnings.imprecise_file(&self.name, earliest, latest);
             }
+
             (line.seq, line.generation, line.at) = (0, 0, if is_exact { earliest } else { 0 });
             line.path.clone_from(&self.label);
             if line.stream.as_deref() != stream {

@@ -47,6 +47,7 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     let inode = || fs::metadata(&current).map(|file| file.ino()).ok();
     let mut parts = Vec::new();
     let mut failures = Vec::new();
+
     // A rotation while the files are being opened can hide one of them.
     for _ in 0..10 {
         let before = (list_file_names(&current), inode());
@@ -63,10 +64,12 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
                 Err(error) => failures.push((name, error)),
             }
         }
+
         if before == (list_file_names(&current), inode()) {
             break;
         }
     }
+
     let by_number = parts.iter().all(|part| part.number.is_some());
     parts.sort_by_cached_key(|part| {
         (part.number == Some(0), part.metadata.modified().ok().filter(|_| !by_number), Reverse(part.number))
@@ -105,6 +108,7 @@ pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
         let length = part.metadata.len();
         let is_plain = part.decompressor.is_none();
         let modified = millis(part.metadata.modified());
+
         // A compressed file, or a copy made by `copytruncate`, was created after its lines were written.
         let is_original =
             is_plain && born(part) <= modified && parts.last().is_some_and(|last| born(part) <= born(last));
@@ -117,6 +121,7 @@ pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
             latest: modified + MTIME_LAG,
             is_indexed: false,
         };
+
         for span in
             spans.iter().filter(|span| is_plain && span.inode == part.metadata.ino() && span.offset < length)
         {

@@ -146,6 +146,7 @@ impl<'a> Search<'a> {
         };
         let past = LazyCell::new(|| EarlierActivity::from_histories(histories()));
         let runs = newest_runs(&memory);
+
         let mut files: BTreeMap<&std::path::Path, (&StoredFile, Vec<Stream<'_>>)> = BTreeMap::new();
         let mut journals: BTreeMap<u32, Vec<Stream<'_>>> = BTreeMap::new();
         let mut detached: BTreeMap<&std::path::Path, Vec<Stream<'_>>> = BTreeMap::new();
@@ -161,6 +162,7 @@ impl<'a> Search<'a> {
                 },
             }
         }
+
         let block_size = (TOTAL_BUFFER_BYTES / files.len().max(1)).clamp(BLOCK_SIZE.0, BLOCK_SIZE.1);
         for (file, streams) in files.into_values() {
             if !search.memory_suffices(&streams) && !search.add_file(file, &streams, block_size, &past) {
@@ -174,6 +176,7 @@ impl<'a> Search<'a> {
                 search.warnings.unreadable(log.display(), &error);
             }
         }
+
         let mut journal_cursors = Vec::new();
         for (uid, streams) in journals {
             if search.memory_suffices(&streams) {
@@ -187,6 +190,7 @@ impl<'a> Search<'a> {
                 }
             }
         }
+
         for Stream { store, first } in unstored {
             let until = match first {
                 _ if store.opened == u64::MAX => Some(u64::MAX),
@@ -197,6 +201,7 @@ impl<'a> Search<'a> {
             };
             until.into_iter().for_each(|until| search.warnings.add_gap(&store.path, until, GapCause::Memory));
         }
+
         search.filter_memory(stores, &mut memory);
         for mut cursor in journal_cursors {
             cursor.take_from(&mut memory);
@@ -239,6 +244,7 @@ impl<'a> Search<'a> {
         let is_only =
             |name: &&str| streams.iter().all(|stream| stream.store.stream.as_deref() == Some(*name));
         cursor.stream = ["stdout", "stderr"].into_iter().find(is_only).filter(|_| file.writers <= 1);
+
         let memory_from = streams.iter().map(Stream::memory_from).max().unwrap_or(u64::MAX);
         let (oldest, is_exact) = cursor.oldest();
         let is_full = file.keep.is_some_and(|keep| keep > 0 && cursor.rotated_count() >= keep as usize);
@@ -251,11 +257,13 @@ impl<'a> Search<'a> {
                 .iter()
                 .for_each(|stream| self.warnings.add_gap(&stream.store.path, oldest, GapCause::File));
         }
+
         if file.writers > streams.iter().map(|stream| &stream.store.path).collect::<HashSet<_>>().len() {
             let name = file.name.display();
             self.warnings
                 .add(format!("several services write to {name}; lines shown under that file name may be from other services"));
         }
+
         let cut = cursor.leave_to_memory(memory_from);
         self.memory_cutoffs.extend(streams.iter().map(|stream| (stream.key(), (0, cut))));
         self.cursors.push(Box::new(cursor));
@@ -271,10 +279,12 @@ impl<'a> Search<'a> {
     ) -> std::io::Result<()> {
         let paths = streams.iter().map(|stream| stream.store.path.as_str()).collect();
         let detached::DetachedLog { mut lines, rotated_before } = detached::read(log, &paths)?;
+
         // Lines whose times are unknown, or that come from the history, cannot be matched with those in the file.
         let has_daemon = streams.iter().all(|stream| stream.store.opened != u64::MAX);
         let stored: HashSet<&str> = lines.iter().map(|line| line.path.as_str()).collect();
         memory.retain(|line| has_daemon && line.at > 0 || !stored.contains(line.path.as_str()));
+
         let mut known: HashMap<(u64, &str, &str), usize> = HashMap::new();
         memory.iter().for_each(|line| *known.entry((line.at, &line.path, &line.text)).or_default() += 1);
         // Memory has the newest of several equal lines.
@@ -284,9 +294,11 @@ impl<'a> Search<'a> {
             is_known.push(*count > 0);
             *count = count.saturating_sub(1);
         }
+
         lines.retain(|line| is_known.pop() == Some(false) && self.filter.accepts(line.at, &line.text));
         lines.sort_by_key(|line| line.at);
         self.cursors.push(Box::new(lines.into_iter()));
+
         if let Some(until) = rotated_before {
             streams
                 .iter()

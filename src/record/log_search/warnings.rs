@@ -105,6 +105,7 @@ impl Warnings {
             }
         });
         let in_memory = self.gaps.iter().any(|(.., loss)| matches!(loss, GapCause::Memory));
+
         let imprecise = self.imprecise.iter().map(|(file, earliest, latest)| {
             let between = match earliest {
                 0 => format!("before {}", time(*latest)),
@@ -115,6 +116,7 @@ impl Warnings {
                 file.display()
             )
         });
+
         [
             (gaps.collect(), in_memory.then_some(LOG_FILE_HINT)),
             (imprecise.collect(), Some(TIMESTAMP_HINT)),

@@ -154,6 +154,7 @@ impl LineSplitter {
         if self.has_to_wait() {
             return if moved > 0 { PollResult::Progress(fill) } else { PollResult::Blocked };
         }
+
         let mut bytes = std::mem::take(&mut self.unfinished);
         let mut before = bytes.len();
         let piece = intake.read(&mut bytes);
@@ -163,6 +164,7 @@ impl LineSplitter {
             self.unfinished = bytes;
             return if moved > 0 { PollResult::Progress(fill) } else { PollResult::Idle };
         };
+
         let start = piece.position - piece.len as u64;
         let mut done = 0;
         for (place, turn) in &piece.marks {
@@ -172,6 +174,7 @@ impl LineSplitter {
             (bytes, done, before) = (rest, *place, 0);
         }
         self.process_bytes(bytes, piece.position);
+
         source.reader.locked().pending = !self.unfinished.is_empty() || self.report_at.is_some();
         PollResult::Progress(fill)
     }
@@ -357,6 +360,7 @@ impl LineSplitter {
         self.source.notify_waiters(self.origin.generation, &bytes);
         let piece = !bytes.ends_with(b"\n");
         let long = self.long_line.take();
+
         if long == Some(LongLine::Dropped) {
             let end = memchr::memchr(b'\n', &bytes).map_or(bytes.len(), |newline| newline + 1);
             bytes.drain(..end);
@@ -365,6 +369,7 @@ impl LineSplitter {
                 return;
             }
         }
+
         let mut lines = memchr::memchr_iter(b'\n', &bytes).count();
         let mut dropped = 0;
         if let Some(bucket) = &mut self.bucket {
@@ -377,6 +382,7 @@ impl LineSplitter {
                 self.count_loss(|missed| &mut missed.rate_limited, 1);
                 return self.emit_batch(Vec::new(), 0, 0, 1, 0);
             }
+
             let given = given + begun;
             if given < lines {
                 let end = match given {
@@ -389,6 +395,7 @@ impl LineSplitter {
                 lines = given;
             }
         }
+
         let offset = if let Some(LongLine::Passed(offset)) = long { offset } else { 0 };
         if piece {
             self.long_line = Some(LongLine::Passed(offset + bytes.len() as u64));

@@ -176,6 +176,7 @@ impl LoggerThread {
                 Err(Errno::EINTR) => 0,
                 Err(_) => return,
             };
+
             let mut ready: HashSet<u64> = std::mem::take(&mut self.backlogged);
             ready.extend(events[..found].iter().map(EpollEvent::data).filter(|token| *token != WAKER_TOKEN));
             let rung = events[..found].iter().any(|event| event.data() == WAKER_TOKEN);
@@ -185,6 +186,7 @@ impl LoggerThread {
             if ready.is_empty() && !rung && !self.settling.is_empty() && !self.is_waiting_for_sink() {
                 self.settle();
             }
+
             // A request is answered when the pipes are found empty, which a pause would prevent.
             let may_pause = self.draining.is_empty() && self.settling.is_empty();
             let began = clock::precise();
@@ -198,11 +200,13 @@ impl LoggerThread {
                     }
                 }
             }
+
             for (_, done) in self.draining.extract_if(.., |(tokens, _)| tokens.is_empty()) {
                 // The requester may have given up.
                 let _ = done.send(());
             }
             self.handle_deadlines();
+
             let pause = pacing.pause_after(began, clock::precise(), fill);
             if may_pause && !pause.is_zero() {
                 self.pause(pause);
@@ -253,6 +257,7 @@ impl LoggerThread {
     fn handle_commands(&mut self, ready: &mut HashSet<u64>) -> bool {
         let _ = self.waker.event.read();
         self.waker.is_pending.store(false, Ordering::Release);
+
         while let Ok(command) = self.commands.try_recv() {
             match command {
                 Command::Add(splitter) => {

@@ -57,11 +57,13 @@ impl Record {
         let streams = self.0.streams.locked();
         let mut writers: HashMap<&Path, HashSet<&str>> = HashMap::new();
         let mut stores = Vec::new();
+
         let is_idle = |pipe: &str| !streams.by_path.contains_key(pipe);
         let errors: Vec<WorkerPlan> =
             planned.iter().filter_map(|worker| worker.with_error_output()).collect();
         let errors = errors.iter().filter(|worker| is_idle(&StreamName::Stderr.pipe_name(&worker.path)));
         let idle = planned.iter().filter(|worker| is_idle(&worker.path)).map(|worker| (*worker, None));
+
         for (worker, stream) in
             idle.chain(errors.map(|worker| (worker, Some(StreamName::Stderr.as_str().to_owned()))))
         {
@@ -82,16 +84,19 @@ impl Record {
                 }
                 Output::Null => continue,
             }
+
             if paths.is_empty() || paths.iter().any(|top| crate::record::format::is_within(&worker.path, top))
             {
                 stores.push(store);
             }
         }
+
         for source in streams.by_path.values() {
             if let Some(Sink::File(share, _)) = source.sinks.first() {
                 writers.entry(&share.log.path).or_default().insert(&source.path);
             }
         }
+
         for source in streams.within(paths) {
             let first_line = Some(source.first_line.load(Ordering::Relaxed)).filter(|at| *at > 0);
             let path = source.path.to_string();
@@ -105,6 +110,7 @@ impl Record {
             }
             stores.push(store);
         }
+
         for file in stores.iter_mut().filter_map(|store| store.file.as_mut()) {
             file.writers = writers.get(file.name.as_path()).map_or(1, HashSet::len);
         }

@@ -48,8 +48,10 @@ async fn a_moved_truncated_or_deleted_log_is_reopened_without_loss() {
     let bed = SharedLog::new();
     let mut service = bed.service("a", None, LogFile::default());
     let mut write = |text: &str| service.write_all(text.as_bytes()).expect("written");
+
     write("one\n");
     assert_eq!(bed.text().await, "one\n");
+
     // Simulate logrotate's `create` option, with a different mode.
     std::fs::rename(bed.log(), bed.log().with_extension("old")).expect("moved");
     File::create(bed.log())
@@ -60,13 +62,16 @@ async fn a_moved_truncated_or_deleted_log_is_reopened_without_loss() {
     assert_eq!(bed.text().await, "two\n");
     assert_eq!(std::fs::read_to_string(bed.log().with_extension("old")).expect("a file"), "one\n");
     assert_eq!(bed.log().metadata().expect("a file").mode() & 0o777, 0o604);
+
     // Simulate logrotate's `copytruncate` option.
     File::options().write(true).open(bed.log()).expect("a file").set_len(0).expect("emptied");
     write("three\n");
     assert_eq!(bed.text().await, "three\n");
+
     std::fs::remove_dir_all(bed.dir.path().join("logs")).expect("deleted");
     write("four\n");
     assert_eq!(bed.text().await, "four\n");
+
     // An explicit reopen recreates the file even without new output.
     std::fs::remove_file(bed.log()).expect("deleted");
     bed.record.look_at_files();

@@ -482,6 +482,7 @@ async fn a_hung_disk_does_not_delay_other_disks() {
         let mut child = File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
         child.write_all(text.as_bytes()).expect("written");
     };
+
     let source = hangs.source.as_ref().expect("captured");
     let [output::stream::Sink::File(share, _)] = source.sinks.as_slice() else { panic!("it goes to a file") };
     let disk = share.log.hang();
@@ -489,10 +490,12 @@ async fn a_hung_disk_does_not_delay_other_disks() {
     write(&lives, "two\n");
     record.fact(FactLine::note(1, 1, "t/lives", 1, "ended", "ended: exit 1".to_owned()));
     record.keep();
+
     let there = |path: &Path, text: &str| std::fs::read_to_string(path).is_ok_and(|all| all.contains(text));
     wait_until("the other file", || there(&dir.path().join("lives"), "two")).await;
     wait_until("the history", || there(&dir.path().join("history/history.jsonl"), "exit 1")).await;
     assert!(!there(&shm.path().join("hangs"), "one"));
+
     drop(disk);
     wait_until("the file that was held up", || there(&shm.path().join("hangs"), "one")).await;
 }
@@ -628,6 +631,7 @@ async fn a_stalled_journal_blocks_no_child_and_losses_are_counted() {
     let bed = Fixture::with_journal(&worker(Output::Auto), |path| journal = UnixDatagram::bind(path).ok());
     let journal = journal.expect("a socket");
     bed.stream.begin(1, 0);
+
     let mut child = bed.child();
     let text = [[b'x'; 9999].as_slice(), b"\n"].concat();
     let writer = std::thread::spawn(move || (0..2000).try_for_each(|_| child.write_all(&text)));
@@ -635,6 +639,7 @@ async fn a_stalled_journal_blocks_no_child_and_losses_are_counted() {
     settled(&bed.record).await;
     assert!(bed.stream.dropped() > 0);
     let dropped = bed.stream.dropped();
+
     // When the journal resumes, it gets the queued lines and a notice about the dropped ones.
     let reader = std::thread::spawn(move || {
         let mut lines = 0;
@@ -646,6 +651,7 @@ async fn a_stalled_journal_blocks_no_child_and_losses_are_counted() {
             lines += 1;
         }
     });
+
     wait_until("the loss is said in the journal", || {
         bed.write("more\n");
         reader.is_finished()
@@ -658,6 +664,7 @@ async fn a_stalled_journal_blocks_no_child_and_losses_are_counted() {
 #[tokio::test]
 async fn closing_waits_for_lines_held_back_by_a_full_queue() {
     const LINES: usize = 2000;
+
     let dir = tempfile::tempdir().expect("a directory");
     let address = dir.path().join("journal");
     let journal = UnixDatagram::bind(&address).expect("a socket");
@@ -672,15 +679,18 @@ async fn closing_waits_for_lines_held_back_by_a_full_queue() {
             }
         }
     });
+
     let mut settings = Settings::default();
     settings.memory_queue.0 = 64 << 10;
     let places = Places { journal: address.clone(), settings, ..Places::new(dir.path().join("run"), None) };
     let record = Record::open(places, None).expect("a record");
     let stream = record.stream(&worker(Output::Auto), "t/a").expect("a stream");
     let mut child = File::from(stream.writer().expect("captured").try_clone().expect("a descriptor"));
+
     let text = [[b'x'; 999].as_slice(), b"\n"].concat();
     (0..LINES).for_each(|_| child.write_all(&text).expect("written"));
     closed(&record).await;
+
     // Mark the point at which the program would exit.
     UnixDatagram::unbound().and_then(|end| end.send_to(b"end", address)).expect("the journal is there");
     // On a busy machine, some lines wait too long and are dropped.

@@ -185,6 +185,7 @@ impl Batch {
                 self.skips_hooks = purpose == Purpose::Set;
             }
         }
+
         Ok(self.check_next_start(&handle.saved)?)
     }
 }
@@ -205,10 +206,12 @@ impl Handle {
                 Failure::usage("cannot change the tree: the program that embeds woodward defines it");
             return Err(failure.hint("change the tree in that program, and start the program again").into());
         }
+
         if !terms.dry && matches!(operation, Operation::Wanted(Wanted::File(..))) {
             // logrotate and operators send SIGHUP to make woodward reopen its log files.
             self.record().look_at_files();
         }
+
         let mut batch = Batch {
             earlier,
             removals: Vec::new(),
@@ -226,6 +229,7 @@ impl Handle {
         let handle = self.clone();
         let read = spawn_blocking(move || batch.read(&handle, operation).map(|()| batch));
         let mut batch = read.await.map_err(|_| Refused::Closed)??;
+
         let Batch { earlier, removals, proposals, terms, .. } = &mut batch;
         proposals.iter_mut().for_each(|proposal| proposal.skips_trials = terms.skips_trials);
         for id in proposals.iter().map(|proposal| &proposal.source.id) {
@@ -236,6 +240,7 @@ impl Handle {
                 return Err(Refused::Broken(format!("cannot apply {id}: {why}")).into());
             }
         }
+
         self.check_failover(&proposals.iter().map(|proposal| proposal.plan.clone()).collect::<Vec<_>>())?;
         self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
         Ok(batch)
@@ -289,6 +294,7 @@ impl Handle {
                 trees.push((tree, Candidate::Adjust));
                 continue;
             }
+
             let differs = proposal.changes_anything(&batch.earlier, &running);
             let retries = !differs
                 && self
@@ -297,6 +303,7 @@ impl Handle {
                     .paths
                     .iter()
                     .any(|path| path.what != What::Stay);
+
             let snapshot = Snapshot::new(proposal.source.clone(), proposal.options.files.used());
             let earlier = batch.earlier.snapshot(&tree);
             let source = batch.restores.get(&tree).copied().filter(|_| batch.cause == Cause::Rollback);
@@ -305,6 +312,7 @@ impl Handle {
                 (None, summary) if batch.cause == Cause::Undo => format!("undo: {summary}"),
                 (None, summary) => summary,
             };
+
             let configuration = Configuration {
                 identity: snapshot.identity(),
                 cause: batch.cause,

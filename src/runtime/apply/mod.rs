@@ -151,6 +151,7 @@ impl Handle {
         if dry {
             return Ok(Reload { forecast, done: None });
         }
+
         let handle = self.clone();
         let (removed, done) = oneshot::channel();
         spawn(async move {
@@ -200,12 +201,14 @@ impl Handle {
             terms: Terms { who, .. },
             ..
         } = batch;
+
         let _trial = match limits.as_ref().zip(proposals.first()) {
             Some((set, proposal)) => self.try_limits(set, &proposal.plan).await?,
             None => None,
         };
         let running = self.plans();
         let last_generation = self.view.load().rows().map(|row| row.generation).max().unwrap_or(0);
+
         let mut forecasts: Vec<Forecast> = Vec::new();
         let after = |refused: Refused, done: &[Forecast]| match refused {
             Refused::Outdated { .. } => {
@@ -213,12 +216,14 @@ impl Handle {
             }
             other => other,
         };
+
         for (tree, expected) in removals {
             let removed = self.remove_tree(tree, false, expected, who.clone()).await;
             let reload = removed.map_err(|refused| after(refused, &forecasts))?;
             forecasts.push(reload.forecast.clone());
             self.report_switch(id, reload, last_generation, false).await;
         }
+
         for proposal in proposals {
             let undo = (changes_only_limits && proposal.changes_anything(&earlier, &running)).then(|| {
                 let layer = earlier.override_layer(&proposal.source.file);
@@ -228,16 +233,19 @@ impl Handle {
                 let counts = format!("the same as revision {}, which is under way", revision.number);
                 self.record.fact(applied_event(&proposal.source.id, &counts, None, &who));
             }
+
             let is_joined = proposal.is_joined;
             let reload = self.propose(proposal, is_joined, &who).await;
             let mut reload = reload.map_err(|refused| after(refused, &forecasts))?;
             reload.forecast.digest = None;
             forecasts.push(reload.forecast.clone());
+
             if let Some(undo) = undo {
                 self.feed(Event::Undoable(undo)).await;
             }
             self.report_switch(id, reload, last_generation, changes_only_limits).await;
         }
+
         self.forget_invalid_trees(&no_longer_invalid)?;
         self.finish_failover(&running).await;
         if let Some(set) = limits.filter(|set| set.save) {
@@ -275,16 +283,19 @@ impl Handle {
                 due.extend(with_hooks.filter(|_| forecast.paths.iter().any(|path| path.what != What::Stay)));
             }
         }
+
         // The commands often need the very service that the failed release has broken.
         let is_going_back = batch.cause != Cause::Apply;
         let within =
             batch.terms.timeout.filter(|_| is_going_back).map_or(HOOK_TIMEOUT, |it| it.min(HOOK_TIMEOUT));
+
         for plan in due {
             let done = command::run_all(&self.os, "+before_apply", &plan.before_apply, within).await;
             let hide = |text: String| crate::util::secrets::hide(&plan.secrets, &text);
             let Err((command, why)) = done.map_err(|(command, why)| (hide(command), hide(why))) else {
                 continue;
             };
+
             if !is_going_back {
                 return Err(Refused::Hook { tree: plan.tree.id.to_string(), command, why });
             }

@@ -201,6 +201,7 @@ pub(super) fn override_proposal(
     let source = source_of(applied, &set.path)
         .ok_or_else(|| wrong("no such tree is running on this host".to_owned()))?;
     let layer = set::put(&applied.override_layer(&source.file), set).map_err(wrong)?;
+
     let options =
         Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, &layer) };
     let (reading, keys) = tree::read_for_apply(&source.file, &options);
@@ -212,6 +213,7 @@ pub(super) fn override_proposal(
         })
     };
     let plan = reading.plan.ok_or_else(|| wrong(error()))?;
+
     let old = running.iter().find(|old| old.tree.id == plan.tree.id);
     if old.is_some_and(|old| !set::reaches(old, &plan, &set.path)) {
         return Err(wrong(
@@ -223,6 +225,7 @@ pub(super) fn override_proposal(
             "the cgroup controller for this limit is not available to woodward here, so the limit cannot change while the service runs: set it in the tree file".to_owned(),
         ));
     }
+
     let proposal = Proposal::new(plan, source.clone(), options, keys, Purpose::Set);
     Ok(Proposal { overrides: Some(Some(layer)), ..proposal })
 }
@@ -244,6 +247,7 @@ pub(super) fn read_proposals(
             Err(other) => return Err(other),
         }
     }
+
     let news = |id: &str| proposals.iter().find(|new| *new.plan.tree.id == *id).map(|new| &new.plan);
     let added = proposals
         .iter()
@@ -260,6 +264,7 @@ pub(super) fn read_proposals(
             ));
         }
     }
+
     if broken.is_empty() { Ok(proposals) } else { Err(Refused::Broken(broken.join("\n"))) }
 }
 
@@ -321,6 +326,7 @@ fn read_proposal(
         text.extend(repair.map(|hint| format!("\nhint: {hint}")));
         return Err(Refused::Broken(text));
     };
+
     let id = plan.tree.id.to_string();
     // A known file with a new id is refused, or its services would run twice. A daemon joins a cluster only when it starts.
     let can_be_added = known.is_none()
@@ -332,6 +338,7 @@ fn read_proposal(
         let running = running.iter().map(|plan| plan.tree.id.to_string()).collect();
         return Err(Refused::NotRunning { file: shown.display().to_string(), id, running });
     }
+
     let source = Source { id, file: file.clone(), vars: options.vars.clone() };
     let warnings = reading.diagnostics.iter().map(boot::one_line).collect();
     Ok(Proposal {

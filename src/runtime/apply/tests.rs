@@ -62,11 +62,13 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
         values: vec![(key.to_owned(), value.to_owned())],
         save: false,
     };
+
     std::fs::write(&file, tree("t", 1000, "")).expect("a file");
     std::fs::create_dir(dir.path().join("t.d")).expect("a directory");
     let saved = set::put("", &wish("t/a", "cpu_weight", "200")).expect("a layer");
     std::fs::write(set::layer_of(&file), &saved).expect("a file");
     let (mut applied, mut plans) = running(std::slice::from_ref(&file));
+
     let weight = |plans: &[Arc<Plan>], n: usize| plans[0].workers[n].resources.text("cpu_weight");
     for (path, value, weights) in
         [("t/b", "300", ["200", "300"]), ("t/a", "400", ["400", "300"]), ("t/a", "200", ["200", "300"])]
@@ -79,10 +81,12 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
         plans = vec![proposal.plan];
         assert_eq!([0, 1].map(|n| weight(&plans, n)), weights.map(|weight| Some(weight.to_owned())));
     }
+
     let (layer, beneath) = applied.unsaved_overrides(&file).expect("what was set and not saved");
     assert_eq!(beneath, saved);
     assert_eq!(set::differing(layer, beneath, "t/a"), [""; 0]);
     assert_eq!(set::differing(layer, beneath, "t/b"), ["cpu_weight"]);
+
     let proposal =
         override_proposal(&applied, &wish("t/b", "cpu_weight", ""), &plans).expect("it can be set");
     applied.set_overrides(&file, proposal.overrides.expect("a layer"));
@@ -97,6 +101,7 @@ async fn no_tree_changes_if_one_tree_is_refused() {
     write("s", 1000, "");
     write("t", 1000, "");
     let (applied, plans) = running(&[file("s"), file("t")]);
+
     let os = Os::connect(os::library().expect("a keeper"), dir.path()).await.expect("a keeper");
     let places = Places::new(dir.path().to_owned(), None);
     let record = Record::open(places, Some(os.clone())).expect("a record");
@@ -113,12 +118,14 @@ async fn no_tree_changes_if_one_tree_is_refused() {
     };
     let plans = plans.iter().map(|plan| Plan::clone(plan)).collect();
     let (handle, ended) = start(kernel_config, plans).await;
+
     write("s", 1001, "");
     write("t", 1001, "[failover]\nnodes = [\"h1\", \"h2\"]\ngate = false");
     let refused = handle.apply(None, Vec::new(), false, Who::default()).await.err();
     let refused = refused.expect("t cannot get a [failover] while it runs").to_string();
     assert!(refused.starts_with("cannot apply t: ") && refused.ends_with("nothing was changed"), "{refused}");
     assert_eq!(handle.plans()[0].workers[0].command, ["sleep", "1000"]);
+
     // A refused apply also triggers memory trimming, because it has read the files.
     handle.wait_for_next_apply().await;
     handle.shut_down(Who::default());

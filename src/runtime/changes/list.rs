@@ -181,6 +181,7 @@ impl Handle {
         drop(tokio::time::timeout(STORE_TIMEOUT, self.changes.machine.lock()).await);
         let machine = self.changes.stored();
         let Some(ledger) = machine.ledgers.get(tree) else { return Vec::new() };
+
         let mut all = Vec::new();
         for revision in
             ledger.revisions.iter().rev().filter(|it| number.is_none_or(|number| number == it.number))
@@ -195,6 +196,7 @@ impl Handle {
                     );
                 }
             }
+
             if let Some(earlier) = ledger.before(revision.number).next().filter(|_| number.is_some()) {
                 let [old, new] = [earlier, revision].map(Revision::clone);
                 let store = self.changes.store.clone();
@@ -203,6 +205,7 @@ impl Handle {
                 let compare = move || compare(&store, &applied, &tree, [&old, &new]);
                 listed.difference = hang::in_background("compare", &[], compare).await.unwrap_or_default();
             }
+
             all.push(listed);
         }
         all

@@ -315,6 +315,7 @@ impl Handle {
                 // The client may have disconnected.
                 return drop(follower.send(Update::Finished(result.map(|()| Vec::new()))));
             }
+
             let timeout = terms.timeout.map(|timeout| u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
             let order = Order {
                 origin: Origin {
@@ -328,12 +329,14 @@ impl Handle {
                 deadline: timeout.map(|timeout| clock::now().0.saturating_add(timeout)),
                 save: terms.save.clone(),
             };
+
             let machine = handle.changes.machine.clone().lock_owned().await;
             handle.changes.with_pending(machine.next_id(), |pending| {
                 pending.skips_trials = terms.skips_trials;
                 pending.saved_request = deferral::SavedRequest::of(&operation);
                 (pending.request, pending.follower) = (Some((operation, terms)), Some(follower));
             });
+
             let mut events = handle.accept_ready_starts(&machine);
             events.push(Event::Submit(order));
             handle.advance(machine, events, Vec::new()).await;
@@ -445,6 +448,7 @@ impl Handle {
         else {
             return self.refuse(id, Refused::Closed.into(), None).await;
         };
+
         let invalid = operation.as_invalid_revision(&self.applied.load());
         let checked = match self.read_batch(operation, terms).await {
             Ok(batch) => self.candidates(&batch).await.map(|candidates| (batch, candidates)),
@@ -457,6 +461,7 @@ impl Handle {
                 return self.refuse(id, refusal, invalid).await;
             }
         };
+
         let mut events = Vec::new();
         for tree in
             snapshots.iter().map(|it| &it.source.id).filter(|tree| !stored.ledgers.contains_key(*tree))

@@ -34,6 +34,7 @@ fn differing_variables(
     if names.is_empty() {
         return Vec::new();
     }
+
     // A flag may give a variable the value that it has in the file.
     let [values_now, values_then] = [&running.source.vars[..], next].map(|vars| {
         let options = Options { vars: vars.to_vec(), ..applied.options_as_seen() };
@@ -45,6 +46,7 @@ fn differing_variables(
             .get(*name)
             .is_none_or(|value| value.contains(HIDDEN) || values_then.get(*name) != Some(value))
     });
+
     // Without the file, the command would also change the trees of every other daemon.
     let file = shell_quote(&[running.source.file.display().to_string()]);
     let describe = |name: &String| match now.get(name).map(|value| hide_value(name, value)) {

@@ -157,6 +157,7 @@ impl Handle {
         let revision = part.revision().and_then(|number| machine.revision(tree, number));
         let is_going_back =
             revision.is_some_and(|it| matches!(it.configuration.cause, Cause::Undo | Cause::Rollback));
+
         let explain = |fault: Fault| {
             let mut failure = failure(tree, &fault);
             match &part.reverted {
@@ -181,6 +182,7 @@ impl Handle {
             }
             failure
         };
+
         let failure = part.verdict.clone().and_then(Result::err).map(explain);
         Outcome { tree: tree.clone(), revision: part.revision(), failure }
     }

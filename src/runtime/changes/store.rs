@@ -213,6 +213,7 @@ impl Store {
     ) -> Vec<(String, String)> {
         let in_run =
             self.write_run_state(machine, &snapshots).map_err(|error| format!("the run state: {error}"));
+
         let mut news = Vec::new();
         for (tree, ledger) in
             machine.ledgers.iter().filter(|(tree, new)| before.ledgers.get(*tree) != Some(*new))
@@ -229,6 +230,7 @@ impl Store {
                 }
             }
         }
+
         for (tree, ledger) in before.ledgers.iter().filter(|(tree, _)| !machine.ledgers.contains_key(*tree)) {
             self.errors.locked().remove(tree);
             if let Err(error) = self.delete_durable(tree, ledger).await {

@@ -57,6 +57,7 @@ impl Terminal {
                 self.erase_line().await?;
             }
         }
+
         self.text.locked().author = Some(client.number);
         // Line by line, because each line can make the program change the terminal's mode.
         for mut line in keys.split_inclusive(is_line_end) {
@@ -70,11 +71,13 @@ impl Terminal {
                     {
                         return Ok(Err(InputError::TooLong));
                     }
+
                     let echo = self.pty.echo();
                     let written = self.pty.master.try_write(line)?;
                     self.note_keys(&line[..written], echo, &client.operator);
                     Ok(Ok(written))
                 };
+
                 let written = match self.when_writable(attempt).await? {
                     Err(InputError::TooLong) => {
                         // The next Enter would execute the beginning of the line.

@@ -163,11 +163,13 @@ impl Console {
         } else {
             state.screen.replay(size.unwrap_or_default().rows.into())
         };
+
         let client = Client { number, name: name.clone(), may_type: mode != AttachMode::Watch, size };
         let at = if mode == AttachMode::Type { state.clients.len() } else { 0 };
         state.clients.insert(at, client);
         state.apply_size();
         let events = self.events.subscribe();
+
         let text = match (mode, &displaced) {
             (AttachMode::Type, Some(other)) => format!("{name} took over the console from {other}"),
             (AttachMode::Type, None) => format!("{name} attached to the console"),
@@ -184,6 +186,7 @@ impl Console {
             terminal.pty.request_redraw();
         }
         drop(state);
+
         operator.record(0, "console_attached", &text);
         (
             Attachment {

@@ -46,6 +46,7 @@ impl Screen {
                 self.bytes.extend([ESC, b'['].iter().chain(parameters).chain([&action]));
             }
         }
+
         if self.bytes.len() > 2 * KEPT {
             let from = self.bytes.len() - KEPT;
             let boundary = memchr::memchr2(b'\n', ESC, &self.bytes[from..]).unwrap_or(0);

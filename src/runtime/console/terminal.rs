@@ -192,6 +192,7 @@ impl Terminal {
         if length == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let bytes = &piece[..length];
         let columns = usize::from(self.pty.size().columns);
         let mut confirmed = Vec::new();
@@ -214,6 +215,7 @@ impl Terminal {
                 self.console.send(ConsoleEvent::Output(bytes.into()));
             }
         }
+
         self.record(confirmed);
         if erases {
             self.erasures.send_replace(());

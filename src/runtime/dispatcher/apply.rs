@@ -63,6 +63,7 @@ impl Dispatcher {
             revision,
             ..
         } = proposal;
+
         let id = plan.tree.id.to_string();
         let is_new = !self.configuration.plans.load().iter().any(|plan| *plan.tree.id == *id);
         if is_new && self.trees.shutdown != ShutdownState::NotRequested {
@@ -72,6 +73,7 @@ impl Dispatcher {
             let why = "[failover] cannot be added to or removed from a running tree";
             return Err(Refused::Broken(format!("cannot apply {id}: {why}; nothing was changed")));
         }
+
         let instances = self.replan_instances(&plan, purpose)?;
         let running = Arc::new(RunningPlan::new((*plan).clone()));
         // A new key makes the engine retry what the last apply has parked, since the fix may be outside the tree file.
@@ -80,6 +82,7 @@ impl Dispatcher {
         };
         let renewal =
             self.table.assign_keys(running, |worker| self.waits_for_old_probe(worker) || is_retried(worker));
+
         // A placeholder is enough for the preview, which only checks whether the keys differ.
         let placeholder = Key(u32::MAX);
         let changed = || instances.iter().filter(|instance| !instance.is_same);
@@ -99,6 +102,7 @@ impl Dispatcher {
                 )));
             }
         };
+
         let mut forecast = self.forecast(&id, &plan, &instances, prospects);
         // The digest is checked in the same turn as the change is made, so nothing can come between them.
         forecast.digest =
@@ -106,12 +110,14 @@ impl Dispatcher {
         if dry {
             return Ok((forecast, None));
         }
+
         let mut applied = (*self.configuration.applied.load_full()).clone();
         if let Some(set) = overrides {
             applied.set_overrides(&source.file, set);
         }
         applied.store_tree(source, &options);
         applied.retain_outdated(|generation| self.live.contains_key(&Gen(generation)));
+
         for path in forecast.paths.iter().filter(|path| path.generation != 0 && !path.supervisor) {
             if path.changed.iter().any(|changed| changed.change.effect == Effect::Restart) {
                 self.mark_outdated(&mut applied, &path.path, path.generation);
@@ -122,6 +128,7 @@ impl Dispatcher {
         self.mark_reruns(&mut applied, &forecast, &already_run);
         applied.keep()?;
         self.configuration.applied.store(Arc::new(applied));
+
         self.requests.requester = Some(who);
         let started = plan
             .workers
@@ -130,6 +137,7 @@ impl Dispatcher {
             .map(|worker| (worker.path.clone(), Trial::Next));
         let not_run = not_run.into_iter().map(|path| (path, Trial::Next));
         let already_run = already_run.into_iter().map(|path| (path, Trial::AlreadyRun));
+
         self.step_engine(EngineInput::UseTrials { tree: (*id).into(), enabled: !skips_trials });
         self.step_engine(EngineInput::ExpectTrials(started.chain(not_run).chain(already_run).collect()));
         let done = self.switch_to_plan(renewal, instances, &forecast, revision.as_ref());
@@ -159,12 +167,14 @@ impl Dispatcher {
         let tree = renewal.tree();
         let id: Box<str> = tree.id.clone();
         self.table.commit(renewal);
+
         let mut keys = Vec::new();
         for ReplannedInstance { key, plan, is_same, path } in instances {
             if is_same {
                 self.table.replan_instance(key, plan);
                 continue;
             }
+
             let args = self.table.worker(key).map(|entry| entry.arguments.to_vec()).unwrap_or_default();
             let above = path.rsplit_once('/').map_or("", |(above, _)| above);
             let template = self.table.template(above).map(|(key, _)| key);
@@ -172,6 +182,7 @@ impl Dispatcher {
                 keys.push((key, new));
             }
         }
+
         let plans = self.configuration.plans.load_full();
         let now = |old: &Arc<RunningPlan>| if *old.tree.id == *id { plan.clone() } else { old.clone() };
         let is_new = !plans.iter().any(|old| old.tree.id == id);
@@ -187,18 +198,21 @@ impl Dispatcher {
             })
             .filter(|(_, keys): &(String, Vec<String>)| !keys.is_empty())
             .collect();
+
         let who = self.requests.requester.clone().unwrap_or_default();
         self.record.fact(applied_event(&id, &forecast.count(), revision, &who));
         self.replan_live(&id);
         if self.is_group(&id) {
             self.groups.report(&id, 0, Happening::Replanned);
         }
+
         let (answer, done) = oneshot::channel();
         if self.is_inactive_group(&id) {
             // The client may have disconnected.
             let _ = answer.send(Reply::Ok);
             return done;
         }
+
         if is_new {
             self.saved_changed();
         }
@@ -326,9 +340,11 @@ impl Dispatcher {
             plan.workers.iter().map(|worker| (worker.path.as_str(), worker)).collect();
         let made: HashMap<&str, &WorkerPlan> =
             instances.iter().map(|instance| (instance.path.as_str(), &instance.plan)).collect();
+
         let paths = prospects.into_iter().map(|prospect| {
             let path = prospect.path;
             let planned = path.split('#').next().unwrap_or(&path);
+
             let mut changes = Vec::new();
             if let Some(entry) = prospect.key.and_then(|key| self.table.worker(key))
                 && let Some(new) = made.get(&*path).or_else(|| workers.get(planned))
@@ -343,6 +359,7 @@ impl Dispatcher {
             {
                 changes.extend(diff::non_engine_keys(old, plan, planned));
             }
+
             let (what, with) = match prospect.what {
                 Outlook::Stays => (What::Stay, None),
                 Outlook::Restarts(with) => (What::Restart, with),
@@ -352,6 +369,7 @@ impl Dispatcher {
             if matches!(what, What::Start | What::Stop) {
                 changes.clear();
             }
+
             let changed = changes.into_iter().map(|change| Changed { place: None, change }).collect();
             let is_worker = workers.contains_key(planned) || prospect.key.is_some();
             PathForecast {
@@ -365,6 +383,7 @@ impl Dispatcher {
                 in_turn: prospect.in_turn,
             }
         });
+
         Forecast { tree: id.to_owned(), paths: paths.collect(), digest: None }
     }
 }

@@ -119,6 +119,7 @@ impl Dispatcher {
                 "it has [failover]\nhint: to remove a failover group, restart woodward without its tree file";
             return Err(Refused::Broken(format!("cannot remove {id}: {why}")));
         }
+
         let plan = self
             .configuration
             .plans
@@ -129,6 +130,7 @@ impl Dispatcher {
         let plan = plan.ok_or(Refused::Closed)?;
         let mut forecast = self.forecast(id, &plan, &[], self.engine.foresee_removal(id));
         forecast.digest = digest::check_tree(expected, dry, || self.digest(&forecast, None))?;
+
         if !dry {
             let mut applied = (*self.configuration.applied.load_full()).clone();
             applied.remove(id);

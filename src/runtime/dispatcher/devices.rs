@@ -35,6 +35,7 @@ impl Dispatcher {
         let worker = live.worker.clone();
         let details = live.details_mut();
         let is_waiting = worker.awaits_provider();
+
         let how = match event {
             DeviceEvent::Absent(why) | DeviceEvent::Unwatched(why) if is_waiting => {
                 return worker.mark_not_ready(&why);
@@ -57,6 +58,7 @@ impl Dispatcher {
             DeviceEvent::Absent(_) => "was removed",
             DeviceEvent::Gone(how) => how,
         };
+
         let path =
             worker.child.plan.external().and_then(|external| external.device.as_deref()).unwrap_or_default();
         details.error = Some(format!("the device {path} {how}").into());

@@ -69,6 +69,7 @@ impl Dispatcher {
         if !matches!(effect, Effect::Fact(_) | Effect::Start { .. }) {
             self.record_pending_facts();
         }
+
         match effect {
             Effect::Start { generation, path, key, first } => {
                 self.start_generation(generation, path, key, first);
@@ -123,6 +124,7 @@ impl Dispatcher {
                 if self.group_ended(&path, how) {
                     return;
                 }
+
                 let how = self.resolve_exit_status(id, &path, how);
                 self.persistence.uncommitted.add_tree_end(path.clone(), how.into());
                 // A tree may be stopped and started any number of times, and only its failures add up.

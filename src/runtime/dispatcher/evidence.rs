@@ -44,6 +44,7 @@ impl Dispatcher {
         let Some(live) = self.live.get_mut(&generation) else { return false };
         let worker = live.worker.clone();
         let Some(hook) = worker.plan().before_kill.as_deref().cloned() else { return false };
+
         let details = live.details_mut();
         let reason = match ending {
             _ if details.evidence.has_run || worker.pid().is_none() => return false,
@@ -53,6 +54,7 @@ impl Dispatcher {
             _ => return false,
         };
         (details.evidence.has_run, details.evidence.then) = (true, Some(ending));
+
         let incident = details.evidence.incident.0;
         let path = worker.child.path.clone();
         let secrets = secrets(&self.configuration.plans.load(), &path).to_vec();
@@ -63,6 +65,7 @@ impl Dispatcher {
             "waiting up to {} for the `before_kill` hook before sending the signal",
             span(hook.within)
         )));
+
         self.restart_stop_timer(generation, ending, hook.within + KILL_TIME);
         let record = self.record.clone();
         worker.start_before_kill(hook, reason, move |result, output| {
@@ -114,6 +117,7 @@ impl Dispatcher {
             What::Ended { .. } | What::StartFailed { .. } => {
                 let crash = live.details.as_mut().and_then(|details| details.evidence.crash.take());
                 let Some((pid, signal)) = crash else { return };
+
                 let child = live.worker.child.clone();
                 let record = self.record.clone();
                 let incident = fact.incident.0;

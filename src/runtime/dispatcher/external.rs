@@ -329,6 +329,7 @@ impl Dispatcher {
                 (Claim { stopping: uses.is_some(), uses, ..Claim::default() }, None);
             return;
         };
+
         let worker = live.worker.clone();
         let generation = live.worker.generation;
         let is_over = |follower: &Follower| {
@@ -339,6 +340,7 @@ impl Dispatcher {
             Some(used) => self.watch_provider(&worker, follower, used),
             None => self.await_provider(&worker, follower),
         }
+
         let strategy = parent(path).and_then(|above| self.table.supervisor_budget(above)?.strategy);
         let used = self.live.get(&generation).and_then(|live| live.notified()?.provider.clone());
         let uses = used.filter(|_| strategy != Some(Strategy::OneForOne)).map(|used| (used.node, used.life));
@@ -460,6 +462,7 @@ impl Dispatcher {
             _ if self.directory.is_unavailable => Assessment::Unknown(WITHOUT_ETCD.to_owned()),
             Some(Offers::Pending) | None => return,
         };
+
         let path = &worker.child.path;
         let generation = worker.generation;
         let now = clock::now();
@@ -467,6 +470,7 @@ impl Dispatcher {
             FactLine::note(clock::wall(), 0, path, generation.0, kind, text)
                 .with("provider", &*follower.provider)
         };
+
         let link = match assessment {
             Assessment::Alive(offer) => {
                 if follower.lost_since.is_some() {
@@ -486,6 +490,7 @@ impl Dispatcher {
                     let text = format!("the state of {} is unknown: {why}", follower.provider);
                     self.record.fact(note("provider_lost", text));
                 }
+
                 let since = *follower.lost_since.get_or_insert(now);
                 let Some(timeout) = follower.lost_timeout.filter(|timeout| since + *timeout <= now) else {
                     follower.lost_timeout.iter().for_each(|timeout| self.directory.wake_at(since + *timeout));
@@ -496,6 +501,7 @@ impl Dispatcher {
                 link(follower, &used.node, &offer, Some((Change::Lost, used.node.clone())))
             }
         };
+
         if let Some(live) = self.live.get_mut(&generation) {
             live.details_mut().error = Some(link.summary().into());
         }

@@ -149,6 +149,7 @@ impl Dispatcher {
         if !matches!(verb, Verb::Start | Verb::Stop { .. }) || !self.is_group(path) {
             return Some((verb, answer));
         }
+
         match (&verb, self.active.0.get_mut(path)) {
             (Verb::Stop { .. }, Some(group_run)) => {
                 group_run.stopped_by = Some(who.clone());

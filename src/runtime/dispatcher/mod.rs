@@ -117,6 +117,7 @@ pub(super) async fn start(
         waits: tokio::sync::watch::Sender::default(),
         clock_offset: Arc::new(clock::ahead().into()),
     };
+
     let (end, ended) = oneshot::channel();
     let setup = Setup { handle: handle.clone(), config, plans, end };
     let dispatcher = Actor::spawn(None, DispatcherActor, setup).await;
@@ -265,19 +266,23 @@ impl Dispatcher {
         let KernelConfig { os, notify, record, run, evict_within, faults, groups, tasks, applied: _ } =
             config;
         inbox.open(me.clone());
+
         let mut engine = Engine::new();
         engine.reserve_incidents(Incident(record.last_incident()));
         let left = inbox.clone();
         os.on_leftovers(move |generation, who| {
             left.post(Input::WorkerEvent { generation: Gen(generation), event: WorkerEvent::Leftovers(who) });
         });
+
         let (state_log, remembered) = StateLog::open(run.as_deref(), os.keeper(), os.has_earlier_run());
         let mut jobs = Jobs::new(run.clone(), record.history_directory(), os.has_earlier_run());
         jobs.follow(&handle.plans.load(), clock::wall);
+
         let credentials = crate::os::credentials::CredentialStore::new(run.as_deref());
         // Services that disappeared together with an earlier daemon have left their credentials behind.
         credentials
             .retain(|| os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect());
+
         let persistence = Persistence::new(state_log, run);
         let mut dispatcher = Dispatcher {
             engine,
@@ -338,6 +343,7 @@ impl Dispatcher {
             evict_within,
             inbox,
         };
+
         plans.into_iter().for_each(|plan| dispatcher.table.add(plan));
         dispatcher.start_or_take_over(remembered);
         dispatcher.context.faults.resume_leftover_paused();
@@ -349,6 +355,7 @@ impl Dispatcher {
         if let Some(by) = self.publisher.detect_clock_jump() {
             self.record.fact(steady::clock_set(clock::wall(), by));
         }
+
         let os = self.context.os.clone();
         let together = os.together();
         let mut left = EFFECTS_PER_TURN;
@@ -359,6 +366,7 @@ impl Dispatcher {
                 again = true;
                 break;
             }
+
             if self.queues.inputs.is_empty() {
                 self.inbox.take_all(&mut self.queues.inputs);
             }
@@ -380,6 +388,7 @@ impl Dispatcher {
                 None => break,
             }
         }
+
         let any = !self.trees.running.is_empty()
             || self.has_groups()
             || self.saved.is_used() && !self.configuration.plans.load().is_empty();
@@ -391,14 +400,17 @@ impl Dispatcher {
             // While effects remain, the next turn continues the same user's request.
             self.requests.requester = None;
         }
+
         self.run_due_jobs();
         self.run_health_checks();
         self.run_deferred();
+
         // Record the events of a health verdict before the view shows its consequences.
         self.run_effects(&mut left);
         again |= !self.queues.effects.is_empty();
         self.sync_directory();
         self.admit_waiting();
+
         if self.should_exit() {
             self.discard_unsaved();
         } else {
@@ -407,6 +419,7 @@ impl Dispatcher {
         drop(together);
         self.save_passed_steps();
         self.record.keep();
+
         let now = clock::now();
         let next = self.last_published + MAX_VIEW_AGE;
         let defer_publishing = now < next
@@ -422,6 +435,7 @@ impl Dispatcher {
             self.release_dynamic_children();
             again |= self.release_removed();
         }
+
         if all_ready {
             // Notify after publishing, so that a client that reacts to the notification sees the same state.
             self.trees.ready_sent = true;
@@ -434,6 +448,7 @@ impl Dispatcher {
                 ReplyChannel::Addition(answer) => drop(answer.send(Ok(reply))),
             }
         }
+
         let next = if defer_publishing { Some(next) } else { self.publisher.deadline() };
         let dues = [
             self.engine.next_deadline(),
@@ -445,6 +460,7 @@ impl Dispatcher {
             next,
         ];
         self.timer.set(dues.into_iter().flatten().min());
+
         self.finish_if_done();
         self.queues.shrink();
         self.inbox.end_turn(again);
@@ -453,6 +469,7 @@ impl Dispatcher {
     fn handle_input(&mut self, input: Input) {
         self.requests.requester = None;
         self.recovery.current_input = CurrentInput::from_input(&input);
+
         match input {
             Input::Request { path, verb, who, answer } => {
                 take_over::panic_if_requested(&path);

@@ -61,10 +61,12 @@ impl Dispatcher {
                 monitor.set_up(id, true);
                 continue;
             };
+
             // A temporary child that is gone must not suspend the health checks of other services for ever.
             monitor.set_up(id, !counts_as_down(&row) || engine.is_dropped(id));
             let worker = row.key.and_then(|key| table.worker(key));
             let (Some(live), Some(worker)) = (live.get_mut(&row.generation), worker) else { continue };
+
             let up = row.state == State::Up;
             if let Some(watched) = live.watched.take_if(|watched| !up || !watched.matches_plan(&worker.plan))
             {
@@ -81,6 +83,7 @@ impl Dispatcher {
                     watched.record_failure(&why);
                 }
             }
+
             update_memory_watch(live, worker.plan.probing().memory.filter(|_| up));
         }
     }
@@ -93,6 +96,7 @@ impl Dispatcher {
             live.details_mut().notified.set_watchdog(time);
             persistence.unsaved_notifications.insert(generation);
         }
+
         let outcomes = match (&mut live.watched, life) {
             (Some(watched), WatchdogMessage::Interval(None)) if watched.has_watchdog() => {
                 monitor.stop_watch(generation, watched);
@@ -116,6 +120,7 @@ impl Dispatcher {
             }
             (None, WatchdogMessage::Alive | WatchdogMessage::Interval(None)) => Vec::new(),
         };
+
         self.apply_health_outcomes(generation, outcomes);
     }
 
@@ -134,16 +139,19 @@ impl Dispatcher {
         let mut rows =
             std::iter::successors(id.and_then(|id| self.engine.row(id)), |row| self.engine.row(row.parent?));
         let is_held = rows.any(|row| row.hold.is_some());
+
         let Some(live) = self.live.get_mut(&generation) else { return };
         let worker = live.worker.clone();
         let record = live.health_record().cloned();
         let details = live.details_mut();
         let (Some(watch), Some(record)) = (&mut details.memory_watch, record) else { return };
+
         let reading = watch.count(bytes);
         record.set_above_memory_mark(reading.clone());
         let path = &worker.child.path;
         let reports_only = worker.plan().probing().reports_only;
         let note = |kind, text| FactLine::note(clock::wall(), 0, path, generation.0, kind, text);
+
         let Some(reading) = reading else {
             if details.notified.reported_memory.take().is_some() {
                 self.record
@@ -152,6 +160,7 @@ impl Dispatcher {
             }
             return;
         };
+
         if !watch.is_exceeded() {
             return;
         }
@@ -163,6 +172,7 @@ impl Dispatcher {
             });
             self.notification_changed(generation);
         }
+
         if !reports_only && !is_held {
             let who = Who { by: "its memory mark".to_owned(), text: Some(reading) };
             self.restart_when_idle(generation, who);
@@ -238,6 +248,7 @@ mod tests {
             waits_for: None,
             used: 0,
         };
+
         for (state, manual, generation, expected) in [
             (State::Up, false, 3, false),
             (State::Stopped, false, 3, true),

@@ -246,6 +246,7 @@ impl Dispatcher {
         if !self.persistence.state_log.is_enabled() {
             return;
         }
+
         let saved = self.engine.save();
         let all = LogRecord {
             generation: saved.last_generation.0,
@@ -270,6 +271,7 @@ impl Dispatcher {
                     .collect(),
             ),
         };
+
         self.persistence.committed.clear();
         self.persistence.uncommitted.clear();
         match self.persistence.state_log.rewrite(&all) {
@@ -282,6 +284,7 @@ impl Dispatcher {
             }
             Err(error) => self.report_write_error(Err(error)),
         }
+
         if self.persistence.state_log.has_failed() {
             self.schedule_retry();
         }

@@ -153,6 +153,7 @@ impl Dispatcher {
             provided.offer = provided.offer.as_ref().map(|_| down);
             return;
         };
+
         let before = provided.offer.take().filter(|offer| offer.state != OfferState::Down);
         let before = before.filter(|_| provided.generation == row.generation);
         provided.generation = row.generation;

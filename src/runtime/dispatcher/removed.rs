@@ -32,6 +32,7 @@ impl Dispatcher {
             self.removed.stopping.sort();
             self.removed.stopping.dedup();
         }
+
         // A supervisor that an apply has not reached yet may still start a child of the previous plan.
         if self.removed.stopping.is_empty()
             || self.engine.is_applying()
@@ -40,6 +41,7 @@ impl Dispatcher {
         {
             return false;
         }
+
         let mut waiting = Vec::<Unplanned>::new();
         let mut released = 0;
         while released < PER_TURN
@@ -49,6 +51,7 @@ impl Dispatcher {
             if self.table.is_planned(path) {
                 continue;
             }
+
             let contains_any = |others: &[Unplanned]| {
                 child.is_supervisor && others.iter().any(|other| is_within(&other.path, path))
             };
@@ -69,6 +72,7 @@ impl Dispatcher {
                 released += 1;
             }
         }
+
         self.removed.stopping.extend(waiting.into_iter().rev());
         released == PER_TURN
     }

@@ -110,6 +110,7 @@ impl Dispatcher {
             }
             _ => None,
         };
+
         let live = self.live.get(&fact.generation);
         let path = self.engine.path(fact.path);
         let delay = (fact.what == What::Started).then(|| self.annotations.take_delay(&path)).flatten();
@@ -122,11 +123,13 @@ impl Dispatcher {
             extras.pid = live.worker.pid();
             extras.by_hand = live.details.as_ref().and_then(|remarks| remarks.manual_signal);
         }
+
         let plans = self.configuration.plans.load();
         let secrets = secrets(&plans, &path);
         if let Some(error) = &mut error {
             (error.text, error.short) = (hide(secrets, &error.text), hide(secrets, &error.short));
         }
+
         let row = self.engine.row(fact.path);
         // A dynamic child has no row when its last facts are recorded.
         let key = row.as_ref().map_or(live.map(|live| live.key), |row| row.key);
@@ -141,10 +144,12 @@ impl Dispatcher {
                 self.configuration.restart_reasons.get(&path).map_or(&[], |keys| keys.as_slice());
         }
         extras.error = error.as_ref().map(|error| self.annotations.error_text_to_record(&path, error));
+
         let engine = &self.engine;
         let scene = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
         let mut line = FactLine::of(fact, &scene, &extras);
         self.context.supervisord.observe(&path, fact, &extras);
+
         // A shutdown has no event of its own, so its reason goes on the request to stop each tree.
         if let Some(who) = extras.who.filter(|who| who.text.is_some())
             && line.has_kind(EventKind::Asked)
@@ -164,6 +169,7 @@ impl Dispatcher {
             // The text names the probe, which may contain a secret.
             line.text = hide(secrets, &line.text);
         }
+
         if let Some(child) = live.map(|live| &live.worker.child) {
             if let Some(stream) = child.stream.as_ref().filter(|_| is_unexpected_exit(fact.what)) {
                 line.keep_last_lines(stream, |text| hide(secrets, text));
@@ -175,6 +181,7 @@ impl Dispatcher {
                 line = line.with("log_file", file.to_string_lossy()).with("log_stamp", stamp.name());
             }
         }
+
         if let (What::LimitExceeded { .. }, None, Some((above, _))) =
             (fact.what, budget, line.path.rsplit_once('/'))
         {
@@ -184,6 +191,7 @@ impl Dispatcher {
         if leftovers.as_ref().is_some_and(|fact| fact.has_kind(EventKind::BackgroundKilled)) {
             self.annotations.mark_daemonized(&line.path);
         }
+
         let short = match fact.what {
             What::ByApply { .. } => Some(&*line.text),
             _ => error.as_ref().map(|error| &*error.short),
@@ -210,6 +218,7 @@ impl Dispatcher {
         {
             line = line.with("cause", cause.give_up_text()).with("failure", serde_json::json!(cause));
         }
+
         if fact.what == What::Ready && self.trees.not_ready.contains(&fact.path) {
             self.trees.not_ready.retain(|tree| *tree != fact.path);
         }
@@ -221,6 +230,7 @@ impl Dispatcher {
                 .observe(fact.what, &line, self.annotations.cause(&line.path))
                 .or_else(|| self.report_run_cut_short(fact.what, &line))
         };
+
         self.record.fact(line);
         leftovers.into_iter().chain(job_failure).for_each(|fact| self.record.fact(fact));
         self.note_for_evidence(fact);
@@ -229,6 +239,7 @@ impl Dispatcher {
     pub(super) fn publish(&mut self) {
         self.context.supervisord.follow_plans();
         let applied = self.follow_applied();
+
         let Dispatcher {
             engine,
             publisher,
@@ -276,6 +287,7 @@ impl Dispatcher {
             },
             |path| vanished.push(path.to_owned()),
         );
+
         vanished.iter().for_each(|path| self.forget(path));
         sockets::close_unused(&self.context.os, &self.engine, &self.table, self.children.values());
     }

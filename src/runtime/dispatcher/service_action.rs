@@ -100,6 +100,7 @@ impl Dispatcher {
         let Some(row) = row.filter(|row| row.key.is_some()) else {
             return Err((ServiceActionError::NoWorker(owned()), answer));
         };
+
         let plan = row.key.and_then(|key| self.table.worker(key)).map(|entry| &entry.plan);
         let reload = plan.and_then(|plan| plan.reload.clone());
         if action == ServiceAction::Reload && reload.is_none() {
@@ -113,6 +114,7 @@ impl Dispatcher {
             // It may not have installed its signal handler yet, and the signal would kill it.
             return Err((ServiceActionError::Failed { path: owned(), why: NOT_READY.to_owned() }, answer));
         }
+
         let runs = match action {
             ServiceAction::Reload => row.state == State::Up,
             ServiceAction::Signal(_) => matches!(row.state, State::Up | State::Starting | State::Stopping),
@@ -121,6 +123,7 @@ impl Dispatcher {
         let Some(live) = live else {
             return Err((ServiceActionError::NotRunning { verb, path: owned() }, answer));
         };
+
         let worker = live.worker.clone();
         let record = self.record.clone();
         let by = if who.by.is_empty() { String::new() } else { format!(" by {who}") };
@@ -134,6 +137,7 @@ impl Dispatcher {
                 record.fact(fact.wanted_by(&who));
             }
         };
+
         let number = match (action, reload) {
             (ServiceAction::Signal(number), _) | (ServiceAction::Reload, Some(Reload::Signal(number))) => {
                 number
@@ -159,10 +163,12 @@ impl Dispatcher {
             }
             (ServiceAction::Reload, None) => return Err((ServiceActionError::NoReload(owned()), answer)),
         };
+
         self.context.os.signal(path, generation, Role::Main, number, Scope::Main);
         if let Some(live) = self.live.get_mut(&row.generation) {
             live.details_mut().manual_signal = Some(number);
         }
+
         let name = format::signal(number);
         fact(if verb == "reload" {
             format!("reload requested{by}: {name}")

@@ -74,9 +74,11 @@ impl Dispatcher {
             deferred: _,
             operations: _,
         } = remembered;
+
         self.persistence.restored_notifications = notified;
         annotations.into_values().for_each(|saved| self.annotations.restore(saved));
         self.trees.ends = ends.into_iter().map(|(tree, how)| (tree, how.into())).collect();
+
         let mut saved = adopt::Saved {
             last_generation: Gen(generation),
             last_incident: Incident(incident),
@@ -96,12 +98,14 @@ impl Dispatcher {
                     }
                 }
             }
+
             let mut restored = kept.restore(key);
             if self.resume_rerun(&mut restored) {
                 trials.push((path, Trial::Next));
             }
             saved.paths.push(restored);
         }
+
         self.step_engine(EngineInput::ExpectTrials(trials));
         saved
     }
@@ -179,10 +183,12 @@ impl Dispatcher {
         let last = found.iter().chain(os.found_hooks()).map(|found| found.generation).max().unwrap_or(0);
         self.engine.reserve_generations(Gen(last));
         keep_unlogged_starts(saved, found.iter().map(|found| (&*found.path, found.generation)));
+
         let memory: HashMap<&str, &adopt::SavedPath> =
             saved.paths.iter().map(|path| (path.path.as_str(), path)).collect();
         let mut hooks: BTreeMap<&str, &os::Found> =
             os.found_hooks().map(|hook| (&*hook.path, hook)).collect();
+
         let mut mains = Vec::new();
         for main in &found {
             let hook = hooks.remove(&*main.path);
@@ -195,6 +201,7 @@ impl Dispatcher {
                 mains.push(self.adopt_generation(main, hook, saved, stops));
             }
         }
+
         for (path, hook) in hooks {
             let is_due = |saved: &&adopt::SavedPath| {
                 saved.generation.0 == hook.generation && !is_exit_logged(saved, hook.generation)
@@ -211,6 +218,7 @@ impl Dispatcher {
                 None => os.discard_hook(path),
             }
         }
+
         // A lazy service that is only listening has no process to find, so it is restored from the saved
         // state.
         let running: HashSet<String> = mains.iter().map(|found| found.path.clone()).collect();
@@ -218,6 +226,7 @@ impl Dispatcher {
             if !running.contains(path) {
                 mains.extend(self.adopt_external(saved));
             }
+
             let is_up =
                 saved.child.as_ref().is_some_and(|child| child.state == (SavedState::Up { ready: true }));
             if !is_up || running.contains(path) {
@@ -227,6 +236,7 @@ impl Dispatcher {
             if self.table.worker(key).is_none_or(|worker| !worker.plan.lazy) {
                 continue;
             }
+
             if let Some(child) = self.make_child(path, key) {
                 let worker = WorkerState::adopted_listening(self.context.clone(), child, saved.generation);
                 self.register_worker(worker, key, Incident::default());
@@ -265,6 +275,7 @@ impl Dispatcher {
         let saved_child = saved.and_then(|saved| saved.child.as_ref());
         let planned = saved_child.and_then(|child| child.key).or_else(|| self.table.find(&path));
         let plan = planned.and_then(|key| self.table.worker(key)).map(|entry| entry.plan.to_plan());
+
         let notified = self.persistence.restored_notifications.get(&path);
         let mut adoption = Adoption {
             generation,
@@ -277,6 +288,7 @@ impl Dispatcher {
                 .is_some_and(|it| it.generation == generation.0 && it.leftovers_signalled),
             is_first: saved.is_some_and(|saved| saved.restarts == 0 && saved.exit.is_none()),
         };
+
         // Older releases do not record the stop signal. They send it at once, unless something has to run before it.
         let signals_at_once = plan.as_ref().is_some_and(|plan| {
             plan.stop.command.is_none() && plan.stop_input().is_none() && plan.before_kill.is_none()
@@ -287,14 +299,17 @@ impl Dispatcher {
                 None => signals_at_once.then_some(StopSent::Signal),
             };
         }
+
         adoption.hook =
             hook.filter(|hook| Hook::of(hook.role).is_some_and(|hook| adoption.is_at(hook))).cloned();
         if adoption.hook.is_none() {
             self.context.os.discard_hook(&path);
         }
+
         // The engine restarts a service whose key differs from the planned one.
         let former = self.configuration.applied.load().former_plan(&path, generation.0, plan.as_ref());
         let former = former.map(|plan| self.table.add_former_plan(plan));
+
         let mut fate = Fate::Ready;
         if let Some(key) = former.or(planned)
             && let Some(child) = self.make_child(&path, key)
@@ -308,6 +323,7 @@ impl Dispatcher {
                 fate =
                     if adoption.main.is_none() && !child.plan.lazy { Fate::Starting } else { Fate::Started };
             }
+
             let worker = WorkerState::adopted(self.context.clone(), child, &adoption, is_ready);
             self.register_worker(worker, key, Incident::default());
             self.live.entry(generation).and_modify(|live| live.stop_sent = adoption.stop_sent);
@@ -315,6 +331,7 @@ impl Dispatcher {
         } else {
             self.context.os.discard_hook(&path);
         }
+
         adopt::Found { path, generation, key: former, fate }
     }
 
@@ -323,6 +340,7 @@ impl Dispatcher {
         let path = path.to_owned();
         let generation = generation.0;
         let os = self.context.os.clone();
+
         let (tell, mut gone) = oneshot::channel();
         let mut tell = Some(tell);
         let sink = move |event| {
@@ -333,15 +351,18 @@ impl Dispatcher {
                 let _ = tell.send(());
             }
         };
+
         os.discard_hook(&path);
         os.adopt(&path, generation, KillMode::Mixed, Box::new(sink));
         os.signal(&path, generation, Role::Main, libc::SIGTERM, Scope::All);
+
         let text = if self.is_inactive_group(root(&path)) {
             "stopped: the lease of this node has expired".to_owned()
         } else {
             "stopped: it is no longer in any tree".to_owned()
         };
         self.record.fact(FactLine::note(clock::wall(), 0, &path, generation, "evicted", text));
+
         let within = self.evict_within;
         spawn(async move {
             if tokio::time::timeout(within, &mut gone).await.is_err() {
@@ -400,15 +421,18 @@ impl Dispatcher {
         for generation in self.busy.generations().collect::<Vec<_>>() {
             self.step_engine(EngineInput::GuardRoll { generation, is_guarded: true });
         }
+
         self.queues.effects.clear();
         self.queues.new_effects.clear();
         self.queues.changed.clear();
         self.queues.pending_facts.clear();
         self.queues.starting = None;
+
         self.publisher.reset();
         self.monitor = HealthMonitor::default();
         self.live.values_mut().for_each(|live| live.watched = None);
         (self.trees.running, self.trees.not_ready) = (Vec::new(), Vec::new());
+
         // Dropping the channels tells the waiting clients that their replies are lost.
         self.requests.waiting.clear();
         self.abandon_dynamic_children();
@@ -416,6 +440,7 @@ impl Dispatcher {
         for generation in std::mem::take(&mut self.queues.finished) {
             self.live.remove(&generation);
         }
+
         let ends = std::mem::take(&mut self.trees.ends);
         let saved = self.restore_state(remembered);
         if !self.persistence.state_log.is_enabled() {
@@ -424,6 +449,7 @@ impl Dispatcher {
         let last = self.live.keys().max().copied().unwrap_or_default();
         self.engine.reserve_generations(self.persistence.generation_bound.bound().max(last));
         self.engine.reserve_incidents(Incident(self.record.last_incident()));
+
         let found = |(&generation, live): (&Gen, &super::LiveGeneration)| {
             let path = live.worker.child.path.to_string();
             let fate = live.worker.fate();
@@ -433,6 +459,7 @@ impl Dispatcher {
         };
         let found = self.live.iter().map(found).collect();
         self.add_all_trees(&saved, found);
+
         // Append first, so that the old file is up to date if the rewrite fails.
         self.write_state_log();
         self.save_everything();

@@ -152,6 +152,7 @@ impl Dispatcher {
     pub(super) fn handle_worker_event(&mut self, generation: Gen, event: WorkerEvent) {
         self.forward_first_result(generation, &event);
         let Some(live) = self.live.get_mut(&generation) else { return };
+
         match event {
             WorkerEvent::Started => self.feed_engine(Event::Started { generation }),
             WorkerEvent::Ready => {
@@ -178,6 +179,7 @@ impl Dispatcher {
                 {
                     self.shut_down(Who { by: "a signal".to_owned(), text: None });
                 }
+
                 let Some(live) = self.live.get(&generation) else { return };
                 let path = live.worker.child.path.clone();
                 self.finish_generation(generation, path);

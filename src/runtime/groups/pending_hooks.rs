@@ -84,6 +84,7 @@ impl PendingHooks {
             sandbox: worker.sandbox.clone(),
             bound: crate::plan::Bound::No,
         };
+
         let generation = self.generation.to_string();
         let additions = [
             ("WOODWARD_LEASE", "expired"),

@@ -160,10 +160,12 @@ impl HealthMonitor {
         secrets: &[String],
     ) -> Option<Box<Watched>> {
         let health = effective_check(plan.health.as_ref(), announced)?;
+
         let watch =
             Watch::new(&health, self.watches_started, clock::now()).retrying(plan.probing().retry_every);
         self.watches_started = self.watches_started.wrapping_add(1);
         self.schedule.set(generation, None, Some(watch.next_due()));
+
         if *self.secrets != *secrets {
             self.secrets = secrets.into();
         }
@@ -290,6 +292,7 @@ impl HealthMonitor {
         };
         let todo = step(&mut watched.watch, &moment);
         self.schedule.set(worker.generation, at, Some(watched.watch.next_due()));
+
         let health = &watched.health.clone();
         let mut outcomes = Vec::new();
         for todo in todo {
@@ -330,6 +333,7 @@ impl HealthMonitor {
                     let times = health.misses;
                     let many = !matches!(health.check, Check::Watchdog(_)) && times > 1;
                     let times = if many { format!(", {times} times in a row") } else { String::new() };
+
                     let grace = watched.health_record.now().starved;
                     let grace = grace.map(|figures| {
                         format!("; the extra round of checks for an overloaded host is used up: {figures}")
@@ -338,6 +342,7 @@ impl HealthMonitor {
                 }
             }
         }
+
         // A service whose check only reports is not restarted after the verdict, so it remains the likely cause.
         let stays_unhealthy = watched.health_record.failing() > 0
             && !watched.watch.is_suspended()
@@ -347,6 +352,7 @@ impl HealthMonitor {
         } else {
             self.failing.remove(&watched.path);
         }
+
         // Another dependency may have become the cause of a suspension, and the condition depends on which.
         if let Some(cause) = down.filter(|_| watched.watch.is_suspended()).map(|id| engine.path(id))
             && cause != watched.waited_for

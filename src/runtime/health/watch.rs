@@ -283,11 +283,13 @@ impl Watch {
         if moment.dependency_down {
             return self.suspend();
         }
+
         let mut todo = self.resume();
         if !todo.is_empty() {
             // A dependency was down until just now, so this miss does not count.
             return todo;
         }
+
         todo.push(WatchAction::Missed(why));
         if moment.late && !self.grace_used {
             (self.grace_used, self.missed) = (true, 0);
@@ -296,10 +298,12 @@ impl Watch {
             ));
             return todo;
         }
+
         self.missed += 1;
         if self.missed < self.misses || moment.dependency_failing {
             return todo;
         }
+
         self.missed = 0;
         let figures = if self.grace_used {
             None
@@ -460,10 +464,12 @@ mod tests {
     #[test]
     fn a_hung_service_of_the_grid_site_is_gone_within_its_interval_plus_ten_seconds() {
         use woodward_engine::spec::{Kind, Shutdown};
+
         /// The time that is left for starting the new process.
         const RESTART: Duration = Duration::from_millis(500);
         let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("supervisors/grid.toml");
         let plan = crate::tree::load(&file, &Default::default()).expect("it is a tree").0;
+
         let mut supervisors = vec![&plan.tree.root];
         let mut checked = 0;
         while let Some(supervisor) = supervisors.pop() {
@@ -478,6 +484,7 @@ mod tests {
                 };
                 let worker = &plan.workers[spec.key.0 as usize];
                 let Some(health) = &worker.health else { continue };
+
                 // The siblings that restart too are stopped first, and may be waiting for the hung service.
                 let siblings = group.iter().map(|at| &children[*at]).filter(|other| other.id != child.id);
                 let own = spec.shutdown_if_sick.unwrap_or(child.shutdown);
@@ -487,6 +494,7 @@ mod tests {
                 };
                 let stop: Duration = siblings.map(|other| other.shutdown).chain([own]).map(timeout).sum();
                 let evidence = worker.before_kill.as_ref().map(|hook| hook.within).unwrap_or_default();
+
                 for (every, limit) in [(20, 30), (40, 50), (60, 70)] {
                     let health = Health { every: Duration::from_secs(every), ..health.clone() };
                     for phase in 0..20 {
@@ -499,6 +507,7 @@ mod tests {
                 checked += 1;
             }
         }
+
         assert_eq!(checked, 4);
     }
 

@@ -75,6 +75,7 @@ impl SharedProgress {
         let Some(claims) = link.claims else {
             return Some(Availability::Blocked("this cluster has no store for scheduled jobs".to_owned()));
         };
+
         self.receive(ledger, is_new, now);
         let may_send = self.request.is_none() && self.failure.as_ref().is_none_or(|(_, at)| *at != now);
         let blocked = self.failure.as_ref().map(|(why, _)| Availability::Blocked(why.clone()));
@@ -85,6 +86,7 @@ impl SharedProgress {
             }
             return blocked;
         }
+
         match ledger.open(schedule, now) {
             Some(due) if local == Availability::Ready && self.won != Some(due) => {
                 if may_send {
@@ -122,6 +124,7 @@ impl SharedProgress {
             Some(Err(TryRecvError::Closed)) => Err("the request to etcd was lost".to_owned()),
             Some(Ok(answer)) => answer,
         };
+
         (self.request, self.failure) = (None, None);
         match answer {
             Ok(Answer::Last(last)) => {

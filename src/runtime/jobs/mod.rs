@@ -107,12 +107,14 @@ impl Jobs {
         if self.plans.as_ptr() == Arc::as_ptr(plans) {
             return;
         }
+
         (self.plans, self.quiet) = (Arc::downgrade(plans), 0..0);
         let now = seconds(now());
         let mut planned = HashSet::new();
         let (trees, others): (Vec<String>, _) =
             (plans.iter().map(|plan| plan.name().to_owned()).collect(), std::cell::OnceCell::new());
         let others = |files: &JobFiles| others.get_or_init(|| files.other_directories(&trees)).clone();
+
         for plan in plans.iter() {
             for worker in &plan.workers {
                 let Some(schedule) = &worker.schedule else { continue };
@@ -126,6 +128,7 @@ impl Jobs {
                     }
                     job
                 });
+
                 job.set_schedule(schedule, now);
                 match plan.failover {
                     Some(_) => drop(job.shared.get_or_insert_default()),
@@ -133,6 +136,7 @@ impl Jobs {
                 }
             }
         }
+
         for path in self.by_path.keys().filter(|path| !planned.contains(*path)) {
             self.files.remove(path);
         }
@@ -147,16 +151,19 @@ impl Jobs {
         if !looks_at_all && !self.is_waiting {
             return actions;
         }
+
         let mut wake_at = if looks_at_all { now + MAX_SLEEP } else { self.quiet.end };
         self.is_waiting = false;
         for (path, job) in &mut self.by_path {
             if !looks_at_all && !job.is_waiting(seconds(now)) {
                 continue;
             }
+
             let id = context.engine.find(path);
             let before = job.saved.ledger.clone();
             let decisions = job.advance(path, id, seconds(now), context);
             job.is_unsaved |= job.saved.ledger != before;
+
             for decision in &decisions {
                 match decision {
                     Decision::Missed { .. } => {
@@ -172,6 +179,7 @@ impl Jobs {
                     Decision::Replace(_) => {}
                 }
             }
+
             let next = job.saved.ledger.next(&job.schedule);
             if std::mem::replace(&mut job.next, next) != next || job.is_unsaved {
                 actions.extend(id.map(|id| (id, JobAction::Show)));
@@ -180,6 +188,7 @@ impl Jobs {
                 job.is_unsaved = false;
                 self.files.write(path, &job.saved, context.record);
             }
+
             for decision in decisions {
                 context.record.fact(job.describe(path, &decision, now));
                 match decision {
@@ -188,6 +197,7 @@ impl Jobs {
                     Decision::Skipped { .. } | Decision::Missed { .. } => {}
                 }
             }
+
             if job.is_waiting(seconds(now)) {
                 // `late` and the next due time both run out on a whole second.
                 wake_at = wake_at.min(now - now % 1000 + 1000);
@@ -196,6 +206,7 @@ impl Jobs {
                 wake_at = wake_at.min(next.unsigned_abs().saturating_mul(1000));
             }
         }
+
         self.quiet = now..wake_at;
         actions
     }
@@ -368,10 +379,12 @@ impl Job {
                 Availability::Blocked(format!("{} was not ready", context.engine.path(other)))
             }
         };
+
         let ledger = &mut self.saved.ledger;
         if let Availability::Blocked(why) = &availability {
             ledger.unqueue(why);
         }
+
         if let Some(shared) = &mut self.shared {
             if !(context.is_active)(root(path)) {
                 *shared = SharedProgress::default();
@@ -385,6 +398,7 @@ impl Job {
                 None => return Vec::new(),
             }
         }
+
         let absence = std::mem::replace(&mut self.absence, TIME_JUMPED);
         let decisions = ledger.advance(&self.schedule, now, &availability, absence);
         if let Some((shared, claims)) = self.shared.as_mut().zip(context.groups.claims()) {
@@ -421,6 +435,7 @@ impl Job {
                 ("job_missed", last, format!("missed {}: {why}", runs(*first, *last)))
             }
         };
+
         let event = FactLine::note(now, 0, path, 0, kind, text)
             .with("due", rfc3339(due.unsigned_abs().saturating_mul(1000)));
 

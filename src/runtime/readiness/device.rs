@@ -181,6 +181,7 @@ fn walk(inotify: &Inotify, path: &Path, names: &mut Names) -> io::Result<Metadat
         | AddWatchFlags::IN_MOVE
         | AddWatchFlags::IN_ATTRIB;
     let reversed = |path: &Path| -> Vec<OsString> { path.iter().rev().map(ToOwned::to_owned).collect() };
+
     let mut rest = reversed(path);
     let mut current = PathBuf::new();
     let mut links = 0;
@@ -189,6 +190,7 @@ fn walk(inotify: &Inotify, path: &Path, names: &mut Names) -> io::Result<Metadat
             current.push(name);
             continue;
         }
+
         let watch = inotify.add_watch(current.as_path(), events);
         let entry = current.join(&name);
         match watch {
@@ -197,6 +199,7 @@ fn walk(inotify: &Inotify, path: &Path, names: &mut Names) -> io::Result<Metadat
             Err(Errno::EACCES) if entry.symlink_metadata().is_ok_and(|entry| entry.is_dir()) => {}
             Err(errno) => return Err(errno.into()),
         }
+
         if !entry.symlink_metadata()?.is_symlink() {
             current = entry;
         } else if links < MAX_LINKS {
@@ -206,5 +209,6 @@ fn walk(inotify: &Inotify, path: &Path, names: &mut Names) -> io::Result<Metadat
             return Err(Errno::ELOOP.into());
         }
     }
+
     current.symlink_metadata()
 }

@@ -48,6 +48,7 @@ async fn final_status(
         return Err(NotReady::new(format!("{url}: not an http:// or https:// URL")));
     };
     options.check_headers().map_err(|why| NotReady::new(format!("{url}: {why}")))?;
+
     let mut target = first.clone();
     let mut what = url.to_owned();
     for _ in 0..=MAX_REDIRECTS {
@@ -58,6 +59,7 @@ async fn final_status(
         let (got, location) = get(&target, &request, options, follows)
             .await
             .map_err(|error| NotReady::from_io_error(&what, &error))?;
+
         if let Some(next) = location.and_then(|location| target.redirected(&location, options.header("host")))
         {
             let authority = if next.authority == target.authority { "" } else { &next.authority };
@@ -68,6 +70,7 @@ async fn final_status(
         }
         return Ok((what, got));
     }
+
     Err(NotReady::new(format!("{url}: more than {MAX_REDIRECTS} redirects")))
 }
 

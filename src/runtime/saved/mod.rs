@@ -416,6 +416,7 @@ impl Handle {
         // A tree that has gained `[failover]` may still have decisions in its file.
         let removals: Changes =
             changes.iter().filter(|(key, new)| new.is_none() && local.contains_key(key)).cloned().collect();
+
         let (directory, local_changes) = match storage {
             Ok(Storage::Directory(directory)) => (Some(directory), changes),
             Ok(Storage::Cluster(store)) => {
@@ -432,6 +433,7 @@ impl Handle {
             Err(failure) if removals.is_empty() => return Err(failure),
             Err(_) => (self.saved.directory.as_deref(), removals),
         };
+
         if let Some(directory) = directory.filter(|_| !local_changes.is_empty()) {
             if self.saved.known.load().unreadable.contains_key("") {
                 // Writing would discard whatever the file contains.
@@ -442,6 +444,7 @@ impl Handle {
             files::write(directory, tree, &local).await?;
             self.saved.update(|known| known.store(tree, Ok(local)));
         }
+
         self.inbox.post(Input::SavedChanged);
         Ok(())
     }

@@ -128,6 +128,7 @@ impl Handle {
             self.record.fact(FactLine::note(clock::wall(), 0, &tree, 0, "not_kept", text));
         }
         self.record.keep();
+
         for path in &self.saved.ended {
             let subject = format!("stop/{path}");
             loop {
@@ -145,6 +146,7 @@ impl Handle {
                     self.record_saved(path, text.to_owned(), &who);
                     break;
                 };
+
                 drop(turn);
                 // A node that has only just started has not joined its cluster yet.
                 if failure.code != Code::TryAgain {

@@ -44,6 +44,7 @@ impl Handle {
     /// store responds, because the group must not start without them.
     pub(crate) async fn load_saved(&self, group: &str) -> Result<(), String> {
         let Some(store) = self.saved.store.get() else { return Ok(()) };
+
         let mut is_reported = false;
         let (_turn, entries) = loop {
             let turn = self.saved.turn.lock().await;
@@ -59,11 +60,13 @@ impl Handle {
             drop(turn);
             tokio::time::sleep(RETRY_INTERVAL).await;
         };
+
         let decisions = parse(entries)?;
         let earlier = self.saved.known.load().shared.get(group).cloned().unwrap_or_default();
         if decisions.is_empty() && earlier.is_empty() {
             return Ok(());
         }
+
         if let Some(source) = self.sources_of(None).into_iter().find(|source| source.id == group) {
             let mut kept = source.vars.clone();
             kept.retain(|(name, _)| {
@@ -78,6 +81,7 @@ impl Handle {
                 applied.map_err(|it| format!("cannot use its saved variables: {}", it.failure.message))?;
             }
         }
+
         self.saved.update(|known| drop(known.shared.insert(group.to_owned(), decisions)));
         self.inbox.post(Input::SavedChanged);
         Ok(())
@@ -123,6 +127,7 @@ impl Handle {
         let who = terms.who.clone();
         let cannot = |why: String| Refused::Broken(format!("cannot unset {}: {why}", names.join(", ")));
         let _turn = self.saved.turn.lock().await;
+
         let mut sources = Vec::new();
         let mut removals = Vec::new();
         let mut unknown: Vec<&String> = names.iter().collect();
@@ -133,11 +138,13 @@ impl Handle {
                 // A standby node does not know what was saved since the group last ran on it.
                 keys.extend(store.list(&source.id).await.map_err(cannot)?.into_iter().map(|(key, _)| key));
             }
+
             let saved: Vec<String> =
                 names.iter().map(|name| format!("var/{name}")).filter(|key| keys.contains(key)).collect();
             unknown.retain(|name| {
                 !saved.contains(&format!("var/{name}")) && source.vars.iter().all(|(set, _)| set != *name)
             });
+
             let count = source.vars.len();
             source.vars.retain(|(name, _)| !names.contains(name));
             if source.vars.len() < count || !saved.is_empty() {
@@ -145,12 +152,15 @@ impl Handle {
                 sources.push(source);
             }
         }
+
         if let Some(name) = unknown.first() {
             return Err(cannot(format!("{name} was not set with --var; nothing was changed")));
         }
+
         let terms = Terms { saving: names.iter().map(|name| (name.clone(), None)).collect(), ..terms };
         let mut following = self.submit(Operation::Variables(sources, Purpose::Files), terms);
         following.switched().await?;
+
         for (tree, keys) in
             removals.into_iter().filter(|(_, keys)| !dry && !keys.is_empty()).collect::<Vec<_>>()
         {

@@ -245,6 +245,7 @@ impl StateLog {
             self.reserved_until = 0;
             given_back.map_err(|_| error).and_then(|()| create(path, &self.owner, all))
         });
+
         match created {
             Ok((file, length)) => {
                 self.file = Some(file);
@@ -339,6 +340,7 @@ impl RestoredState {
     fn apply(&mut self, entry: LogRecord) {
         self.generation = self.generation.max(entry.generation);
         self.incident = self.incident.max(entry.incident);
+
         for path in entry.gone {
             self.paths.remove(&path);
             self.annotations.remove(&path);
@@ -349,6 +351,7 @@ impl RestoredState {
             path.merge_window(old);
             self.paths.insert(path.path.clone(), path);
         }
+
         self.annotations.extend(entry.annotations.into_iter().map(|saved| (saved.path.clone(), saved)));
         self.notified.extend(entry.notified.into_iter().map(|saved| (saved.path.clone(), saved)));
         if let Some(deferred) = entry.deferred {
@@ -360,6 +363,7 @@ impl RestoredState {
         if let Some(stops) = entry.stops {
             self.stops.get_or_insert_default().extend(stops);
         }
+
         for (tree, how) in entry.ends {
             self.ends.retain(|(of, _)| *of != tree);
             self.ends.push((tree, how));

@@ -690,6 +690,7 @@ mod tests {
             window: SavedWindow { len: 1, runs: vec![(1, 2)] },
             child: Some(child),
         };
+
         let json = serde_json::to_string(&SavedPath::from_engine(saved.clone(), Vec::new())).unwrap();
         let read: SavedPath = serde_json::from_str(&json).unwrap();
         assert_eq!(read.restore(Some(Key(5))), saved, "{json}");

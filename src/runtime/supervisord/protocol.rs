@@ -94,6 +94,7 @@ mod tests {
     #[test]
     fn the_outcome_does_not_depend_on_how_the_output_is_split() {
         use State::*;
+
         for (from, output, result, to) in [
             (Acknowledged, "READY\n", "", Ready),
             (Acknowledged, "READ", "", Acknowledged),

@@ -222,18 +222,21 @@ command = ["sleep", "1000"]
 ready.exec = ["false", "${env.REDIS_PASSWORD}"]
 "#;
     let bed = TestRuntime::start(&format!("environment_file = {:?}{keys}", secrets.path())).await;
+
     let told = |handle: &Handle, kind| handle.record().facts("t/a").iter().any(|fact| fact.kind == kind);
     bed.wait("the verdict", |handle| told(handle, "ready") && told(handle, "sick")).await;
     let is_asked = |handle: &Handle| handle.view().row("t/b").is_some_and(|row| row.state == State::Starting);
     bed.wait("the one that is not ready", is_asked).await;
     let waits_for = bed.row("t/b").waits_for.unwrap_or_default();
     assert_eq!(waits_for.trim_end_matches(" (exit 1)"), "exec false (not shown)");
+
     let facts = bed.handle.record().facts("t/a");
     let facts = serde_json::to_string(&facts.iter().map(|fact| &**fact).collect::<Vec<_>>()).unwrap();
     assert!(facts.contains("true (not shown)") && facts.contains("false (not shown)"), "{facts}");
     let rows: Vec<Row> = bed.handle.view().rows().cloned().collect();
     let all = facts + &serde_json::to_string(&rows).unwrap();
     assert!(!all.contains("hunter2"), "{all}");
+
     bed.stop().await;
 }
 
@@ -341,6 +344,7 @@ async fn holds_restart_counts_and_backoffs_survive_a_dispatcher_panic() {
     let keys = "backoff = { immediate = 1, first = \"1h\", max = \"1h\" }";
     let bed = TestRuntime::with_state_log(&tree_of_sleepers(4, keys)).await;
     bed.wait("all", is_up).await;
+
     for restarts in 1..=2 {
         kill(bed.row("t/w0").pid.unwrap());
         bed.wait("what follows", |handle| {
@@ -349,15 +353,18 @@ async fn holds_restart_counts_and_backoffs_survive_a_dispatcher_panic() {
         })
         .await;
     }
+
     let who = || Who { by: "ada".to_owned(), text: Some("measuring".to_owned()) };
     bed.handle.request("t/w1", Verb::Hold { until: None }, who()).await.unwrap();
     bed.handle.request("t/w2", Verb::Stop { with_dependents: false }, who()).await.unwrap();
     let rows = || bed.handle.view().rows().cloned().collect::<Vec<_>>();
     let before = rows();
     assert_eq!(bed.row("t/w0").state, State::Backoff);
+
     bed.inject_panic("t/w3");
     bed.wait_for_failures(1).await;
     bed.handle.request("t/w3", Verb::Release, Who::default()).await.unwrap();
+
     // Timestamps are converted between two clocks, so they can differ slightly.
     let plain = |rows: Vec<Row>| -> Vec<Row> {
         rows.into_iter().map(|row| Row { next: None, since: String::new(), ..row }).collect()

@@ -58,6 +58,7 @@ impl WorkerState {
         // A command that opens `/dev/stdout` opens the pipe again, possibly as another user.
         fchmod(&reader, Mode::from_bits_truncate(0o666))?;
         let mut output = pipe::Receiver::from_owned_fd(reader.into())?;
+
         let (sender, mut events) = mpsc::unbounded_channel();
         let mut variables = self.main_pid_variable();
         variables.push(("WOODWARD_KILL_REASON", reason.to_owned()));
@@ -67,6 +68,7 @@ impl WorkerState {
         self.launch_helper(number, &hook.command, variables, Some(writer), move |event| {
             drop(sender.send(event))
         });
+
         let timeout = tokio::time::sleep(hook.within);
         tokio::pin!(timeout);
         let mut piece = vec![0; 4096];
@@ -98,6 +100,7 @@ impl WorkerState {
                 }
             }
         };
+
         // The read ends with an error if a process still holds the pipe open.
         let _ = File::from(output.into_nonblocking_fd()?).take(MAX_OUTPUT as u64 + 1).read_to_end(kept);
         Ok(result)

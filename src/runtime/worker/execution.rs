@@ -78,11 +78,13 @@ impl Execution {
                 (streams, stdout, vec![(libc::STDIN_FILENO, stdin), (libc::STDERR_FILENO, stderr)])
             }
         };
+
         // The arguments are left out, because no list of the forms that a password can take is complete.
         let program = operator.describe_command(&command[..1]);
         let plural = if command.len() == 2 { "" } else { "s" };
         let text = format!("{} runs: {program} ({} argument{plural})", operator.name(), command.len() - 1);
         operator.record(worker.generation.0, "exec_started", &text);
+
         let command = match &worker.child.plan.container {
             Some(container) => container.exec_command(terminal.is_some(), command),
             None => command,
@@ -99,6 +101,7 @@ impl Execution {
             environment.retain(|(name, _)| name != "TERM");
             environment.push(("TERM".to_owned(), term));
         }
+
         worker.context.os.launch(launch);
         Ok(Execution {
             streams,
@@ -143,6 +146,7 @@ impl RunningCommand {
                 }
             }
         };
+
         let text = format!("{}, run by {}, has finished: {how}", self.program, self.operator.name());
         self.operator.record(self.worker.generation.0, "exec_finished", &text);
         finished

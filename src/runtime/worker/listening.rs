@@ -139,15 +139,18 @@ impl WorkerState {
             return None;
         }
         drop(progress);
+
         let sockets: Vec<_> = match self.sockets().transpose()? {
             Ok((sockets, _)) => sockets.into_iter().map(|(_, socket)| socket).collect(),
             Err(error) => return Some(self.end_with(Outcome::Failed(Box::new((&error).into())))),
         };
+
         let was_reported = std::mem::replace(&mut self.lock().lazy.start_reported, true);
         if !was_reported {
             self.report(WorkerEvent::Started);
         }
         self.report(WorkerEvent::Status("listening, starts on the first connection".to_owned()));
+
         let worker = Arc::downgrade(self);
         let waits = ConnectionWaiter::spawn(sockets, move || {
             if let Some(worker) = worker.upgrade() {
@@ -173,16 +176,19 @@ impl WorkerState {
         if !plan.lazy || !normal || progress.goal > Goal::Run {
             return false;
         }
+
         let at_once = clock::now().since(progress.lazy.since) < MIN_RUN_TIME;
         drop(progress);
         if at_once && held_sockets::is_called(&self.context.os.sockets_if_open(&plan.listen)) {
             return false;
         }
+
         self.context.os.rest(&self.child.path, self.generation.0);
         progress = self.lock();
         progress.reset_for_next_process();
         progress.lazy = Lazy { start_reported: true, ..Lazy::default() };
         drop(progress);
+
         self.report(WorkerEvent::Note(
             "rests",
             "exited normally; waiting for the next connection".to_owned(),

@@ -41,6 +41,7 @@ pub(super) fn start_readiness_probe(
     if probe == Probe::Notify {
         return None;
     }
+
     let task = spawn(async move {
         let configured = worker.child.plan.probing().for_ready(&probe);
         let report = |why: &NotReady| worker.mark_not_ready(&why.why);
@@ -88,6 +89,7 @@ pub(super) fn start_readiness_probe(
                 poll_until_ready(ATTEMPT_TIMEOUT, || probe_once(&worker, configured), report).await;
             }
         }
+
         worker.mark_ready();
     });
     Some(task.abort_handle())
@@ -247,6 +249,7 @@ async fn run_to_exit(
     let (report, reported) = oneshot::channel();
     let mut report = Some(report);
     let name = program_name(command);
+
     worker.launch_helper(number, command, additions, output, move |event| {
         let outcome = match event {
             ProcessEvent::Started { .. } => return owner.helper_started(number),
@@ -261,6 +264,7 @@ async fn run_to_exit(
             let _ = report.send(outcome);
         }
     });
+
     let _running = KillOnDrop { worker, number };
     reported.await.unwrap_or_else(|_| Err(NotReady::new(format!("{name}: exit status unknown"))))
 }

@@ -73,6 +73,7 @@ impl InvariantChecker {
         if !is_within(&fact.path, &self.tree) || fact.generation == 0 || fact.flag("supervisor") {
             return;
         }
+
         let path = &fact.path;
         let generation = fact.generation;
         match fact.event_kind() {
@@ -127,6 +128,7 @@ impl InvariantChecker {
                 ));
                 continue;
             }
+
             let who: Vec<String> = pids.iter().map(i32::to_string).collect();
             let who = who.join(", ");
             match rows.iter().find(|row| row.path == *path) {
@@ -142,6 +144,7 @@ impl InvariantChecker {
                 Some(_) => {}
             }
         }
+
         if !processes.is_empty() {
             for row in rows.iter().filter(|row| row.state == State::Up) {
                 let Some(pid) = row.pid else { continue };

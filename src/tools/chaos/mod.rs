@@ -64,8 +64,10 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
         }
         on.push(path);
     }
+
     let rows: Vec<Row> = client.get(endpoint, &format!("/v1/status/{}", encode(&tree)))?;
     let targets = eligible_targets(&rows, &on);
+
     let mut kinds = args.faults.clone();
     if kinds.is_empty() {
         kinds.extend(Kind::ALL.into_iter().filter(|kind| *kind != Kind::Daemon));
@@ -81,19 +83,23 @@ pub(crate) fn chaos(client: &Client, args: &Options) -> Result<Code, Failure> {
         tree: tree.clone(),
     };
     let (planned, left_out) = schedule(&plan, &targets);
+
     let mut printer = ChaosPrinter::new(args.json);
     printer.print_header(&plan, &planned, left_out);
     if args.dry_run {
         printer.print_schedule(&planned);
         return Ok(Code::Done);
     }
+
     if planned.is_empty() {
         let why = "a restart of any running service would exceed a restart limit, or --for is too short";
         return Err(Failure::new(Code::Failed, format!("cannot inject faults into {tree}: {why}")));
     }
+
     // Fail before the first fault if the daemon does not allow chaos testing.
     let _: Option<Vec<Members>> = client.get(endpoint, "/v1/chaos")?;
     let last: Vec<FactLine> = client.get(endpoint, &format!("/v1/events?path={}&n=1", encode(&tree)))?;
+
     let recovery_timeout = u64::try_from(args.timeout.as_millis()).unwrap_or(u64::MAX);
     let mut run = ChaosRun {
         client,
@@ -180,6 +186,7 @@ impl ChaosRun<'_> {
             while let Some(due) = next.next_if(|planned| answered && planned.at <= passed) {
                 self.inject(due)?;
             }
+
             let over = next.peek().is_none()
                 && self.active_faults.is_empty()
                 && passed >= end
@@ -191,6 +198,7 @@ impl ChaosRun<'_> {
             Client::pause(POLL_INTERVAL);
         }
         self.final_check()?;
+
         // Derive the start time from the current wall clock, as the daemon does, because the clock may have
         // been set during the run.
         let begin = clock::wall().saturating_sub(clock::now().0 - self.started_at);
@@ -259,11 +267,13 @@ impl ChaosRun<'_> {
             self.printer.fault_skipped(clock::now().0 - self.started_at, planned, &why);
             return Ok(());
         }
+
         let PlannedFault { n, path, kind, time, pick, .. } = planned;
         let seed = self.printer.seed();
         let path = encode(path);
         let kind = kind.name();
         let uri = format!("/v1/chaos?path={path}&fault={kind}&time={time}&pick={pick}&seed={seed}&n={n}");
+
         let at = clock::now().0;
         match self.client.post::<Done>(self.endpoint, &uri) {
             Ok(done) => {
@@ -380,6 +390,7 @@ impl ChaosRun<'_> {
             .collect();
         let n = case.planned.n;
         let kind = case.planned.kind;
+
         if kind == Kind::Daemon {
             let affected = |path: &str| {
                 let meanwhile = |until: &Option<u64>| until.is_none_or(|until| until >= case.at);
@@ -409,6 +420,7 @@ impl ChaosRun<'_> {
                 }
             }
         }
+
         self.printer.fault_recovered(clock::now().0 - self.started_at, &case.planned, age, changed.len());
         Ok(())
     }

@@ -141,6 +141,7 @@ impl ChaosPrinter {
             report::print(&(text + "\n"));
             return Ok(());
         }
+
         let Tally { faults, skipped, .. } = &self.tally;
         let slowest = faults.iter().filter_map(|outcome| outcome.over_after).max().unwrap_or(0);
         let restarted: usize = faults.iter().map(|outcome| outcome.restarted).sum();
@@ -150,6 +151,7 @@ impl ChaosPrinter {
             skipped.len(),
             about(Duration::from_millis(slowest)),
         ));
+
         if broken.is_empty() {
             self.line("all checks passed: no orphaned or duplicate processes, everything is up\n");
         }
@@ -158,6 +160,7 @@ impl ChaosPrinter {
             self.line(&format!("broken: {}", lines.next().unwrap_or_default()));
             lines.for_each(|line| self.line(&format!("        {line}")));
         }
+
         if let Some(found) = found {
             let zone = clock::zone(found.since);
             report::print(&pages(&found, zone, self.style).join("\n"));

@@ -59,16 +59,19 @@ pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFaul
     let mut at = 0;
     let every = u64::try_from(plan.mean_interval.as_millis()).unwrap_or(u64::MAX).max(1);
     let end = u64::try_from(plan.duration.as_millis()).unwrap_or(u64::MAX);
+
     loop {
         // The gap is between 0.5 and 1.5 times the mean.
         at += every / 2 + random.below(every + 1);
         if at >= end || plan.kinds.is_empty() {
             return (planned, left_out);
         }
+
         let kind = plan.kinds[random.pick(plan.kinds.len())];
         let first = random.pick(targets.len());
         let length = random.below(1000);
         let pick = random.next();
+
         let free = (0..targets.len()).map(|n| &targets[(first + n) % targets.len()]);
         let target = free.into_iter().find(|target| {
             let used = accounts.entry(&target.budget_owner).or_default();
@@ -88,6 +91,7 @@ pub(crate) fn schedule(plan: &ChaosPlan, targets: &[Target]) -> (Vec<PlannedFaul
                 continue;
             }
         };
+
         let (least, most) = duration_range(kind, end);
         let time = least + (most - least) * length / 1000;
         planned.push(PlannedFault { n: planned.len() as u64 + 1, at, path, kind, time, pick });

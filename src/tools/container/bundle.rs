@@ -54,11 +54,13 @@ pub fn create(
     for old in [&config, &pid] {
         let _ = fs::remove_file(old);
     }
+
     let bundle = format!("--bundle={}", directory.display());
     let example = Command::new(engine.name()).args(["spec", &bundle]).output().map_err(|e| e.to_string())?;
     if !example.status.success() {
         return Err(String::from_utf8_lossy(&example.stderr).trim().to_owned());
     }
+
     let mut spec = fs::read_to_string(&config)
         .map_err(cannot)
         .and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()))?;
@@ -68,6 +70,7 @@ pub fn create(
         spec["linux"]["cgroupsPath"] = json!(format!("{}/{name}", group.trim_end_matches('/')));
     }
     fs::write(&config, spec.to_string()).map_err(cannot)?;
+
     let pid = format!("--pid-file={}", pid.display());
     let mut command = [engine.name(), "run", "--detach", &bundle, &pid].map(str::to_owned).to_vec();
     if is_ramdisk() {
@@ -96,6 +99,7 @@ fn configure(
     spec["root"]["readonly"] = json!(false);
     // Inherit the resource limits from the runtime's process, which has those of the service.
     remove(&mut spec["process"], "rlimits");
+
     while let Some(word) = words.next() {
         let (flag, value) = word.split_once('=').unwrap_or((&word, ""));
         let number = || value.parse::<i64>().map_err(|_| format!("{word}: the value is not a number"));
@@ -170,6 +174,7 @@ fn configure(
             _ => return Err(format!("{word} is not supported with an OCI runtime")),
         }
     }
+
     for set in ["bounding", "effective", "permitted"] {
         spec["process"]["capabilities"][set] = json!(capabilities);
     }
@@ -211,6 +216,7 @@ mod tests {
                 .expect(&words);
             assert_eq!(spec.pointer(at), Some(&value), "{words}: {spec}");
         };
+
         check("", "/process/args", json!(["/bin/a", "b"]));
         check("", "/root", json!({ "path": "/", "readonly": false }));
         check("", "/linux/namespaces/1/type", json!("network"));
@@ -226,6 +232,7 @@ mod tests {
         check("--cap-drop=chown", "/process/capabilities/bounding", json!(DEFAULT_CAPABILITIES[1..]));
         check("--umask=0022", "/process/user/umask", json!(18));
         check("--cpu-quota=5000", "/linux/resources/cpu", json!({ "quota": 5000, "period": 100_000 }));
+
         let refused = configure(&mut json!({}), ["--device=/dev/fuse".to_owned()].into_iter(), |_| None);
         assert_eq!(refused, Err("--device=/dev/fuse is not supported with an OCI runtime".to_owned()));
     }

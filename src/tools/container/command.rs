@@ -17,15 +17,18 @@ impl Container {
         let limits = own.iter().filter_map(|word| word.strip_prefix(LIMIT));
         let limits = limits.filter(|limit| self.engine.enforces(controller_of(limit)));
         let mut own: Vec<String> = limits.map(|limit| format!("--{limit}")).collect();
+
         if notifies || std::env::var_os("WATCHDOG_USEC").is_some() {
             own.extend(notify_socket_options());
         }
         own.push(format!("--label={OWNER_LABEL}={}", owner_id(group.filter(|_| !self.is_reused()))));
+
         let given = RunArguments::parse(words);
         let words = words.iter().cloned();
         if self.engine.is_runtime() {
             return bundle::create(self.engine, &self.name, group, own.into_iter().chain(words));
         }
+
         own.push(format!("--label={START_LABEL}={}", *START_ID));
         own.extend(self.keep.is_none().then(|| "--rm".to_owned()));
         own.push(format!("--name={}", self.name));
@@ -33,6 +36,7 @@ impl Container {
             given.values("--ulimit").any(|limit| limit.split('=').next() == option.split('=').nth(1))
         };
         own.extend(ulimit_options(self.engine).into_iter().filter(|option| !is_given(option)));
+
         if self.engine == Engine::Podman {
             let output = if self.has_tty {
                 ["--sig-proxy=true", "--log-driver=none"]
@@ -50,6 +54,7 @@ impl Container {
                 own.push(format!("--pids-limit={}", if can_limit { MAX_PIDS } else { 0 }));
             }
         }
+
         own.extend(words);
         if self.engine == Engine::Docker
             && let Some(command) = networks::connect_then_start(&self.name, &own)

@@ -22,6 +22,7 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
         if image.contains("${") || unresponsive.contains(&name) {
             continue;
         }
+
         // A missing runtime is reported elsewhere, and a runtime error does not mean that the image is
         // missing.
         let is_missing = |output: Output| match container.engine {
@@ -40,6 +41,7 @@ pub fn missing_images(plan: &Plan) -> Vec<String> {
             warnings.push(format!("{path}: {name} has no image {image} on this host; it will look for the image when the service starts"));
         }
     }
+
     warnings
 }
 

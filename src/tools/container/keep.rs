@@ -44,8 +44,10 @@ impl Container {
         {
             return Err(format!("it shares the network of {other}, which is not running"));
         }
+
         let checksum = self.checksum(own, &run).await?;
         let is_ours = self.is_removable(&owner_ids(group)).await? == Some(true);
+
         let mut added = vec![format!("--label={KEEP_LABEL}={checksum}")];
         let mut is_resumed = false;
         if self.is_reused() {
@@ -75,6 +77,7 @@ impl Container {
                 None => {}
             }
         }
+
         added.extend(run.arguments());
         Ok((added, is_resumed))
     }

@@ -124,6 +124,7 @@ pub fn run(args: Args) -> ExitCode {
     let has_tty =
         !args.exec && RunArguments::parse(&args.words[own_words(&args.words)..]).is_on("--tty", "-t");
     let container = Container { engine: args.engine, name, has_tty, keep: args.keep };
+
     if args.exec {
         let is_starting = match args.engine {
             Engine::Docker => args.early && !container.is_running(),
@@ -137,6 +138,7 @@ pub fn run(args: Args) -> ExitCode {
             // Fail silently, because the runtime's error message would end up in the service's log.
             return Code::Failed.into();
         }
+
         let mut words = vec!["exec"];
         // crun and runc always pass on standard input.
         words.extend((is_for_operator && !args.engine.is_runtime()).then_some("--interactive"));
@@ -146,6 +148,7 @@ pub fn run(args: Args) -> ExitCode {
         let error = sidecar::execute(&command, sidecar::OURS);
         return container.failure("run a command in", &error.to_string()).report();
     }
+
     // In a failover group, the kernel kills this process when the keeper dies. A sidecar process then has to
     // kill the container too.
     if !args.end && nix::sys::prctl::get_pdeathsig().is_ok_and(|signal| signal.is_some()) {
@@ -159,6 +162,7 @@ pub fn run(args: Args) -> ExitCode {
             Err(error) => return container.failure("monitor", &error.to_string()).report(),
         }
     }
+
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => return Failure::new(Code::TryAgain, format!("cannot run: {e}")).report(),
@@ -172,6 +176,7 @@ pub fn run(args: Args) -> ExitCode {
     });
     // Do not wait for the thread that is blocked waiting for signals.
     runtime.shutdown_background();
+
     match ended {
         Ok(UnitExit::Code(code)) => ExitCode::from(code),
         Ok(UnitExit::Signal(number)) => exit_by_signal(number),

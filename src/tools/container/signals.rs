@@ -30,6 +30,7 @@ pub(super) fn receive_signals(
         signals.remove(own);
     }
     signals.thread_block()?;
+
     let (sender, receiver) = mpsc::unbounded_channel();
     let runtime = tokio::runtime::Handle::current();
     spawn_blocking(move || {

@@ -51,6 +51,7 @@ impl Container {
         if self.engine.is_runtime() || !self.is_runtime_installed() {
             return ControlFlow::Continue((words.to_vec(), false));
         }
+
         let (own, arguments) = words.split_at(own_words(words));
         let named = async {
             let arguments = self.with_named_volumes(arguments).await?;
@@ -60,6 +61,7 @@ impl Container {
             }
         };
         tokio::pin!(named);
+
         loop {
             tokio::select! {
                 named = &mut named => return match named {
@@ -93,6 +95,7 @@ impl Container {
             let mut engine = Running::like_this_one(command).map_err(|why| self.failure("start", &why))?;
             let outcome = self.wait_for_start(&mut engine, signals, early).await?;
             networks::release_name_server();
+
             return Ok(match outcome {
                 // An attached client exits only when the container has, so the container has already finished.
                 StartOutcome::RuntimeExited if self.stays_attached() => ControlFlow::Break(UnitExit::Success),
@@ -167,6 +170,7 @@ impl Container {
             }
         };
         tokio::pin!(running);
+
         loop {
             tokio::select! {
                 ended = engine.ended() => {

@@ -52,6 +52,7 @@ impl Container {
         let mut signals = receive_signals(deadline).map_err(|e| failed("wait for signals", e.into()))?;
         nix::sys::prctl::set_child_subreaper(true)
             .map_err(|e| failed("wait for the container runtime's processes", e.into()))?;
+
         let group = sidecar::lend();
         let mut early = VecDeque::new();
         let (words, is_resumed) = match self.prepare(words, group.as_deref(), &mut signals, &mut early).await
@@ -59,6 +60,7 @@ impl Container {
             ControlFlow::Continue(prepared) => prepared,
             ControlFlow::Break(end) => return Ok(end),
         };
+
         let run = RunArguments::parse(&words[own_words(&words)..]);
         let has_input = run.is_on("--interactive", "-i");
         let command = if is_resumed {
@@ -67,6 +69,7 @@ impl Container {
             self.start_command(&words, group.as_deref()).map_err(|why| self.failure("start", &why))?
         };
         let command = with_sockets(command);
+
         if self.has_tty && has_input {
             terminal::relay_input().map_err(|e| failed("create a terminal", e))?;
         }
@@ -74,6 +77,7 @@ impl Container {
             ControlFlow::Continue(process) => process,
             ControlFlow::Break(end) => return Ok(end),
         };
+
         // docker's container is found by `signal_target`.
         let first = Some(self.guess_first_process(process)).filter(|_| self.engine != Engine::Docker);
         let killed = memory::watch(first.unwrap_or(0), first.and_then(|first| announce(Some(first))));
@@ -82,6 +86,7 @@ impl Container {
         if let Some(manager) = Manager::find().filter(|_| !notifies_readiness(&words)) {
             manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
         }
+
         let ended = Process::open(process).map_err(|e| failed("monitor the container", e))?;
         let target = self.signal_target(process);
         tokio::pin!(target);
@@ -90,6 +95,7 @@ impl Container {
         let overdue = tokio::time::sleep(STOP_TIMEOUT);
         tokio::pin!(lost, overdue);
         let mut is_cut_off = false;
+
         loop {
             tokio::select! {
                 biased;
@@ -117,6 +123,7 @@ impl Container {
                 }
             }
         }
+
         if is_cut_off {
             return Ok(UnitExit::Code(1));
         }

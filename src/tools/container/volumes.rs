@@ -94,6 +94,7 @@ impl Container {
             Err(why) if is_unknown_image(&why) => Ok(Err(why)),
             answer => answer.map(Ok),
         });
+
         let answer = match local.await.and_then(|answer| answer) {
             Ok(answer) if !matches!(policy, "always" | "newer") => answer,
             local if policy == "never" => local?,
@@ -114,6 +115,7 @@ impl Container {
                 }
             }
         };
+
         if answer.trim().is_empty() {
             return Ok(BTreeSet::new());
         }
@@ -209,6 +211,7 @@ impl RunArguments {
                 });
                 continue;
             }
+
             // Short options can be combined, as in `-itv /data` or `-v/data`.
             let mut letters = argument[1..].chars();
             while let Some(letter) = letters.next() {
@@ -225,6 +228,7 @@ impl RunArguments {
                 break;
             }
         }
+
         RunArguments { options, rest: arguments.map(str::to_owned).collect() }
     }
 
@@ -298,6 +302,7 @@ impl RunArguments {
                     let Some(path) = field(&["target", "destination", "dest", "dst"]).map(normalize) else {
                         continue;
                     };
+
                     let is_volume = field(&["type"]).is_none_or(|kind| kind == "volume");
                     if is_volume && field(&["source", "src"]).is_none() {
                         *value = format!("{value},source={}", volume_name(container, &path));
@@ -307,6 +312,7 @@ impl RunArguments {
                 _ => {}
             }
         }
+
         mounted
     }
 }

@@ -115,6 +115,7 @@ fn wait_and_report(
     let target = Target::at(places.socket.clone());
     let runs =
         format!("woodward is running in the background, pid {pid}; its log is {}\n", log.path.display());
+
     let found = loop {
         // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do this.
         let mut standby = None;
@@ -130,6 +131,7 @@ fn wait_and_report(
             report::print(&format!("{}; {runs}", printable(&standby)));
             return Ok(Code::Done);
         }
+
         match waited {
             // The daemon is gone but the keeper is not. Either a new daemon starts, or woodward is about to
             // exit, which gives a better error.
@@ -138,12 +140,14 @@ fn wait_and_report(
             Err(code) => return report_early_exit(code, log, diagnosis),
         }
     };
+
     print_storage_warnings(&target);
     print_revision_notes(log);
     let failure = found.failure();
     if failure.is_some() {
         diagnosis.explain_failures();
     }
+
     let ports = diagnosis.check_ports(&target);
     match (failure, ports) {
         (Some(failure), _) | (None, Err(failure)) => {
@@ -205,18 +209,21 @@ fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Res
         failure.report();
         std::process::exit(code);
     }
+
     let output = std::fs::read(log).unwrap_or_default();
     let output =
         String::from_utf8_lossy(output.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default());
     let news =
         shown.iter().fold(output.to_string(), |text, warning| text.replacen(&format!("{warning}\n"), "", 1));
     let lines: Vec<&str> = news.lines().collect();
+
     if lines.len() > MAX_LOG_LINES {
         report::print_stderr(format_args!("... ({})", log.display()));
     }
     lines[lines.len().saturating_sub(MAX_LOG_LINES)..]
         .iter()
         .for_each(|line| report::print_stderr(without_timestamp(line)));
+
     if code != 0 {
         // All of woodward's output ends with a newline, so a missing one suggests lost output, as on a full
         // disk. Block SIGXFSZ so that reaching `ulimit -f` gives an error instead of killing this process.
@@ -232,6 +239,7 @@ fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Res
         }
         std::process::exit(code);
     }
+
     report::print("everything is done, and woodward has exited\n");
     Ok(Code::Done)
 }

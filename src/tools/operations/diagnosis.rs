@@ -101,6 +101,7 @@ impl Diagnosis {
         if clock::now() < self.last_look + SLOW {
             return;
         }
+
         self.explain_failures();
         let rows = rows(target);
         let slow_before = clock::wall().saturating_sub(SLOW.as_secs() * 1000 / 2);
@@ -109,6 +110,7 @@ impl Diagnosis {
                 && row.pid.is_some()
                 && from_rfc3339(&row.since).is_some_and(|at| at < slow_before)
         };
+
         let mut advice = Vec::new();
         for row in
             rows.iter().filter(is_slow).filter(|row| !self.advised.contains(&row.path)).take(MAX_EXPLAINED)
@@ -120,6 +122,7 @@ impl Diagnosis {
                 advice.push((path, format!("{path} has printed nothing yet, and `ready.log` waits for a line\nhint: {BUFFER_HINT}")));
             }
         }
+
         for (path, text) in advice {
             if self.advised.len() < MAX_EXPLAINED && self.advised.insert(path.clone()) {
                 print_stderr(format_args!("warning: {text}"));
@@ -137,6 +140,7 @@ impl Diagnosis {
                 continue;
             }
             self.explained.push(path.clone());
+
             let of_run =
                 events.iter().filter(|fact| fact.path == *path && fact.generation == failure.generation);
             let lines = of_run.map(FactLine::last_lines).find(|lines| !lines.is_empty()).unwrap_or_default();
@@ -145,6 +149,7 @@ impl Diagnosis {
                 text.push_str("\nits last lines:");
             }
             text.extend(lines.iter().map(|line| format!("\n  {}", printable(&line.text))));
+
             let is_late =
                 failure.word("why") == Some("too_late") || failure.word("reason") == Some("not_ready");
             let advice = match self.foreign_port(path, &[]).filter(|port| !port.may_be_forwarded) {
@@ -203,6 +208,7 @@ impl Diagnosis {
                 }
                 doubts.extend((!port.may_be_forwarded).then(|| port.describe(&row.path)));
             }
+
             if doubts.is_empty() || clock::now() >= end {
                 for doubt in &doubts {
                     print_stderr(format_args!(
@@ -234,6 +240,7 @@ impl Diagnosis {
         let address = own_address(self.worker(path)?)?;
         let all = Listeners::now();
         let sockets = Some(all.at(address)).filter(|sockets| !sockets.is_empty())?;
+
         let processes =
             |row: &Row| row.pid.map(|pid| woodward_keeper::process_tree(&[pid], &[])).unwrap_or_default();
         let holds = |pids: &[i32], sockets: &Listeners| {
@@ -243,6 +250,7 @@ impl Diagnosis {
         if holds(&own, &sockets) {
             return None;
         }
+
         let listens = holds(&own, &all);
         if sockets.are_all_in(&self.earlier) {
             let holder = sockets.holder();
@@ -255,6 +263,7 @@ impl Diagnosis {
             );
             return Some(ForeignPort { address, holder, may_be_forwarded: listens || forwards });
         }
+
         let is_rival =
             |row: &&Row| row.path != path && self.worker(&row.path).and_then(own_address) == Some(address);
         let rival = rows.iter().filter(is_rival).find(|row| holds(&processes(row), &sockets))?;
@@ -333,6 +342,7 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
             }
             _ => false,
         };
+
         if has_failed {
             last.entry(&fact.path).or_insert((at, None)).1 = Some(fact);
         } else if let (EventKind::Ready | EventKind::Done, Some(entry)) =
@@ -341,6 +351,7 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
             entry.1 = None;
         }
     }
+
     let mut found: Vec<_> = last.into_values().collect();
     found.sort_by_key(|(first, _)| *first);
     found.into_iter().filter_map(|(_, failure)| failure).collect()

@@ -310,6 +310,7 @@ impl UpCheck {
                 rows.get(path.as_str()).map(|status| page::describe_state(*status, now, clock::zone(now)));
             style.for_locale(format!("{path}  {}", why.unwrap_or_default()).trim_end())
         };
+
         // Leave out a supervisor if one of its children is listed, because the child is more specific.
         let above: HashSet<&str> = self.up.missing.iter().filter_map(|path| parent(path)).collect();
         let mut missing: Vec<&String> =
@@ -320,6 +321,7 @@ impl UpCheck {
             Some(State::Starting | State::Stopping) => 1,
             _ => 0,
         });
+
         let first = missing.first()?;
         let lines: Vec<String> = missing.iter().map(|path| describe(path)).collect();
         let message = match lines.as_slice() {

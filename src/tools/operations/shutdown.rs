@@ -85,12 +85,15 @@ pub(crate) fn shut_down_with_progress(
         wait::print(&if request.json { format!("{text}\n") } else { printer.step(&step, clock::wall()) });
         Ok(())
     });
+
     if no_wait && begun {
         request.print(&format!("{trees}: shutdown requested; not waiting for the result\n"));
         return Ok(());
     }
+
     wait::print(&printer.close_line());
     wait.inspect(|wait| wait.waiting_for(format!("woodward to exit (pid {keeper})")));
+
     // The stream may break off when the daemon exits. An error before the first message is a refusal, unless
     // woodward has exited because there was nothing to stop.
     if let (Err(problem), false) = (streamed, begun)

@@ -105,6 +105,7 @@ pub fn run(args: &Args) -> ExitCode {
             }
         }),
     };
+
     let rc = match outcome {
         Ok(()) => OcfCode::Success,
         Err((rc, reason)) => {
@@ -242,6 +243,7 @@ impl Agent {
         if self.id.is_empty() {
             return Err(not_running());
         }
+
         let begun = clock::now();
         loop {
             if let Ok(client) = Target::any().client()
@@ -258,6 +260,7 @@ impl Agent {
                 }
                 return monitor_outcome(&report);
             }
+
             // The keeper replaces a daemon that has just died, so wait for the new one.
             let patience = match self.keeper_pid(&host) {
                 Some(_) => MAX_DAEMON_ABSENCE,
@@ -269,6 +272,7 @@ impl Agent {
             }
             Client::pause(POLL_INTERVAL);
         }
+
         if let Ok(why) = fs::read_to_string(self.marker_file(&host, "gave-up")) {
             if is_called_by_pacemaker() {
                 let _ = fs::write(self.marker_file(&host, "told"), "");
@@ -278,6 +282,7 @@ impl Agent {
         if self.keeper_pid(&host).is_some() {
             return Err((OcfCode::Generic, format!("the daemon of {} does not respond", self.id)));
         }
+
         let kept = host.kept(None).remove(&self.id).unwrap_or_default();
         match kept.run.as_deref().map(woodward_keeper::noted).unwrap_or_default().len() {
             0 => Err(not_running()),
@@ -300,6 +305,7 @@ impl Agent {
         let gave_up = self.marker_file(&host, "gave-up");
         let stopping = self.marker_file(&host, "stopping");
         let starting = self.marker_file(&host, "starting");
+
         let running = Target::any().client().is_ok_and(|client| self.daemon(&client).is_some());
         let mut child = None;
         if !running {
@@ -311,11 +317,13 @@ impl Agent {
             fs::write(self.started_id_file(&host), &self.id)
                 .map_err(|e| failed("cannot save the tree's id", &e))?;
             fs::write(&starting, "").map_err(|e| failed("cannot record that the tree is starting", &e))?;
+
             let history = places.history.as_deref().filter(|history| history.is_dir());
             let token = self.next_token(history.unwrap_or(&places.run))?;
             let (_, log) = detach::open_log(&places)
                 .map_err(|(_, error)| failed("cannot open the daemon's log", &error))?;
             let errors = log.try_clone().map_err(|e| failed("cannot open the daemon's log", &e))?;
+
             let program = std::env::current_exe().map_err(|e| failed("cannot run woodward", &e))?;
             let mut command = Command::new(program);
             command.args(["ocf", "host"]).env(GIVEN_TOKEN, token.to_string());
@@ -324,6 +332,7 @@ impl Agent {
             command.process_group(0).stdin(Stdio::null()).stdout(log).stderr(errors);
             child = Some(command.spawn().map_err(|e| failed("woodward", &e))?);
         }
+
         let target = Target::any();
         let found = loop {
             let found = wait_until_up(&[&self.id], &target, Proof::Readiness, None, || {
@@ -340,6 +349,7 @@ impl Agent {
                 _ => break found,
             }
         };
+
         // If the tree gave up during the start, the host process leaves it to this action to report that.
         let why = fs::read_to_string(&gave_up).ok().filter(|_| !running);
         if why.is_some() {
@@ -349,6 +359,7 @@ impl Agent {
         if let Some(why) = why {
             return Err((OcfCode::Generic, why.trim().to_owned()));
         }
+
         if is_called_by_pacemaker() && matches!(&found, Ok(Ok(found)) if found.up.up) {
             self.publish_failure_reason("");
         }
@@ -400,8 +411,10 @@ impl Agent {
         let failed = |failure: Failure| (OcfCode::Generic, failure.message);
         let gave_up = self.marker_file(&host, "gave-up");
         let stopping = self.marker_file(&host, "stopping");
+
         // Tell the host process that the exit is requested and must not be reported as a failure.
         let _ = fs::write(&stopping, "");
+
         let end = clock::now() + MAX_DAEMON_ABSENCE;
         loop {
             // A daemon that is exiting on its own may close the connection in the middle of its response.
@@ -423,6 +436,7 @@ impl Agent {
                 _ => Client::pause(POLL_INTERVAL),
             }
         }
+
         let kept = host.kept(None).remove(&self.id).unwrap_or_default();
         if let Some(state) = &kept.run {
             sweep::terminate_leftovers(state, Duration::from_secs(10)).map_err(failed)?;
@@ -454,6 +468,7 @@ impl Agent {
         self.vars.iter().for_each(|(name, value)| {
             command.arg("--var").arg(format!("{name}={value}"));
         });
+
         let begun = clock::wall();
         let host = target::host();
         // See [`Agent::is_exit_reason_pending`]. The lock is shared, because the host process of the previous
@@ -464,6 +479,7 @@ impl Agent {
         if status.success() || self.marker_file(&host, "stopping").exists() {
             return Ok(());
         }
+
         let why = self.failure_reason(begun).unwrap_or_else(|| format!("{} exited: {status}", self.id));
         // Write the file atomically, because a waiting action reads it as soon as it exists.
         let gave_up = self.marker_file(&host, "gave-up");
@@ -475,6 +491,7 @@ impl Agent {
             atomic_file::ORDINARY,
         )
         .map(drop);
+
         if !self.resource.is_empty() && is_called_by_pacemaker() {
             self.publish_failure_reason(&why);
             // If the file is gone, a stop or a new start has already handled the failure.
@@ -490,6 +507,7 @@ impl Agent {
             if is_told() {
                 return Ok(());
             }
+
             let node = node_name();
             let mut words = vec!["--fail", "--resource", &self.resource];
             if let Some(node) = &node {

@@ -27,6 +27,7 @@ pub fn run_command(
     };
     let role = |role| resource("--meta", &["--set-parameter", "target-role", "--parameter-value", role]);
     let on_node: Vec<&str> = node.iter().flat_map(|node| ["--node", node.as_str()]).collect();
+
     match verb {
         "move" => {
             // The constraint has to be cleared after the move, so even `--no-wait` waits.

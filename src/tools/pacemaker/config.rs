@@ -99,6 +99,7 @@ impl Config {
         let failover = plan.pacemaker.as_ref().or(plan.failover.as_ref());
         let mut notes = Vec::new();
         let (start, stop) = timeouts(plan, &mut notes);
+
         let mut params = vec![("tree".to_owned(), file.display().to_string())];
         if !vars.is_empty() {
             let vars: Vec<String> = vars.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -120,6 +121,7 @@ impl Config {
             // The agent's `monitor` action itself watches the tree for a while, so the interval can be short.
             operations: operations(start, stop, 1),
         };
+
         let mut config = Config {
             fences: Vec::new(),
             members: vec![tree],
@@ -155,11 +157,13 @@ impl Config {
                 operations: operations(20, 20, 10),
             });
         }
+
         let rules = &failover.group;
         self.meta.push(("failure-timeout", format!("{}s", rules.failure_timeout.as_secs().max(1))));
         if rules.priority != 0 {
             self.meta.push(("priority", rules.priority.to_string()));
         }
+
         let nodes: Vec<String> = rules.nodes.iter().map(ToString::to_string).collect();
         for (n, node) in nodes.iter().enumerate() {
             let score = 10 * (nodes.len() - n);
@@ -171,10 +175,12 @@ impl Config {
                 self.constraints.push(Constraint::Colocation { other: resource_id(other), apart });
             }
         }
+
         for node in &nodes {
             let agent = failover.agents.iter().find(|agent| agent.fences(node));
             self.fences.extend(agent.map(|agent| stonith_resource(node, agent)));
         }
+
         self.notes.push(REQUIREMENTS.to_owned());
         if !self.fences.is_empty() {
             self.notes.push(

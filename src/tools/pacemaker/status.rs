@@ -75,6 +75,7 @@ pub fn parse_status(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u
     let quorum = find("current_dc").is_some_and(|dc| is_true(dc, "with_quorum"));
     let someone = || Word { by: "an operator".to_owned(), text: None };
     let maintenance = find("cluster_options").filter(|options| is_true(*options, "maintenance-mode"));
+
     let trees = trees(root);
     let mut nodes: Vec<Node> =
         find("nodes")?.children().filter(Element::is_element).map(|node| parse_node(node)).collect();
@@ -83,6 +84,7 @@ pub fn parse_status(text: &str, here: &str, now: u64, tokens: &dyn Fn(&str) -> u
         node.groups = trees.iter().filter(on).map(|tree| tree.group.clone()).collect();
         node.trees = trees.iter().map(|tree| tree.group.clone()).collect();
     }
+
     let words = attributes(root);
     let groups = trees.iter().map(|tree| parse_group(tree, root, &nodes, &words, now, tokens)).collect();
     Some(Sheet {
@@ -149,6 +151,7 @@ fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
     // Pacemaker 2.0, and 2.1 as RHEL 8 and SLES 15 build it, write two colons after the class.
     let is_tree = |agent: &str| agent.replacen("::", ":", 1) == AGENT;
     let all = all.filter(|resource| resource.attribute("resource_agent").is_some_and(is_tree));
+
     all.map(|resource| {
         let above = resource.parent().filter(|above| above.has_tag_name("group"));
         let members: Vec<Element<'_, '_>> = above
@@ -160,6 +163,7 @@ fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
             element.attribute("pending").or(element.attribute("role")).unwrap_or("").to_owned()
         };
         let roles: Vec<String> = members.iter().map(role).collect();
+
         let node = members.iter().find_map(|member| {
             member
                 .children()
@@ -172,6 +176,7 @@ fn trees(root: Element<'_, '_>) -> Vec<TreeResource> {
             () if roles.iter().any(|role| role == "Stopping") => "stopping",
             () => "starting",
         });
+
         let is_disabled =
             resource.attribute("target_role").is_some_and(|role| role.eq_ignore_ascii_case("stopped"));
         let name = |element: Element<'_, '_>| element.attribute("id").unwrap_or_default().to_owned();
@@ -235,6 +240,7 @@ fn parse_group(
     let key = tools::gave_up_attribute(&tree.group);
     let gave_up = |node: &str| words.get(&(node.to_owned(), key.clone())).filter(|text| !text.is_empty());
     let started = tree.node.as_deref().and_then(|node| last_start(root, node, &tree.resource));
+
     let lost = unfenced_node(nodes);
     let why = match (&tree.node, nodes.iter().find_map(|node| gave_up(&node.name))) {
         (None, _) if tree.is_disabled => "stopped by an operator".to_owned(),
@@ -248,6 +254,7 @@ fn parse_group(
         (Some(_), None) => "Pacemaker chose this node for the group".to_owned(),
         (None, None) => "Pacemaker is not running it on any node".to_owned(),
     };
+
     let candidate = |node: &Node| {
         let mut why_not = Vec::new();
         match node.state {
@@ -261,6 +268,7 @@ fn parse_group(
         why_not.extend(avoided.as_ref().map(|avoided| avoided.why.clone()));
         Candidate { node: node.name.clone(), why_not, avoided: None }
     };
+
     Part {
         group: tree.group.clone(),
         node: tree.node.clone(),

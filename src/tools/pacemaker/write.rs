@@ -11,6 +11,7 @@ use super::config::{Config, Constraint, Operation, Primitive};
 pub fn crm(trees: &[Config]) -> String {
     let mut out = header_comment(trees, "crm configure load update FILE");
     let pair = |(name, value): &(String, String)| format!(" {name}={}", quoted(value));
+
     let members = trees.iter().flat_map(|tree| &tree.members);
     for primitive in fences(trees).into_iter().chain(members) {
         let params: String = primitive.params.iter().map(pair).collect();
@@ -20,6 +21,7 @@ pub fn crm(trees: &[Config]) -> String {
         }
         out.push('\n');
     }
+
     for tree in trees {
         let group = &tree.group;
         let members: Vec<&str> = tree.members.iter().map(|member| member.id.as_str()).collect();
@@ -27,6 +29,7 @@ pub fn crm(trees: &[Config]) -> String {
             tree.meta.iter().map(|(name, value)| format!(" {name}={}", quoted(value))).collect();
         let _ = writeln!(out, "group {group} {} \\\n    meta{meta}", members.join(" "));
     }
+
     for (group, constraint) in constraints(trees) {
         let _ = match constraint {
             Constraint::Prefers { node, score } => {
@@ -73,10 +76,12 @@ pub fn pcs(trees: &[Config]) -> String {
     let params = |primitive: &Primitive| -> String {
         primitive.params.iter().map(|(name, value)| format!(" {name}={}", word(value))).collect()
     };
+
     for fence in fences(trees) {
         let agent = fence.agent.trim_start_matches("stonith:");
         let _ = writeln!(out, "stonith {} {agent}{}{}", fence.id, params(fence), operations(fence));
     }
+
     for tree in trees {
         let group = &tree.group;
         for member in &tree.members {
@@ -90,9 +95,11 @@ pub fn pcs(trees: &[Config]) -> String {
             let operations = operations(member);
             let _ = writeln!(out, "resource {group} {id} {agent}{params}{operations}");
         }
+
         let meta: String = tree.meta.iter().map(|(name, value)| format!(" {name}={}", word(value))).collect();
         let _ = writeln!(out, "new resource meta {group}{meta}");
     }
+
     for (group, constraint) in constraints(trees) {
         let _ = match constraint {
             Constraint::Prefers { node, score } => {
@@ -116,6 +123,7 @@ pub fn pcs(trees: &[Config]) -> String {
             }
         };
     }
+
     out.push_str("\npcs cluster cib-push \"$after\" diff-against=\"$before\"\n");
     out
 }
@@ -128,6 +136,7 @@ pub fn cib(trees: &[Config]) -> String {
     let _ = writeln!(out, "<!--\n{notes}-->");
     out.push_str("<cib crm_feature_set=\"3.0.0\" validate-with=\"pacemaker-3.0\" epoch=\"1\" num_updates=\"0\" admin_epoch=\"0\">\n");
     out.push_str("  <configuration>\n    <crm_config/>\n    <nodes/>\n    <resources>\n");
+
     fences(trees).into_iter().for_each(|fence| write_primitive(&mut out, fence, 6));
     for tree in trees {
         let group = &tree.group;
@@ -144,6 +153,7 @@ pub fn cib(trees: &[Config]) -> String {
         tree.members.iter().for_each(|member| write_primitive(&mut out, member, 8));
         out.push_str("      </group>\n");
     }
+
     out.push_str("    </resources>\n    <constraints>\n");
     for (group, constraint) in constraints(trees) {
         let _ = match constraint {
@@ -176,6 +186,7 @@ pub fn cib(trees: &[Config]) -> String {
             }
         };
     }
+
     out.push_str("    </constraints>\n  </configuration>\n  <status/>\n</cib>\n");
     out
 }
@@ -191,6 +202,7 @@ fn write_primitive(out: &mut String, primitive: &Primitive, indent: usize) {
         Some(kind) => format!("class=\"{class}\" provider=\"{second}\" type=\"{kind}\""),
         None => format!("class=\"{class}\" type=\"{second}\""),
     };
+
     let _ = writeln!(out, "{blanks}<primitive id=\"{id}\" {kind}>");
     let _ = writeln!(out, "{blanks}  <instance_attributes id=\"{id}-instance_attributes\">");
     for (name, value) in params {
@@ -200,6 +212,7 @@ fn write_primitive(out: &mut String, primitive: &Primitive, indent: usize) {
             "{blanks}    <nvpair id=\"{id}-instance_attributes-{name}\" name=\"{name}\" value=\"{value}\"/>"
         );
     }
+
     let _ = writeln!(out, "{blanks}  </instance_attributes>\n{blanks}  <operations>");
     for Operation { name, interval, timeout } in operations {
         let _ = writeln!(

@@ -49,6 +49,7 @@ pub(crate) fn run_simulation(plan: &Plan, faults: Vec<Fault>, json: bool) -> Str
     let mut world = World::new(plan);
     let stops = faults.is_empty() || faults.iter().any(|fault| fault.reason == FaultKind::HangsInStop);
     let mut rests = true;
+
     let (before, later): (Vec<Fault>, Vec<Fault>) = faults
         .into_iter()
         .partition(|fault| fault.reason.affects_start() && fault.at == Some(Duration::ZERO));
@@ -61,6 +62,7 @@ pub(crate) fn run_simulation(plan: &Plan, faults: Vec<Fault>, json: bool) -> Str
         world.facts.clear();
         telling.write_up_count(&world);
     }
+
     for fault in later {
         let at = match fault.at {
             Some(at) => Time(0) + at,
@@ -74,12 +76,14 @@ pub(crate) fn run_simulation(plan: &Plan, faults: Vec<Fault>, json: bool) -> Str
         if world.ended.is_some() || !rests {
             break;
         }
+
         world.now = world.now.max(at);
         if !world.inject(&fault) {
             telling.write_line(world.now, &fault.path, "is not running; the fault is skipped");
         }
         telling.write_events(&mut world);
     }
+
     rests &= world.run_until_settled(None);
     telling.write_events(&mut world);
     if stops && rests && world.ended.is_none() {
@@ -89,6 +93,7 @@ pub(crate) fn run_simulation(plan: &Plan, faults: Vec<Fault>, json: bool) -> Str
         rests &= world.run_until_settled(None);
         telling.write_events(&mut world);
     }
+
     telling.write_outcome(&world, rests, stops);
     telling.text
 }
@@ -185,6 +190,7 @@ impl Transcript<'_> {
             let _ = writeln!(self.text, "{outcome}");
             return;
         }
+
         let text = match world.ended {
             Some(TreeEnd::Stopped) if stopped => return,
             Some(TreeEnd::Stopped) => "the tree has stopped".to_owned(),
@@ -196,6 +202,7 @@ impl Transcript<'_> {
             None if !rests => format!("{up} of {all} up; the tree keeps restarting and never settles"),
             None => format!("{up} of {all} up"),
         };
+
         let mut text = format!("now  {text}");
         for (path, state) in others.iter().filter(|_| world.ended.is_none()) {
             let _ = write!(text, "; {path} {}", describe_state(*state));

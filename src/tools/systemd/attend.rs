@@ -104,6 +104,7 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
         |what: &str, error: std::io::Error| Failure::new(Code::TryAgain, format!("cannot {what}: {error}"));
     let mut asked = wait_for_stop_signal().map_err(|e| failed("wait for signals", e.into()))?;
     check_supervisable(unit, &UnitProperties::query(unit)?)?;
+
     let begun = async {
         // systemd refuses to start a unit that has failed too often, but the restart limit is the tree's
         // decision.
@@ -114,9 +115,11 @@ async fn start_and_watch(unit: &str, within: Option<Duration>) -> Result<UnitExi
         started = begun => started.map_err(|why| Failure::new(Code::Failed, format!("cannot start {unit}: {why}")))?,
         _ = &mut asked => return stop_within(unit, within).await,
     }
+
     if let Some(manager) = Manager::find() {
         manager.tell("READY=1").map_err(|e| failed("report readiness", e))?;
     }
+
     let ended = async {
         let ended = wait_for_exit(unit).await?;
         if ended == UnitExit::Stopped {

@@ -84,6 +84,7 @@ pub fn run(args: &Args) -> ExitCode {
         if is_enabled(&of_its_own) {
             continue;
         }
+
         let options = Options {
             mode: Mode::Auto,
             release,
@@ -144,8 +145,10 @@ fn generate_tree(
             .collect::<Vec<_>>()
             .join("; ")
     })?;
+
     let rendering = units::generate(&plan, options).map_err(|error| error.to_string())?;
     let files = manifest::files(&plan, options, &rendering);
+
     let names = files.iter().map(|file| file.name.as_str());
     let taken_by_others = shadowed_units(options.scope, Path::new("/"), dir, &plan.tree.id, names);
     if let Some(path) = taken_by_others.first() {

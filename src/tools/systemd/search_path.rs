@@ -104,6 +104,7 @@ impl UnitSelection {
             return Err(Failure::usage("cannot read units: none were given")
                 .hint("give unit files, directories or unit names"));
         }
+
         let mut search_path = SearchPath::default();
         let mut asked = Vec::new();
         let mut seen = BTreeSet::new();
@@ -131,6 +132,7 @@ impl UnitSelection {
                         "use a suffix such as `.service`, `.socket`, `.target`, `.timer`, `.path`, `.mount` or `.slice`",
                     ));
                 }
+
                 let parent = unit.parent().filter(|parent| !parent.as_os_str().is_empty());
                 self.add_directory(&mut search_path, &mut seen, parent.unwrap_or(Path::new(".")))?;
                 asked.push(name);
@@ -139,10 +141,12 @@ impl UnitSelection {
                 asked.push(if known { text } else { format!("{text}.service") });
             }
         }
+
         for path in &directories {
             // Ignore errors: a generator's directory disappears at each reload, and others may be unreadable.
             drop(self.add_directory(&mut search_path, &mut seen, path));
         }
+
         let missing = asked.iter().find(|name| search_path.load(name).is_none());
         if let Some(name) = missing {
             // Unreadable files were skipped, such as a root-only unit with a secret. Report that as the
@@ -157,6 +161,7 @@ impl UnitSelection {
             let places: Vec<String> = directories.iter().map(|path| path.display().to_string()).collect();
             return Err(read_error(name, format!("no such unit in {}", places.join(", "))));
         }
+
         Ok(UnitGraph::new(&search_path, &asked, self.systemd.unwrap_or_else(super::systemctl::host_release)))
     }
 
@@ -252,6 +257,7 @@ fn load_files(
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let Ok(kind) = entry.file_type() else { continue };
+
         if kind.is_dir() {
             if below.is_empty() && [".d", ".wants", ".requires", ".upholds"].iter().any(|e| name.ends_with(e))
             {
@@ -264,11 +270,13 @@ fn load_files(
             }
             continue;
         }
+
         let unit = keys::is_kind(&Name::of(&name).kind);
         let drop_in = below.ends_with(".d/");
         if !unit && !drop_in {
             continue;
         }
+
         let found = match alias_or_mask_target(&entry.path(), &name, kind.is_symlink() && !drop_in) {
             Some(link) => Entry::Link(link),
             None if !below.is_empty() && !drop_in => Entry::Link(name.clone()),
@@ -286,6 +294,7 @@ fn load_files(
         };
         search_path.put(at, format!("{below}{name}"), found);
     }
+
     result
 }
 

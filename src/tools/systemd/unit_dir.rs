@@ -137,6 +137,7 @@ impl UnitDir {
             }
             self.save_manifest(both)?;
         }
+
         let writes = |step: &&Step| matches!(step.what, What::New | What::Changed);
         let mut staged = Vec::new();
         let written = steps.iter().filter(writes);
@@ -150,6 +151,7 @@ impl UnitDir {
             // One sync of the file system is much faster than a sync for each of a thousand units.
             sync(&self.dir)?;
         }
+
         if steps.iter().any(|step| step.what != What::Same) {
             self.check_writable()?;
         }
@@ -157,6 +159,7 @@ impl UnitDir {
         for (file, path) in staged {
             file.rename().map_err(|error| file_error("write", &path, &error))?;
         }
+
         for step in steps.iter().filter(|step| !writes(step)) {
             let path = self.dir.join(&step.name);
             // An interrupted run may have left a temporary file.

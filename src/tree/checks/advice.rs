@@ -58,6 +58,7 @@ pub fn supervisor(
         let subject = if more == 0 { made.path.clone() } else { format!("{} (and {more} more)", made.path) };
         report.warning(made.span, what).about(&subject);
     }
+
     let restarted = made.iter().filter(|made| {
         let own_limit =
             matches!(&made.child.kind, Kind::Worker(worker) if worker.limit.is_some() || worker.oneshot);
@@ -73,6 +74,7 @@ pub fn supervisor(
         );
         report.warning(span, message);
     }
+
     if spec.strategy == Strategy::RestForOne
         && spec.order == Order::Dependencies
         && made.iter().all(|made| made.child.after.is_empty())
@@ -83,6 +85,7 @@ pub fn supervisor(
             format!("rest_for_one in {path} restarts no siblings, because no child depends on another through `after`"),
         );
     }
+
     let own = match settings.get("shutdown") {
         Some(TypedValue::Duration(own)) => Some(*own),
         _ => None,
@@ -99,6 +102,7 @@ pub fn supervisor(
         );
         report.warning(span, message);
     }
+
     warn_about_inline_secrets(report, written);
 }
 
@@ -136,6 +140,7 @@ pub fn worker(
     mode: Mode,
 ) {
     warn_about_inline_secrets(report, own);
+
     let span = settings.span("command").unwrap_or(own.span);
     let program = plan.command.first().map_or("", String::as_str);
     let shell = command_line::is_shell(program);
@@ -152,6 +157,7 @@ pub fn worker(
                 .hint("put `exec` in front of the last command, or set stop.kill = \"group\"");
         }
     }
+
     let listed = own.get("command").and_then(Value::list).unwrap_or_default();
     let dollar = |value: &&Value| value.text().is_some_and(has_shell_variable);
     let written = listed.first().and_then(Value::text).unwrap_or_default();
@@ -162,6 +168,7 @@ pub fn worker(
             .warning(element.span, format!("{text} is passed literally: the command does not run in a shell"))
             .hint("use ${env.NAME} for a variable from woodward's environment");
     }
+
     let ends_all = plan.stop.kill != KillMode::Process;
     if let Some(instead) = background::instead(&plan.command).filter(|_| ends_all && plan.unit.is_none()) {
         let message = format!(
@@ -170,6 +177,7 @@ pub fn worker(
         );
         report.warning(span, message).hint(format!("run it in the foreground: {instead}"));
     }
+
     resources::advise(report, settings, plan);
     sandbox::advise(report, settings, plan, mode == Mode::Template);
     if mode != Mode::Template {
@@ -204,6 +212,7 @@ fn check_host(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
             report.host_problem(span, format!("program {program} was not found on this host"));
         }
     }
+
     if let (Some(user), Some(span)) = (&plan.identity.user, settings.span("user"))
         && user.parse::<u32>().is_err()
         && !matches!(accounts::user(user), Ok(Some(_)))
@@ -216,6 +225,7 @@ fn check_host(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     {
         report.host_problem(span, format!("group {group} does not exist on this host"));
     }
+
     if let (Some(dir), Some(span)) = (&plan.working_directory, settings.span("working_directory")) {
         let made = plan.directories.iter().any(|made| Path::new(made).starts_with(dir));
         if !made && lacks(report, span, dir, hang::is_directory) {

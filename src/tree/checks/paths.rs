@@ -32,6 +32,7 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: 
         let inside = plan.container.is_some() && key.meaning.container == Container::Inside;
         for (span, path) in paths_in_key(settings, key, is_command) {
             warn_unexpanded(vars, plan, span, &path, is_command);
+
             let relative = !path.is_empty() && !path.starts_with(['/', '~', '$', '@']);
             let first = plan.working_directory.is_none() || key.key.name == "working_directory";
             if floating && !inside && relative && first && (!is_command || path.contains('/')) {
@@ -50,6 +51,7 @@ pub fn advise(vars: &mut Variables, own: &Table, settings: &DecodedTable, plan: 
             }
         }
     }
+
     let entries = own.get("environment").and_then(Value::table).map(|table| &table.entries);
     for entry in entries.into_iter().flatten() {
         if let Data::Text(text) = &entry.value.data {

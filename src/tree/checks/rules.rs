@@ -50,6 +50,7 @@ fn has_program_key(table: &Table) -> bool {
 pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &str) {
     let context = Context { mode: Mode::Literal, ..Context::default() };
     decode::table(vars, table, Section { keys, name: path, parent_keys: None }, &context);
+
     if let Some(defaults) = table.get("defaults") {
         let name = format!("[defaults] of {path}");
         match defaults.table() {
@@ -64,6 +65,7 @@ pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &
             None => report_not_a_table(vars, defaults, "defaults"),
         }
     }
+
     for key in ["vars", "template", "each", "only"] {
         if let Some(value) = table.get(key).filter(|value| value.table().is_none()) {
             report_not_a_table(vars, value, key);
@@ -78,17 +80,20 @@ pub fn check_as_written(vars: &mut Variables, table: &Table, keys: Keys, path: &
             &context,
         );
     }
+
     if let Some(value) =
         table.get("child").filter(|value| value.list().is_none_or(|l| l.iter().any(|c| c.table().is_none())))
     {
         vars.report.error(value.span, "`child` expects a list of tables").hint("write [[child]]");
     }
+
     for child in table.tables("child").chain(&table.overlays) {
         let path = format!("{path}/{}", child.text("id").unwrap_or("?"));
         if !is_worker(child) {
             check_as_written(vars, child, keys::AT_INNER, &path);
             continue;
         }
+
         report_supervisor_keys(vars, child, &path);
         decode::table(
             vars,
@@ -155,6 +160,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
             .error(own.span, message)
             .hint("add a `command` for a service, or [[child.child]] for a supervisor");
     }
+
     let mut refuse = |key: &str, message: &str| {
         if let Some(entry) = own.entry(key) {
             vars.report.error(entry.key_span, format!("{path}: {message}"));
@@ -169,6 +175,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
         refuse("runtime_max", "`runtime_max` is for one-shots only");
         refuse("apply_first", "`apply_first` is for one-shots only");
     }
+
     if settings.boolean("significant")
         && !oneshot
         && settings.keyword("restart").is_none_or(|word| word == "permanent")
@@ -181,6 +188,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
             "`restart_force_exit_status` does not apply to a temporary child: it is never restarted",
         );
     }
+
     health::worker(vars, own, settings, oneshot, path);
     unit::check(vars, own, settings, path);
     contained::check(vars, own, settings, path);
@@ -254,6 +262,7 @@ pub fn check_siblings(
     if made.iter().all(|made| made.after.is_empty() && !made.child.significant) {
         return;
     }
+
     let ids: Rc<BTreeSet<String>> = Rc::new(made.iter().map(|made| made.child.id.to_string()).collect());
     let left_out: BTreeSet<String> = reader.left_out[before..]
         .iter()
@@ -261,6 +270,7 @@ pub fn check_siblings(
         .collect();
     let jobs: BTreeSet<Box<str>> =
         made.iter().filter(|made| made.child.is_job()).map(|made| made.child.id.clone()).collect();
+
     for made in made.iter_mut() {
         if made.child.significant && spec.auto_shutdown == AutoShutdown::Never {
             let message = format!("{} is significant, but {parent} has auto_shutdown = \"never\"", made.path);
@@ -276,6 +286,7 @@ pub fn check_siblings(
             let message = format!("{} is permanent and cannot be significant", made.path);
             reader.report().error(made.span, message);
         }
+
         if let Some((_, span)) = made.after.first().filter(|_| spec.order == Order::Listed) {
             reader
                 .report()
@@ -283,6 +294,7 @@ pub fn check_siblings(
                 .hint("set order = \"dependencies\" on the supervisor, or remove `after` to start in the listed order");
             continue;
         }
+
         for (name, span) in made.after.clone() {
             if *name == *made.child.id {
                 reader.report().error(span, format!("{} lists itself in `after`", made.path));
@@ -305,6 +317,7 @@ pub fn check_siblings(
             }
         }
     }
+
     report_cycles(reader, made);
 }
 
@@ -315,6 +328,7 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
     let next = |at: usize| {
         made[at].child.after.iter().filter_map(|id| place.get(&**id).copied()).collect::<Vec<usize>>()
     };
+
     let mut done = vec![false; made.len()];
     let mut open = vec![false; made.len()];
     let mut broken = Vec::new();
@@ -324,6 +338,7 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
             trail.push((start, next(start)));
             open[start] = true;
         }
+
         while let Some((at, left)) = trail.last_mut() {
             let at = *at;
             match left.pop() {
@@ -344,6 +359,7 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
             }
         }
     }
+
     for (at, to, chain) in broken {
         let to = made[to].child.id.clone();
         let span =
@@ -362,12 +378,14 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
     if unknown.is_empty() {
         return;
     }
+
     let leaf = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
     let mut paths: HashMap<String, Vec<String>> = HashMap::new();
     let workers = reader.workers.iter().map(|worker| &worker.path);
     for path in workers.chain(reader.supervisors.iter().map(|supervisor| &supervisor.path)) {
         paths.entry(leaf(path)).or_default().push(path.clone());
     }
+
     // Suggestions are cached and limited, because thousands of children may have the same unknown name, or
     // each a different one.
     let mut meant: HashMap<(String, String), Option<String>> = HashMap::new();
@@ -385,6 +403,7 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
                 near.as_ref().map(|name| format!("did you mean \"{name}\"?"))
             }
         };
+
         reader.report().error(span, format!("\"{name}\" is not a child of {parent}")).maybe_hint(hint);
     }
 }

@@ -15,6 +15,7 @@ pub fn suggest_table(key: &str, value: &Value) -> Option<String> {
     };
     let yes = matches!(value.data, Data::Boolean(true));
     let table = |key: &str, value: String| Some(format!("{{ {key} = {value} }}"));
+
     match key {
         "ready" if yes || text == Some("notify") => table("notify", "true".to_owned()),
         "ready" | "health" => {

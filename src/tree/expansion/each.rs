@@ -29,6 +29,7 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
         vars.report.error(each.span, "`each` needs a table with exactly one variable name").hint(hint);
         return Vec::new();
     };
+
     let scope = vars.report.sources.file(each.span.file).scope;
     let taken = vars.names(scope).contains(&entry.key)
         || level.items.iter().any(|i| i.name == entry.key && i.scope == scope);
@@ -37,6 +38,7 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
     } else if taken {
         vars.report.error(entry.key_span, format!("the variable `{}` already exists", entry.key));
     }
+
     if table.text("id").is_some_and(|id| !uses_variable(id, &entry.key)) {
         let span = table.get("id").map_or(each.span, |id| id.span);
         let id = table.text("id").unwrap_or_default();
@@ -45,6 +47,7 @@ pub fn items(vars: &mut Variables, each: &Value, table: &Table, level: &Level) -
             .hint(format!("write \"{id}${{{}}}\"", entry.key));
         return Vec::new();
     }
+
     let item = |index, datum, fields| Item { name: entry.key.clone(), scope, datum, fields, index };
     let mut all = Vec::new();
     let enclosing = level.items.iter().map(Item::size).sum();

@@ -227,6 +227,7 @@ impl Reader {
             if self.vars.report.is_stopped() {
                 break;
             }
+
             let path = format!("{}/{}", level.path, occurrence.id);
             if let Some(first) = ids.insert(occurrence.id.clone(), occurrence.id_span) {
                 let line = self.report().sources.place(first).line;
@@ -241,6 +242,7 @@ impl Reader {
                     .maybe_hint(hint);
                 continue;
             }
+
             if let Some(reason) = self.exclusion_reason(&occurrence, &path) {
                 self.left_out.push(LeftOut { path, reason });
                 continue;
@@ -259,6 +261,7 @@ impl Reader {
         let mut level = Level { items: occurrence.items, ..level.clone() };
         let id = occurrence.id;
         let made = |child, after| PlannedChild { child, path: path.clone(), span: occurrence.id_span, after };
+
         if rules::is_worker(&occurrence.table) {
             let (mut child, after) = worker::worker(self, &occurrence.table, &id, &level, Mode::Replace);
             if let Kind::Worker(worker) = &mut child.kind {
@@ -266,12 +269,14 @@ impl Reader {
             }
             return Some(made(child, after));
         }
+
         level.path = path.clone();
         let table = self.resolve_include(occurrence.table, &level)?;
         let context = Context { items: &level.items, id_and_path: Some((&id, &path)), mode: Mode::Replace };
         let at = Section { keys: keys::AT_INNER, name: &path, parent_keys: None };
         let settings = decode::table(&mut self.vars, &table, at, &context);
         self.record_keys(|| ChildKeys::new(&path, settings.clone(), keys::AT_INNER, level.otp));
+
         let mut child = supervisor::child(&id, &settings);
         let after = worker::read_after(&mut self.vars, &table, &context);
         child.kind = Kind::Supervisor(self.supervisor(&table, &settings, &level));
@@ -285,6 +290,7 @@ impl Reader {
     /// `include` is returned unchanged.
     fn resolve_include<'t>(&mut self, written: Cow<'t, Table>, level: &Level) -> Option<Cow<'t, Table>> {
         let Some(include) = written.get("include").cloned() else { return Some(written) };
+
         let context = Context { items: &level.items, id_and_path: None, mode: Mode::Replace };
         let Data::Text(name) = &include.data else { return None };
         let name = self.vars.expand_to_string(include.span, name, &context)?;
@@ -295,12 +301,14 @@ impl Reader {
             self.report().error(include.span, format!("{name} includes itself"));
             return None;
         }
+
         let scope = self.vars.new_scope();
         let shown = relative(&path);
         let mut tree = layers::read_tree(&mut self.vars, &shown, scope, Some(include.span))?;
         self.including.push(path);
         rules::check_as_written(&mut self.vars, &tree, keys::AT_ROOT, &level.path);
         self.declare(scope, &tree);
+
         for entry in
             written.get("vars").and_then(Value::table).map(|vars| &vars.entries).into_iter().flatten()
         {
@@ -311,12 +319,14 @@ impl Reader {
                 let message = format!("{name} has no variable `{}`", entry.key);
                 self.report().error(entry.key_span, message).maybe_hint(hint);
             }
+
             if let Some(datum) = self.vars.evaluate_in(&entry.value, &context) {
                 let origin = Origin::File(entry.value.span);
                 self.vars.set(scope, &entry.key, Variable { datum, origin });
             }
         }
         self.vars.evaluate_scope(scope);
+
         for gone in ["id", "exhausted", "failover", "vars"] {
             tree.take(gone);
         }

@@ -85,6 +85,7 @@ impl Parser<'_> {
 
     fn atom(&mut self) -> Result<Expression, SyntaxError> {
         NESTING.add(&mut self.operands, 1).map_err(|exceeded| self.error(exceeded))?;
+
         let atom = match self.peek() {
             None => return Err(self.error("a name or a number is missing")),
             Some('-') => {

@@ -41,6 +41,7 @@ pub fn http(text: &str) -> Result<String, Misread> {
         (rest[..end].to_owned(), rest[end..].to_owned())
     };
     let has_port = |host: &str| host.rsplit(']').next().is_some_and(|tail| tail.contains(':'));
+
     if parts(text.split_once("://").map_or(text, |(_, rest)| rest)).0.contains('@') {
         // The message leaves the URL out, because it probably contains a password.
         return Err(Misread::new(
@@ -48,6 +49,7 @@ pub fn http(text: &str) -> Result<String, Misread> {
                 .to_owned(),
         ));
     }
+
     if let Some(rest) =
         text.strip_prefix("https://").filter(|_| !cfg!(all(feature = "full", feature = "tls")))
     {
@@ -57,12 +59,14 @@ pub fn http(text: &str) -> Result<String, Misread> {
         let why = "cannot be probed: this build of woodward has no TLS support";
         return Err(wrong(why).instead(address).under("tcp"));
     }
+
     let Some((scheme @ ("http" | "https"), rest)) = text.split_once("://") else {
         if !text.contains("://") && !text.starts_with('/') && has_port(&parts(text).0) {
             return http(&format!("http://{text}"));
         }
         return Err(wrong("does not begin with http:// or https://"));
     };
+
     let (host, path) = parts(rest);
     if path.contains(|c: char| c == ' ' || c.is_control()) {
         return Err(wrong("contains a space or control character; write a space as %20"));
@@ -140,6 +144,7 @@ mod tests {
         ] {
             assert_eq!(answer(tcp(text)), expected, "{text}");
         }
+
         for (text, expected) in [
             ("http://127.0.0.1:80/x?y", "http://127.0.0.1:80/x?y"),
             ("http://a", "http://a"),
@@ -170,6 +175,7 @@ mod tests {
         ] {
             assert_eq!(answer(http(text)), expected, "{text}");
         }
+
         assert!(corbaloc("corbaloc::localhost:3000/Manager").is_ok() && corbaloc("localhost:3000").is_err());
     }
 }

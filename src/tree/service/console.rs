@@ -33,6 +33,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
     let mut refuse = |span, message: &str, hint: &str| {
         vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
     };
+
     let has_console = settings.boolean("console");
     if let Some(stop) = settings.table("stop")
         && let (Some(span), Some(input)) = (stop.span("input"), stop.text("input"))
@@ -53,6 +54,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
             );
         }
     }
+
     let Some(span) = settings.span("console").filter(|_| has_console) else { return };
     for key in ["unit", "container"]
         .into_iter()
@@ -68,6 +70,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
             "remove it: with a console, stdin, stdout and stderr are all connected to the terminal",
         );
     }
+
     if settings.table("stop").and_then(|stop| stop.keyword("kill")) == Some("process") {
         let hint = "remove `stop.kill`: the terminal is closed when the main process exits";
         refuse(span, "a service with a console cannot have stop.kill = \"process\"", hint);

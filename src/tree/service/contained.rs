@@ -44,6 +44,7 @@ pub fn read(
     let text = |key| table.text(key);
     let root = text("image").map(Root::Image).or(text("rootfs").map(Root::Directory))?;
     let list = |key| table.strings(key).unwrap_or_default();
+
     let named = matches!(settings.get("pass_environment"), Some(TypedValue::Strings(_)));
     let mut engines = environments.inherit(own, Selection::default());
     let mut variables = Vec::new();
@@ -59,6 +60,7 @@ pub fn read(
             engines.set(name.to_owned(), value.to_owned(), from);
         }
     }
+
     let engine = choose_runtime(settings, table, own);
     let mut options = list("options");
     let signal = settings.table("stop").and_then(|stop| stop.get("signal"));
@@ -66,6 +68,7 @@ pub fn read(
         // Without this option, the runtime would use the image's stop signal.
         options.insert(0, format!("--stop-signal={signal}"));
     }
+
     let container = Container {
         engine,
         name: text("name"),
@@ -110,9 +113,11 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
     let mut refuse = |span: Span, message: &str, hint: &str| {
         vars.report.error(span, format!("{path}: {message}")).hint(hint.to_owned());
     };
+
     if let Some(entry) = own.entry("unit") {
         refuse(entry.key_span, "both `container` and `unit` are set", "remove one of the two");
     }
+
     let written = table.keyword("engine").and_then(Engine::of);
     let at = |key: &str| table.span(key).unwrap_or(span);
     match (table.get("image"), table.get("rootfs")) {
@@ -133,11 +138,13 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
         _ => {}
     }
+
     let host_network = table.text("network").filter(|network| ["host", "none"].contains(&network.as_str()));
     if let (Some(network), true) = (&host_network, table.get("ports").is_some()) {
         let message = format!("`ports` has no effect with network = \"{network}\"");
         refuse(at("ports"), &message, "remove `network`, or name a network of the container runtime");
     }
+
     match written {
         Some(engine) if engine.is_runtime() => {
             let name = engine.name();
@@ -176,11 +183,13 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
         _ => {}
     }
+
     for (key, meaning) in keys::column(|meaning| meaning.container) {
         if let (keys::Container::Refused(hint), Some(span)) = (meaning, settings.span_of(key)) {
             refuse(span, &format!("`{key}` does not apply to a container"), hint);
         }
     }
+
     let inner = |outer: &str, key: &str| settings.table(outer).and_then(|table| table.span(key));
     if table.boolean("keep") {
         if table.get("rootfs").is_some() {
@@ -198,11 +207,13 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
             );
         }
     }
+
     let kill = settings.table("stop").and_then(|table| table.keyword("kill"));
     if let (Some(span), Some("group" | "process")) = (inner("stop", "kill"), kill) {
         let hint = "leave it out: the signal goes to the container's first process, and the others are killed when it exits";
         refuse(span, "`stop.kill` of a container must be \"mixed\"", hint);
     }
+
     for (mount, span) in table.strings("mounts").iter().flatten().map(|mount| (mount, at("mounts"))) {
         let inside = mount.split(':').nth(1);
         if !mount.contains("${") && !inside.is_some_and(|inside| inside.starts_with('/')) {
@@ -234,9 +245,11 @@ pub fn reject_docker_in_failover(reader: &mut Reader, tree: &Table) {
 pub fn advise(report: &mut Report, programs: &mut Programs, settings: &DecodedTable, plan: &WorkerPlan) {
     /// The lowest `memory_max` without a warning. Podman needs about 40 MB while it starts a container.
     const RUNTIME_MEMORY: u64 = 64 << 20;
+
     let (Some(container), Some(table)) = (&plan.container, settings.table("container")) else { return };
     let Some(span) = settings.span("container") else { return };
     let at = |key: &str| table.span(key).unwrap_or(span);
+
     let engine = container.engine.name();
     if programs.is_missing(report, at("engine"), plan, engine) {
         let message = format!("program {engine} was not found on this host");
@@ -247,6 +260,7 @@ pub fn advise(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
     {
         report.host_problem(at("rootfs"), format!("directory {directory} does not exist on this host"));
     }
+
     let sources = container.mounts.iter().filter_map(|mount| mount.split(':').next());
     for source in sources.filter(|source| source.starts_with('/') && plan.before_start.is_empty()) {
         let made = plan.directories.iter().any(|made| made.starts_with(source));
@@ -254,6 +268,7 @@ pub fn advise(report: &mut Report, programs: &mut Programs, settings: &DecodedTa
             report.host_problem(at("mounts"), format!("{source} does not exist on this host"));
         }
     }
+
     if let (Some(max), Some(span)) = (plan.resources.memory_max, settings.span("memory_max"))
         && max < RUNTIME_MEMORY
         && container.engine == Engine::Podman

@@ -266,6 +266,7 @@ impl Environments {
                     let dir = &vars.report.sources.file(element.span.file).dir;
                     let dir =
                         vars.relocation.as_ref().map_or_else(|| dir.clone(), |moved| moved.destination(dir));
+
                     let elsewhere = |(name, _): &&(String, String)| {
                         environment.source(name).is_some_and(|from| !matches!(from, EnvSource::File(_)))
                     };
@@ -309,6 +310,7 @@ impl Environments {
         if let Some(contents) = self.files.get(&path) {
             return Rc::clone(contents);
         }
+
         let mut exists = true;
         let bytes = match vars.read(&path) {
             Ok(bytes) => bytes,
@@ -325,6 +327,7 @@ impl Environments {
                 Rc::default()
             }
         };
+
         let pairs = parse_file(vars, &bytes, name, span);
         warn_if_world_readable(vars, &path, name, &pairs, span);
         let contents = Rc::new(Contents { pairs, exists, plain: is_plain(&bytes) });
@@ -392,6 +395,7 @@ fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec
         let value = value.or_else(|| vars.environment.get(&name).cloned())?;
         Some((name, value))
     };
+
     let wrong = match encoding::decode(bytes) {
         Ok(text) if text.contains('\0') => match nul_separated(&text) {
             Ok(pairs) => return pairs,
@@ -411,6 +415,7 @@ fn parse_file(vars: &mut Variables, bytes: &[u8], name: &str, span: Span) -> Vec
         }
         Err(wrong) => vec![wrong.to_owned()],
     };
+
     for wrong in wrong {
         vars.report.error(span, format!("cannot read {name}: {wrong}"));
     }

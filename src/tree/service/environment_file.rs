@@ -87,6 +87,7 @@ impl<'t> Parser<'t> {
         let number = self.counted.1 + self.text[self.counted.0..self.at].matches('\n').count();
         self.counted = (self.at, number);
         let wrong = |what: &str| Err(format!("line {number}: {what}"));
+
         let line = self.next_line();
         let Some(assignment) = assignment(line) else { return Ok(()) };
         let Some((name, value)) = assignment.split_once('=') else {
@@ -100,10 +101,12 @@ impl<'t> Parser<'t> {
             }
             return Ok(());
         };
+
         let name = name.trim();
         if !is_name(name) {
             return wrong("no variable name before `=`");
         }
+
         let value = value.trim_start();
         let from = value.as_ptr() as usize - self.text.as_ptr() as usize;
         let value = match value.chars().next() {

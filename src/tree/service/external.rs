@@ -39,6 +39,7 @@ const KEYS: &[&str] = &[
 pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &str, mode: Mode) {
     let inner = |table: &str, key: &str| own.get(table).and_then(|value| value.table()?.entry(key));
     let kind = own.entry("kind").map_or(own.span, |entry| entry.value.span);
+
     if mode == Mode::Template {
         vars.report.error(kind, format!("{path}: a template cannot be external"));
     }
@@ -49,6 +50,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
                 .hint("remove it: an external child has no process on this host");
         }
     }
+
     let probes = keys::of_service().filter(|key| key.key.role == Role::NeedsProcess);
     for key in
         probes.chain(["health.shutdown", "health.memory"].into_iter().filter_map(keys::find_of_service))
@@ -64,12 +66,14 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
             .error(entry.key_span, format!("{path}: `ready.within` does not apply to an external child"))
             .hint("remove it: an external child is waited for without a time limit");
     }
+
     let ready = own.get("ready").and_then(|value| value.table());
     if !ready.is_some_and(|ready| ready.entries.iter().any(|entry| keys::is_probe(&entry.key))) {
         vars.report
             .error(kind, format!("{path} is external, but has no probe in `ready`"))
             .hint("add ready = { service = \"TREE/CHILD\" } or ready = { tcp = \"HOST:PORT\" }");
     }
+
     if let Some(entry) = inner("ready", "device") {
         if device(settings).is_some_and(|device| !device.starts_with('/')) {
             vars.report
@@ -83,6 +87,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
         return;
     }
+
     let Some(service) = inner("ready", "service") else {
         if let Some(entry) = own.entry("lost_timeout") {
             vars.report
@@ -94,6 +99,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
         }
         return health::worker(vars, own, settings, false, path);
     };
+
     if let Some(entry) = own.entry("health") {
         vars.report
             .error(entry.key_span, format!("{path}: `health` has no effect with `ready.service`"))
@@ -110,6 +116,7 @@ pub fn check(vars: &mut Variables, own: &Table, settings: &DecodedTable, path: &
                 .hint("give this tree a different id than the tree of the remote service");
         }
     }
+
     let without_etcd = match (cfg!(feature = "full"), vars.is_embedded) {
         (false, _) => "the small build",
         (true, true) => "a program that embeds woodward",
@@ -160,6 +167,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
         lost_timeout: settings.duration("lost_timeout"),
         device: device(settings),
     };
+
     // Without a health check, nothing would notice that the external service has gone.
     let repeated = whole.ready.clone().filter(|probe| probe.repeats() && settings.get("health").is_none());
     let mut probe_options = whole.probe_options;
@@ -167,6 +175,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
         options.repeat_ready_as_health();
     }
     let health = whole.health.or_else(|| repeated.map(health::with_defaults));
+
     let runs_commands = matches!(whole.ready, Some(Probe::Exec(_)))
         || matches!(health, Some(Health { check: Check::Probe(Probe::Exec(_)), .. }));
     let plan = WorkerPlan {
@@ -182,6 +191,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     if !runs_commands {
         return plan;
     }
+
     WorkerPlan {
         identity: whole.identity,
         working_directory: whole.working_directory,

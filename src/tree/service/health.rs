@@ -101,12 +101,14 @@ pub fn read_options(
     let mut options = ProbeOptions { memory: memory_mark(settings), ..ProbeOptions::default() };
     let action = settings.table("health").and_then(|table| table.keyword("action"));
     options.reports_only = action == Some("report") && (health.is_some() || options.memory.is_some());
+
     if matches!(ready, Some(Probe::Http { .. } | Probe::Corbaloc(_)))
         && let Some(table) = probe_table("ready")
     {
         options.ready = http_options::read(table, &at);
         options.ready_operation = table.text("operation");
     }
+
     if let Some(health) = health.filter(|health| !matches!(health.check, Check::Watchdog(_))) {
         if matches!(health.check, Check::Probe(Probe::Http { .. } | Probe::Corbaloc(_))) {
             if let Some(table) = probe_table("health") {
@@ -116,6 +118,7 @@ pub fn read_options(
                 options.repeat_ready_as_health();
             }
         }
+
         // An inherited `retry_every` must not slow down a service that is checked more often than that.
         let retry_every = settings.table("health").and_then(|table| table.duration("retry_every"));
         options.retry_every = retry_every.filter(|time| *time < health.every);
@@ -184,6 +187,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
         vars.report.error(entry.key_span, format!("{path}: `health` does not apply to a one-shot"));
         return;
     }
+
     let Some(table) = settings.table("health") else { return };
     let ready = settings.table("ready");
     let again = ready.is_some_and(|ready| keys::repeatable_probes().any(|key| ready.get(key).is_some()));
@@ -201,6 +205,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
             )
             .hint("lower the mark, so that the service can grow while its restart is pending");
     }
+
     if !again && table.get("memory").is_none() && !table.entries.iter().any(|entry| keys::is_probe(entry.key))
     {
         vars.report
@@ -213,6 +218,7 @@ pub fn worker(vars: &mut Variables, own: &Table, settings: &DecodedTable, onesho
                 keys::repeatable_probes().collect::<Vec<_>>().join(", ")
             ));
     }
+
     if let (Some(_), Some(written)) = (table.get("watchdog"), entry.value.table()) {
         for key in ["every", "retry_every", "class", "timeout", "misses"] {
             let times_the_mark = mark.is_some() && matches!(key, "every" | "class" | "misses");

@@ -16,6 +16,7 @@ pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>
         vars.report.error(value.span, message).allowed("a table such as { Host = \"example.org\" }");
         return None;
     };
+
     let mut headers = Vec::new();
     let mut names = HashSet::new();
     for entry in &table.entries {
@@ -27,6 +28,7 @@ pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>
             let message = format!("the header {} is set twice: header names ignore case", entry.key);
             vars.report.error(entry.key_span, message);
         }
+
         let Some(text) = entry.value.text() else {
             let message =
                 format!("the header {} expects a string, not {}", entry.key, entry.value.type_name());
@@ -42,6 +44,7 @@ pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>
             }
         }
     }
+
     Some(TypedValue::Pairs(headers))
 }
 

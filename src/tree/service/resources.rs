@@ -32,6 +32,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     if Resources::of(settings).is_none() {
         return;
     }
+
     let mut say = |key: &str, message: &str| {
         if let Some(span) = settings.span(key).filter(|_| settings.get(key) != Some(&TypedValue::Infinity)) {
             report.host_problem(span, format!("`{key}`: {message}"));
@@ -49,6 +50,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
             say("memory_high", "the memory controller is not available: the limit is not enforced");
         }
     }
+
     if *Controller::Cpu.home() == Home::Nowhere {
         say(
             "cpu_weight",
@@ -67,6 +69,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan) {
     if *Controller::Io.home() == Home::Nowhere {
         say("io_weight", "the io controller is not available: the limit is not enforced");
     }
+
     for limit in LIMITS.iter().filter(|limit| limit.is_missing()) {
         let name = limit.controller.name();
         let needs = limit.missing_file_advice;

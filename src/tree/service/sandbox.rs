@@ -63,6 +63,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
             report.error(span, format!("unknown capability \"{name}\"")).maybe_hint(hint);
         }
     }
+
     if plan.sandbox.strict.is_some()
         && !plan.sandbox.no_new_privileges
         && let Some(span) = settings.span("no_new_privileges")
@@ -72,6 +73,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
     if template {
         return;
     }
+
     let sandbox = &plan.sandbox;
     if let Some(span) = settings.span("read_only_paths") {
         for path in sandbox.read_only_paths.iter().filter(|path| !path.is_absolute()) {
@@ -90,6 +92,7 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
             }
         }
     }
+
     if sandbox.private_tmp {
         let hidden =
             |path: &&PathBuf| ["/tmp", "/var/tmp"].iter().any(|tmp| Path::new(path).starts_with(tmp));
@@ -104,12 +107,14 @@ pub fn advise(report: &mut Report, settings: &DecodedTable, plan: &WorkerPlan, t
             report.warning(span, message);
         }
     }
+
     let mut say = |key: &str, message: &str| {
         if let Some(span) = settings.span(key) {
             report.host_problem(span, format!("`{key}`: {message}"));
         }
     };
     check_privileges(&mut say, plan);
+
     let number = plan.identity.user.as_deref().and_then(|user| user.parse().ok()).filter(|&uid| uid != 0);
     if let (Some(uid), None) = (number, &plan.identity.group)
         && matches!(accounts::user_numbered(uid), Ok(None))
@@ -150,6 +155,7 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
     } else {
         Mounting::Itself
     };
+
     let gives = sandbox.capabilities.iter().flatten().any(|_| true);
     match &sandbox.capabilities {
         Some(_) if gives && !capable(SETPCAP) => {
@@ -172,6 +178,7 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
         }
         None => {}
     }
+
     let changes_user = changes_identity(&plan.identity);
     if changes_user && !(capable(SETUID) && capable(SETGID)) {
         let keys = ["user", "group", "supplementary_groups"];
@@ -179,6 +186,7 @@ fn check_privileges(say: &mut impl FnMut(&str, &str), plan: &WorkerPlan) {
             say(key, "only root can switch to another user: the service cannot be started here")
         });
     }
+
     let key = if sandbox.strict.is_some() { "harden" } else { "private_tmp" };
     match mounting {
         Mounting::Itself => {}

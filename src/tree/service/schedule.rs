@@ -42,6 +42,7 @@ pub fn read(
         vars.report.error(span, message).hint("add kind = \"oneshot\"");
         return None;
     }
+
     let is_set = |key: &str| match settings.get(key) {
         None | Some(TypedValue::Off | TypedValue::Boolean(false) | TypedValue::Word("temporary")) => false,
         Some(_) => true,
@@ -54,6 +55,7 @@ pub fn read(
             .error(entry.key_span, message)
             .hint("remove this key; a scheduled job runs once for each scheduled time");
     }
+
     if own
         .get("schedule")
         .and_then(|value| value.table())
@@ -62,6 +64,7 @@ pub fn read(
         // The invalid keys have been reported.
         return None;
     }
+
     let mut schedule = Schedule {
         times: read_times(vars, table, span)?,
         late: match table.get("late") {
@@ -77,6 +80,7 @@ pub fn read(
         offset: 0,
     };
     schedule.spread_by(&nix::unistd::gethostname().unwrap_or_default().to_string_lossy(), path);
+
     if schedule.next(0).is_none() {
         vars.report.error(span, format!("{path}: the schedule \"{schedule}\" matches no date"));
     }
@@ -89,6 +93,7 @@ fn read_times(vars: &mut Variables, table: &DecodedTable, span: Span) -> Option<
         vars.report.error(span, message).hint(hint);
         None
     };
+
     let expressions = match (table.strings("at"), table.duration("every")) {
         (Some(expressions), None) if (1..=MAX_EXPRESSIONS).contains(&expressions.len()) => expressions,
         (Some(_), None) => {
@@ -109,6 +114,7 @@ fn read_times(vars: &mut Variables, table: &DecodedTable, span: Span) -> Option<
             return refuse(span, message, "write { at = \"03:00\" } or { every = \"5m\" }");
         }
     };
+
     let zone_hint = "use a name such as \"Europe/Berlin\" and install the tzdata package, or use \"UTC\"";
     let zone = match table.text("zone").map(|name| Zone::named(&name)).transpose() {
         Ok(zone) => zone,

@@ -79,6 +79,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
     let path = &plan.path;
     let tables = settings.tables("listen");
     let report = reader.report();
+
     if plan.listen.len() > MAX_SOCKETS {
         report.error(span, format!("{path} has {} sockets; the maximum is {MAX_SOCKETS}", plan.listen.len()));
     }
@@ -95,6 +96,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
             report.error(span, message).hint("give each socket its own `name`");
         }
     }
+
     let last = FIRST + plan.listen.len() as i32 - 1;
     if let Some(Probe::Fd(fd)) = plan.ready
         && (FIRST..=last).contains(&fd)
@@ -104,6 +106,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
             format!("{path}: descriptor {fd} is in use: the sockets have descriptors {FIRST} to {last}");
         report.error(at, message).hint(format!("write fd = {}", last + 1));
     }
+
     if plan.lazy {
         for key in ["ready", "after_ready"] {
             if let Some(entry) = own.entry(key) {
@@ -122,6 +125,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
             );
         }
     }
+
     if mode == Mode::Template {
         return;
     }
@@ -140,6 +144,7 @@ pub fn worker(reader: &mut Reader, own: &Table, settings: &DecodedTable, plan: &
                 continue;
             }
         };
+
         let span = table.span(key).unwrap_or(span);
         match Address::parse(text) {
             Ok(address) => {

@@ -62,6 +62,7 @@ pub fn worker(
     };
     let settings =
         decode::entries(&mut reader.vars, own.span, merged.iter().map(|entry| &**entry), at, &context);
+
     // Workers share equal environments, so an environment counts only where a copy of it is kept.
     let expanded = reader.vars.expanded;
     let program = reader.vars.programs.remove(&path);
@@ -69,6 +70,7 @@ pub fn worker(
     console::set_term(&settings, &mut environment);
     credentials::check(&mut reader.vars, &settings, &mut environment, &path);
     reader.vars.expanded = expanded;
+
     let oneshot = settings.keyword("kind") == Some("oneshot");
     let task = settings.keyword("kind") == Some("task");
     let is_external = settings.keyword("kind") == Some("external");
@@ -98,6 +100,7 @@ pub fn worker(
             contained::advise(&mut reader.vars.report, &mut reader.programs, &settings, &plan);
         }
     }
+
     if task {
         plan = WorkerPlan {
             path: plan.path,
@@ -111,11 +114,13 @@ pub fn worker(
             ..WorkerPlan::default()
         };
     }
+
     plan.schedule = schedule::read(&mut reader.vars, own, &settings, &path, mode);
     let own_says = EnvironmentKeys::from_table(own);
     let says = level.environments.iter().chain([&own_says]);
     plan.environment_files =
         reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
+
     if is_external {
         plan = external::plan(plan, &settings);
     } else {
@@ -125,6 +130,7 @@ pub fn worker(
         scheduling::check(&mut reader.vars.report, own, &settings, &plan);
         paths::advise(&mut reader.vars, own, &settings, &plan);
     }
+
     plan.runbook = read_runbook(&mut reader.vars, own, &settings, &path);
     let after = read_after(&mut reader.vars, own, &context);
     let key = reader.add_worker(plan);
@@ -153,6 +159,7 @@ fn specification(
         (true, false) => Restart::Transient,
         _ => supervisor::restart(settings.keyword("restart"), Restart::Permanent),
     };
+
     spec::Child {
         id: id.into(),
         restart,
@@ -257,6 +264,7 @@ fn build_plan(
     let working_directory = settings.text("working_directory").map(|dir| encoding::to_path(&dir));
     let lazy = sockets::is_lazy(settings);
     let id = path.rsplit('/').next().unwrap_or_default().to_owned();
+
     // A container's working directory is inside it, but the service's own files are on the host.
     let base = working_directory.as_ref().filter(|_| settings.table("container").is_none());
     let at = |path: &str| {
@@ -266,17 +274,20 @@ fn build_plan(
     let secret = |(name, (_, from)): (&str, (&str, EnvSource))| {
         matches!(from, EnvSource::File(_)).then(|| name.to_owned())
     };
+
     let ready = settings.table("ready").filter(|_| !oneshot && !lazy).and_then(|table| probe(table, at));
     let health_probe = settings.table("health").and_then(|table| probe(table, at));
     let unit = settings.text("unit");
     // The proxy process of a unit or container reports when that has started.
     let stands = (unit.is_some() || settings.table("container").is_some()) && !oneshot && !lazy;
     let ready = ready.or_else(|| stands.then_some(Probe::Notify));
+
     let directories: Vec<PathBuf> =
         settings.strings("directories").unwrap_or_default().iter().map(|path| at(path)).collect();
     let health = health::read_health(settings, ready.as_ref(), health_probe, at).filter(|_| !oneshot);
     let error_output = error_output(settings, at);
     let after_stop = after_stop(settings, unit.as_deref());
+
     WorkerPlan {
         path,
         description: settings.text("description"),
@@ -350,11 +361,13 @@ fn identity(settings: &DecodedTable) -> Identity {
         TypedValue::Rlimit(soft, hard) => Some((*resource, *soft, *hard)),
         _ => None,
     };
+
     // `user` may also name a group, as in `www-data:adm` for Docker and chown.
     let written = settings.text("user");
     let both = written.as_deref().and_then(|user| user.split_once(':'));
     let both = both.filter(|(user, group)| !user.is_empty() && !group.is_empty());
     let own_group = both.map(|(_, group)| group.to_owned());
+
     Identity {
         user: both.map(|(user, _)| user.to_owned()).or(written.clone()),
         group: settings.text("group").or(own_group),

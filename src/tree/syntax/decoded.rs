@@ -198,6 +198,7 @@ impl fmt::Display for TypedValue {
         let strings =
             |strings: &[String]| strings.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", ");
         let limit = |n: u64| if n == u64::MAX { "infinity".to_owned() } else { n.to_string() };
+
         match self {
             TypedValue::Off => f.write_str("false"),
             TypedValue::Text(text) => f.write_str(&quoted(text)),

@@ -148,6 +148,7 @@ impl Files {
             self.lock().layers.insert(from_path(&key), texts);
             layers
         };
+
         if self.snapshot_only {
             let seen = self.lock().layers.get(&from_path(&key)).cloned().unwrap_or_default();
             // A relative path was recorded in the daemon's working directory, which another reader may not have.
@@ -157,6 +158,7 @@ impl Files {
             };
             return whole(seen.iter().map(|layer| beside(to_path(layer))).collect());
         }
+
         let dir = path.with_extension("d");
         let entries =
             self.overlay.as_ref().map_or_else(|| input::list(&dir), |overlay| overlay.list(&absolute(&dir)));
@@ -169,6 +171,7 @@ impl Files {
             // tree is planned without its layers.
             Err(_) => return whole(vec![dir]),
         };
+
         layers.retain(|path| is_toml(path));
         layers.sort();
         whole(layers)

@@ -29,6 +29,7 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
             None => vars.report.without_span(Severity::Error, message),
         };
     };
+
     let moved = vars.relocation.as_ref().map(|moved| moved.origin(path));
     let path = moved.as_deref().unwrap_or(path);
     let bytes = match vars.read(path) {
@@ -38,6 +39,7 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
             return None;
         }
     };
+
     let mut text = match encoding::decode(&bytes) {
         Ok(text) => text,
         Err(why) => {
@@ -49,6 +51,7 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
         // Old Mac files end their lines with a carriage return.
         text = text.replace('\r', "\n");
     }
+
     let mut name = path.display().to_string();
     if let Some(foreign) = Foreign::of(path, &text) {
         text = convert(vars, path, foreign, named.is_none())?;
@@ -71,6 +74,7 @@ fn convert(vars: &mut Variables, path: &Path, foreign: Foreign, is_root: bool) -
         host: &vars.host,
         vars: &vars.flags,
     };
+
     let is_possible = is_root && vars.files.is_disk() && vars.relocation.is_none();
     match is_possible.then(|| foreign::convert(&request)).flatten() {
         Some(Ok(converted)) => {
@@ -195,12 +199,14 @@ fn merge_children(base: &mut Table, over: Vec<Table>) {
         _ => None,
     });
     let mut below: Vec<&mut Table> = in_file.chain(&mut base.overlays).collect();
+
     let mut places: HashMap<String, usize> = HashMap::new();
     for (at, table) in below.iter().enumerate() {
         if let Some(id) = table.text("id") {
             places.entry(id.to_owned()).or_insert(at);
         }
     }
+
     let mut new: Vec<Table> = Vec::new();
     for table in over {
         let id = table.text("id").map(str::to_owned);

@@ -295,6 +295,7 @@ impl Converter<'_> {
                 Data::Table(table)
             }
         };
+
         Value { span: at, data }
     }
 

@@ -122,6 +122,7 @@ fn defaults(settings: &DecodedTable, at: Keys, otp: bool) -> Vec<(String, String
     let oneshot = settings.keyword("kind") == Some("oneshot");
     let has_provider = settings.table("ready").is_some_and(|ready| ready.get("service").is_some());
     let group = settings.table("failover").is_some();
+
     let mut unwritten = Vec::new();
     for key in at.iter().flat_map(|group| group.iter()) {
         let none = (oneshot && matches!(key.name, "ready" | "restart"))
@@ -144,6 +145,7 @@ fn defaults(settings: &DecodedTable, at: Keys, otp: bool) -> Vec<(String, String
             _ => {}
         }
     }
+
     unwritten
 }
 

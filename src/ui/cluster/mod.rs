@@ -49,6 +49,7 @@ fn header(report: &ClusterReport, style: Style) -> String {
     let up = sheet.groups.iter().filter(|part| sheet.is_up(part)).count();
     let all = sheet.groups.iter().filter(|part| !is_retired(sheet, part)).count();
     let count = format!("{up} of {all} group{} up", if all == 1 { "" } else { "s" });
+
     let dead = sheet.nodes.iter().any(|node| matches!(node.state, Seen::Silent | Seen::Fenced));
     let (word, colour) = match () {
         () if sheet.engine.is_some() && sheet.term.is_none() => ("no quorum", Colour::BoldRed),
@@ -61,6 +62,7 @@ fn header(report: &ClusterReport, style: Style) -> String {
         () if dead => ("running with nodes down", Colour::Yellow),
         () => ("running", Colour::Green),
     };
+
     let mut out =
         format!("cluster {} on {}: {}, {count}\n", sheet.cluster, sheet.node, style.paint(colour, word));
     let mut say = |text: &str| {
@@ -80,6 +82,7 @@ fn header(report: &ClusterReport, style: Style) -> String {
     if !sheet.differ.is_empty() {
         say(&format!("settings differ between nodes: {}", sheet.differ.join(", ")));
     }
+
     match sheet.term {
         _ if sheet.engine.is_some() => {
             out.push_str("Pacemaker decides where groups run; see crm_mon -A for details\n")
@@ -190,12 +193,14 @@ fn node_line(sheet: &Sheet, node: &Node, style: Style) -> String {
         }
         Seen::Absent => ("-", Colour::Dim, "absent".to_owned()),
     };
+
     let drained = node.drained.as_ref().map(|word| format!("drained by {}", requester(word)));
     let beat = match (own, node.silent) {
         (true, _) if node.state == Seen::Alive => "here".to_owned(),
         (_, Some(ms)) => format!("{} ago", tenths(ms)),
         _ => "-".to_owned(),
     };
+
     let mut has = vec![node.groups.join(", ")];
     if node.groups.is_empty() {
         has = vec!["none".to_owned()];
@@ -235,6 +240,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         Condition::Degraded | Condition::Failed | Condition::Unknown => "!",
     };
     let colour = super::page::colour(verdict.condition);
+
     let mut why: Vec<String> = Vec::new();
     match phase {
         Some("active") | None => {}
@@ -256,6 +262,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
             }
         });
     }
+
     let time = match part.since {
         0 => "-".to_owned(),
         since => compact(sheet.at.saturating_sub(since)),
@@ -267,6 +274,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         let text = format!("{}{count}: {}", verdict.condition.name(), verdict.reason);
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
     }
+
     let failsafe = match report.failsafe(part) {
         Some(Failsafe::Ready) => Some("failsafe mode is ready".to_owned()),
         Some(Failsafe::Unavailable { reason }) => Some(format!("failsafe mode is unavailable: {reason}")),
@@ -279,6 +287,7 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
         let text = format!("its tree file differs on {}, or its variables do", part.differ.join(", "));
         wrap(&text, WIDTH - 4).iter().for_each(|line| out.push_str(&format!("    {line}\n")));
     }
+
     for candidate in &part.candidates {
         let Some(avoided) = &candidate.avoided else { continue };
         let text =

@@ -129,6 +129,7 @@ pub fn clause(sentence: &str) -> String {
 pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
     let left = || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
     let told = row.reason.as_deref().unwrap_or_default();
+
     let mut parts: Vec<String> = Vec::new();
     match row.state {
         State::Up | State::Done if row.schedule().is_some() => {
@@ -172,6 +173,7 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
         State::Up | State::Done | State::Stopped if !told.is_empty() => parts.push(told.to_owned()),
         State::Up | State::Done | State::Stopped => {}
     }
+
     if let Some(held) = &row.held {
         let at = if row.state == State::Up { 0 } else { parts.len() };
         parts.insert(at, held_by(held, zone));
@@ -183,6 +185,7 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
     if row.dropped_lines > 0 {
         parts.push(format!("{} lines dropped", row.dropped_lines));
     }
+
     if parts.is_empty()
         && let Some(text) = &row.status_text
     {
@@ -284,6 +287,7 @@ impl Page<'_> {
         };
         let left = head(word);
         let shown = head(&self.style.paint(colour(verdict.condition), word));
+
         let since = format::from_rfc3339(&top.since)
             .filter(|_| top.state == State::Up && self.leftover_processes.is_none());
         let right = match since {
@@ -297,12 +301,14 @@ impl Page<'_> {
         } else {
             out.push_str(&format!("{shown}\n  {right}\n"));
         }
+
         let why = explain(self.status(top), self.now, self.zone);
         if !repeats_state(&why, top.state) {
             for line in wrap(&self.style.for_locale(&why), self.columns - 2) {
                 out.push_str(&format!("  {line}\n"));
             }
         }
+
         let mut entries = Vec::new();
         self.add_child_rows(rows, 0, &mut entries);
         let pid_end = self.pid_end(&entries);
@@ -312,6 +318,7 @@ impl Page<'_> {
             out.push_str(&self.style.paint(Colour::Dim, &columns));
             out.push('\n');
         }
+
         for entry in &entries {
             let reason = self.style.for_locale(&entry.reason);
             if self.columns < WIDTH && (beside == 0 || width(&reason) > beside) {
@@ -363,6 +370,7 @@ impl Page<'_> {
             subtrees.push(subtree);
             rest = others;
         }
+
         let crowd = subtrees.len() > MAX_CHILDREN_SHOWN && !self.show_all && self.columns != UNLIMITED;
         let quiet = |subtree: &[ChildState]| {
             subtree.iter().all(|row| {
@@ -383,6 +391,7 @@ impl Page<'_> {
                 reason: String::new(),
             });
         }
+
         for subtree in subtrees {
             if crowd && quiet(subtree) {
                 continue;
@@ -424,11 +433,13 @@ impl Page<'_> {
         let style = self.style;
         let indent =
             |out: &mut String| (0..entry.depth).for_each(|_| out.extend([style.vertical_line(), " "]));
+
         let (unicode, ascii, colour) = entry.mark;
         indent(out);
         out.push_str(&style.paint(colour, if style.unicode { unicode } else { ascii }));
         out.push(' ');
         out.push_str(&entry.name);
+
         // The marks and the vertical lines are each one column wide.
         let mut column = 2 * entry.depth + 2 + width(&entry.name);
         if let Some(strategy) = &entry.strategy {
@@ -439,6 +450,7 @@ impl Page<'_> {
                 column = start + width(strategy);
             }
         }
+
         // A name that leaves no space for the pid gets a line of its own.
         if column + entry.pid.len() + usize::from(!entry.pid.is_empty()) > pid_end {
             end_line(out);
@@ -446,6 +458,7 @@ impl Page<'_> {
             out.push_str(style.vertical_line());
             column = 2 * entry.depth + 1;
         }
+
         for (text, room) in
             [(&entry.pid, pid_end.saturating_sub(column)), (&entry.lasted, FOR), (&entry.restarts, RESTARTS)]
         {
@@ -458,6 +471,7 @@ impl Page<'_> {
             out.push_str(text);
         }
         end_line(out);
+
         for text in reason.iter().skip(1) {
             indent(out);
             out.push_str(style.vertical_line());
@@ -487,6 +501,7 @@ impl Page<'_> {
             }
         };
         let worst = self.rows.iter().rev().filter(needs_attention).max_by_key(rank)?;
+
         let short = PathShortener::new(self.rows);
         let name = |row: &'_ ChildState| {
             if self.has_other_trees { row.path.clone() } else { short.shorten(&row.path).to_owned() }
@@ -495,6 +510,7 @@ impl Page<'_> {
         if self.leftover_processes.is_some() {
             return Some(format!("{why}\n"));
         }
+
         let speaking = self
             .rows
             .iter()

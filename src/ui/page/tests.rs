@@ -89,6 +89,7 @@ fn example_rows() -> Vec<Row> {
             ..service("acs/containers/MountContainer", State::Stopped, 0, 9 * 60)
         },
     ];
+
     rows.extend((1..=31).map(|n| service(&format!("acs/containers/c{n}"), State::Up, 5000 + n, DAYS)));
     rows
 }
@@ -335,6 +336,7 @@ fn the_page_adapts_to_the_width_of_the_terminal() {
         Row { reason: Some("exit 1".to_owned()), ..service("t/db", State::Up, 4211, 60) },
         Row { reason: Some(long.to_owned()), ..service("t/web", State::Parked, 0, 3) },
     ];
+
     let line = |columns, name: &str| {
         let text = page(&Page {
             rows: &typed(&rows),
@@ -352,6 +354,7 @@ fn the_page_adapts_to_the_width_of_the_terminal() {
         assert!(text.lines().all(|line| width(line) <= columns), "{text}");
         text.lines().find(|line| line.contains(name)).expect("the row is shown").to_owned()
     };
+
     assert!(line(160, "! web").ends_with(long));
     for columns in [40, 60, 79] {
         let db = line(columns, "● db");

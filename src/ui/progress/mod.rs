@@ -142,6 +142,7 @@ impl ProgressPrinter {
             _ if is_about_busy(fact) => printable(&fact.text).into_owned(),
             _ => return String::new(),
         };
+
         let goes_on = self.open_line.as_deref() == Some(fact.path.as_str());
         if goes_on {
             self.open_line = None;
@@ -199,6 +200,7 @@ impl ProgressPrinter {
         if let Some(state) = &self.remote_state {
             return format!("{path} {state}\n");
         }
+
         let Some(row) = row else { return format!("{path} is gone\n") };
         let zone = clock::zone(now);
         let state = match row.state {
@@ -234,6 +236,7 @@ impl ProgressPrinter {
                 None => "is backing off".to_owned(),
             },
         };
+
         let held = match &row.held {
             Some(held) if row.state != State::Stopped => format!("; {}", page::held_by(held, zone)),
             _ => String::new(),

@@ -97,6 +97,7 @@ fn a_restart_lists_the_siblings_that_also_restart() {
     let logger = "acs/logging/logger";
     let asked = |step: Step| with(step, "asked", json!(true));
     let plan = Step::Plan { path: path.into(), goes_along: vec![logger.into()], stays_up: Vec::new() };
+
     let (text, end) = print_steps(
         "restart",
         path,
@@ -115,6 +116,7 @@ fn a_restart_lists_the_siblings_that_also_restart() {
             outcome(row(path, State::Up, Some(91_223)), None, &[]),
         ],
     );
+
     insta::assert_snapshot!(text, @r#"
     restarting acs/logging/channel also restarts: logger
     logger  stopping … stopped after 519ms: exit 0

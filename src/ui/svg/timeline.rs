@@ -135,15 +135,18 @@ fn draw_bars(picture: &mut Picture, why: &Why, top: usize) -> usize {
     let x = |after: u64| zero + (after as f64 / length as f64 * room as f64) as usize;
     let first_row = top + 20;
     let bottom = top + 20 + lanes.len() * ROW_HEIGHT;
+
     let distance = tick_distance(length);
     for tick in (0..=length / distance).map(|n| n * distance) {
         picture.path("line grid", &format!("M{} {}V{bottom}", x(tick), top + 15));
         picture.text(x(tick), top + 10, "small dim middle", &offset(tick));
     }
+
     let mut legend: Vec<Phase> = Vec::new();
     for (row, (path, phases)) in lanes.iter().enumerate() {
         let y = first_row + row * ROW_HEIGHT + 2;
         picture.text(MARGIN, y + 15, if *path == why.path { "bold" } else { "ink" }, &name(path));
+
         // A child that stops or fails its health check was running before.
         let first = why.facts.iter().find(|step| step.fact.path == *path && phase(&step.fact).is_some());
         let was_up = first.is_some_and(|step| {
@@ -154,6 +157,7 @@ fn draw_bars(picture: &mut Picture, why: &Why, top: usize) -> usize {
         });
         let ends = phases.iter().map(|(after, _)| x(*after)).chain([RIGHT]);
         let kinds = [was_up.then_some(UP)].into_iter().chain(phases.iter().map(|(_, phase)| *phase));
+
         let mut start = left;
         for (phase, end) in kinds.zip(ends) {
             let end = end.max(start + MIN_BAR_WIDTH);
@@ -169,6 +173,7 @@ fn draw_bars(picture: &mut Picture, why: &Why, top: usize) -> usize {
             start = end;
         }
     }
+
     let mut x = left;
     for (label, color) in legend {
         picture.rectangle([x, bottom + 10, 10, 10], 2, color);

@@ -63,6 +63,7 @@ pub fn plan(plan: &Plan) -> String {
     for (depth, column) in layout.columns.iter().enumerate() {
         lefts.push(lefts[depth] + column.width + column.lanes * LANE_WIDTH + GAP);
     }
+
     let mut picture = Picture::default();
     for node in &layout.nodes {
         let left = lefts[node.depth];
@@ -70,6 +71,7 @@ pub fn plan(plan: &Plan) -> String {
         let y = node.y;
         let right = left + width;
         let next = lefts[node.depth + 1];
+
         if let (Some(&first), Some(&last)) = (node.children.first(), node.children.last()) {
             let trunk = next - GAP / 2;
             let (top, bottom) = (layout.nodes[first].y, layout.nodes[last].y);
@@ -80,11 +82,13 @@ pub fn plan(plan: &Plan) -> String {
                 .collect();
             picture.path("line dim", &format!("M{right} {y}H{trunk}M{trunk} {top}V{bottom}{branches}"));
         }
+
         let sources: Vec<usize> =
             node.dependents.iter().map(|&other| layout.nodes[other].y - ARROW_OFFSET).collect();
         draw_arrow(&mut picture, right, node.lane, y + ARROW_OFFSET, &sources);
         draw_box(&mut picture, node, left, width);
     }
+
     let bottom = MARGIN + layout.rows * ROW_HEIGHT + 22;
     let legend_right = draw_legend(&mut picture, bottom, &layout);
     let right = lefts[layout.columns.len()] - GAP + 4;
@@ -100,6 +104,7 @@ impl Layout {
         // The name shares its line with the number of the wave.
         let width = (text_width(name) + 30).max(small_width(&detail)) + 2 * PADDING;
         self.columns[depth].width = self.columns[depth].width.max(width);
+
         let first_row = self.rows;
         let children =
             supervisor.map(|supervisor| self.add_children(supervisor, depth + 1)).unwrap_or_default();
@@ -111,6 +116,7 @@ impl Layout {
                 MARGIN + first_row * ROW_HEIGHT + BOX_HEIGHT / 2
             }
         };
+
         self.nodes.push(Node {
             name: name.to_owned(),
             detail,
@@ -133,6 +139,7 @@ impl Layout {
         let is_template = supervisor.strategy == Strategy::SimpleOneForOne;
         let mut order: Vec<usize> = (0..children.len()).collect();
         order.sort_by_key(|at| waves[*at]);
+
         let mut indexes = vec![0; children.len()];
         for &at in &order {
             let child = &children[at];
@@ -147,10 +154,12 @@ impl Layout {
             node.is_dashed =
                 is_template || matches!(&child.kind, Kind::Worker(worker) if worker.is_external());
         }
+
         for (at, needed) in after(children).iter().enumerate() {
             needed.iter().for_each(|&other| self.nodes[indexes[other]].dependents.push(indexes[at]));
         }
         let in_order: Vec<usize> = order.iter().map(|&at| indexes[at]).collect();
+
         // Going upwards gives the short arrows the inner lanes. Each lane is in use from the stored position downwards.
         let mut lanes: Vec<usize> = Vec::new();
         for &index in in_order.iter().rev() {
@@ -162,6 +171,7 @@ impl Layout {
             lanes.resize(lanes.len().max(lane + 1), 0);
             (lanes[lane], self.nodes[index].lane) = (self.nodes[index].y, lane);
         }
+
         if let Some(column) = self.columns.get_mut(depth).filter(|_| !lanes.is_empty()) {
             column.lanes = column.lanes.max(lanes.len() + 1);
         }

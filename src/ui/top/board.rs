@@ -302,6 +302,7 @@ impl Board {
             _ => at,
         };
         self.selected = self.visible_children().get(to.min(last)).map(|child| child.row.path.clone());
+
         let path = self.selected.clone();
         let ask = |command| path.clone().map(|path| Mode::Confirming(Action { command, path }));
         let asked = match key {
@@ -336,6 +337,7 @@ impl Board {
             KeyCode::Enter => return path.map(|path| Action { command: "why", path }),
             _ => None,
         };
+
         self.sort = match key {
             KeyCode::Char('t') | KeyCode::F(5) => Sort::Tree,
             KeyCode::Char('P') => Sort::Cpu,
@@ -349,6 +351,7 @@ impl Board {
             },
             _ => self.sort,
         };
+
         if matches!(key, KeyCode::Char(' ') | KeyCode::Left | KeyCode::Right)
             && let Some(path) =
                 path.filter(|path| self.children.iter().any(|c| parent(&c.row.path) == Some(path)))
@@ -358,6 +361,7 @@ impl Board {
                 self.folded.insert(path);
             }
         }
+
         if let Some(mode) = asked {
             self.typed.clear();
             self.mode = mode;

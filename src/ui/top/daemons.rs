@@ -81,6 +81,7 @@ impl<'p> DaemonPoller<'p> {
     pub fn poll(&mut self) -> (Vec<ChildRow>, Option<String>) {
         let sockets = self.locator.sockets();
         self.by_socket.retain(|socket, _| sockets.contains(socket));
+
         let DaemonPoller { runtime, by_socket, cpu_samples, .. } = self;
         runtime.block_on(async {
             let now = Instant::now();
@@ -92,6 +93,7 @@ impl<'p> DaemonPoller<'p> {
                 asked.push((socket, if daemon.pending_query.is_some() { now } else { until }));
                 daemon.pending_query.get_or_insert_with(|| spawn(query_daemon(socket.clone())));
             }
+
             for (socket, until) in asked {
                 let Some(daemon) = by_socket.get_mut(socket) else { continue };
                 let Some(task) = &mut daemon.pending_query else { continue };
@@ -107,6 +109,7 @@ impl<'p> DaemonPoller<'p> {
                 }
             }
         });
+
         self.merge_results(&sockets)
     }
 
@@ -122,6 +125,7 @@ impl<'p> DaemonPoller<'p> {
         let daemons = || sockets.iter().filter_map(|socket| self.by_socket.get(socket));
         let is_silent = |problem: &&Problem| problem.code == Code::TryAgain.number();
         let problems = || daemons().filter_map(|daemon| daemon.problem.as_ref());
+
         // Hide the children of a daemon that has exited, but keep those of one that is only unresponsive.
         let there =
             daemons().filter(|daemon| daemon.problem.as_ref().is_none_or(|problem| is_silent(&problem)));
@@ -134,6 +138,7 @@ impl<'p> DaemonPoller<'p> {
             }
         };
         let mut found: Vec<ChildRow> = there.flat_map(shown).collect();
+
         let mut away = problems().find(is_silent).map(|problem| problem.error.clone());
         if found.is_empty() && away.is_none() {
             away = problems().next().map(|problem| problem.error.clone());
@@ -141,6 +146,7 @@ impl<'p> DaemonPoller<'p> {
                 away = self.locator.client().err().map(|problem| problem.error);
             }
         }
+
         let known: HashSet<(&str, u64)> =
             found.iter().map(|child| (&*child.row.path, child.row.generation)).collect();
         self.cpu_samples.retain(|(path, generation), _| known.contains(&(&**path, *generation)));

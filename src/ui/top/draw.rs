@@ -32,17 +32,20 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
             .areas(frame.area());
     frame.render_widget(Paragraph::new(summary(board, board.problems.len())), head);
     frame.render_widget(Paragraph::new(foot), foot_area);
+
     if let Mode::Reading(from) = board.mode {
         let lines = board.message.iter().skip(from).take(body.height.into());
         let lines: Vec<Line<'_>> = lines.map(|line| Line::raw(printable(line))).collect();
         return frame.render_widget(Paragraph::new(lines), body);
     }
+
     let followed = board.followed_path();
     let pane_height = if followed.is_some() { body.height / 2 } else { 0 };
     let [table, pane] = Layout::vertical([Constraint::Min(1), Constraint::Length(pane_height)]).areas(body);
     if let Some(path) = followed {
         draw_output(frame, pane, board, &path);
     }
+
     let shown = board.visible_children();
     // The problems are at the bottom. At the top, they would make the rows jump.
     let room = if board.problems_only { usize::MAX } else { MAX_PINNED };
@@ -50,6 +53,7 @@ pub fn draw(frame: &mut Frame<'_>, board: &Board) {
     let [table, strip] =
         Layout::vertical([Constraint::Min(1), Constraint::Length(pinned.len() as u16)]).areas(table);
     frame.render_widget(Paragraph::new(pinned), strip);
+
     if shown.is_empty() && board.problems_only && board.problems.is_empty() {
         return frame.render_widget(Paragraph::new("no problems; p shows all services"), table);
     }
@@ -176,6 +180,7 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
     let fits = COLUMNS.map(|(_, _, rank)| {
         COLUMNS.iter().filter(|other| other.2 <= rank).map(|(_, width, _)| width + 1).sum::<usize>() <= room
     });
+
     let row = |child: &&ChildRow| {
         let (mark, colour) = page::styled_mark(child.status(), marks(board));
         let label = shorten(&board.label(child), name_width.saturating_sub(2), marks(board));
@@ -191,6 +196,7 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
         let figures = figures.map(|figure| Line::from(figure.unwrap_or_default()).right_aligned());
         Row::new(columns(name, figures, Line::from(format!(" {}", reason(board, child))), fits))
     };
+
     let sorted = match board.sort {
         Sort::Tree => "name",
         Sort::Cpu => "cpu%",
@@ -203,11 +209,13 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, board: &Board, shown: &[&ChildR
     let length = |width: usize| Constraint::Length(width as u16);
     let widths =
         columns(length(name_width), COLUMNS.map(|(_, width, _)| length(width)), Constraint::Fill(1), fits);
+
     // Only the rows on the screen are formatted, which matters with thousands of services.
     let selected = board.selected_index();
     let first = board.scroll.get().min(shown.len().saturating_sub(height));
     let first = first.clamp((selected + 1).saturating_sub(height), selected);
     board.scroll.set(first);
+
     let table = Table::new(shown.iter().skip(first).take(height).map(row), widths)
         .header(Row::new(head).style(Style::new().add_modifier(Modifier::DIM)))
         .row_highlight_style(Style::new().add_modifier(Modifier::REVERSED));

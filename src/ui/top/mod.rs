@@ -113,6 +113,7 @@ fn run_event_loop(
 ) -> Result<(), Failure> {
     let cannot =
         |error: std::io::Error| Failure::new(Code::Failed, format!("cannot use this terminal: {error}"));
+
     let (news, receiver) = channel();
     let (look_now, wanted) = channel();
     std::thread::spawn({
@@ -124,12 +125,14 @@ fn run_event_loop(
         let news = news.clone();
         move || poll_daemons(&place, &news, &wanted)
     });
+
     let (follow, followed) = channel();
     std::thread::spawn({
         let place = place.clone();
         let news = news.clone();
         move || poll_output(&place, &news, &followed)
     });
+
     let mut outcomes = VecDeque::new();
     let mut following = None;
     let mut confirming = None;
@@ -149,6 +152,7 @@ fn run_event_loop(
                 });
             }
         }
+
         // Hold back the result while the user is typing, confirming or reading.
         if board.mode == Mode::Browsing
             && let Some(told) = outcomes.pop_front()
@@ -156,6 +160,7 @@ fn run_event_loop(
             board.show_message(told);
         }
         terminal.draw(|frame| draw::draw(frame, board)).map_err(cannot)?;
+
         match receiver.recv_timeout(REFRESH_INTERVAL) {
             Ok(Update::Terminal(event)) => {
                 if let Event::Key(key) = event.map_err(cannot)?

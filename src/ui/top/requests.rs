@@ -94,6 +94,7 @@ pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
         }
         _ => {}
     }
+
     let Impact { path, stop, restart } = match get(place, "/v1/impact?", &action.path) {
         Ok(impact) => impact,
         Err(problem) => return format!("cannot tell what else would stop: {}", problem.error),
@@ -102,6 +103,7 @@ pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
         "stop" => [("also stops", stop.stops), ("leaves its dependents running:", stop.stays_up)],
         _ => [("also restarts", restart.restarts), ("stops and does not restart", restart.stops)],
     };
+
     let above = parent(&path).unwrap_or(&path);
     let describe = |(verb, mut others): (&str, Vec<String>)| {
         others.retain(|other| *other != path);
@@ -119,6 +121,7 @@ pub fn consequences(place: &DaemonLocator, action: &Action) -> String {
             all => Some(format!("{verb} {all} services: {named} and others")),
         }
     };
+
     let parts: Vec<String> = lists.into_iter().filter_map(describe).collect();
     if parts.is_empty() { "no other service is affected".to_owned() } else { parts.join("; ") }
 }

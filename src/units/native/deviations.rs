@@ -12,6 +12,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
     let mut says = |deviation, text: String| {
         found.push(Deviates { deviation, path: layout.nodes[at].path.clone(), text });
     };
+
     if let NodeKind::Supervisor(supervisor) = layout.nodes[at].kind {
         of_supervisor(layout, at, supervisor, &mut says);
         if supervisor.exhausted == Exhausted::Reboot && options.scope == Scope::User {
@@ -21,6 +22,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             );
         }
     }
+
     if let NodeKind::Worker(worker) = layout.nodes[at].kind
         && worker.essential
     {
@@ -33,6 +35,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
     if layout.is_template(at) && super::gate::backoff(&layout.nodes[at]).is_some() {
         says(Deviation::DelayIsFixed, "the instances of this template restart without backoff".to_owned());
     }
+
     match layout.supervisor_of(at) {
         // These apply to the whole tree, so report them once, at the root.
         None => {
@@ -59,6 +62,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
                     format!("stopping this child with systemctl also stops {along}"),
                 );
             }
+
             if can_be_parked(layout, at)
                 && layout.supervisor_of(at).is_some_and(|(_, above)| layout.nodes[at].is_significant(above))
             {
@@ -69,6 +73,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
                 let text = "a parked child starts again when a supervisor above it restarts";
                 says(Deviation::ParkingDoesNotLast, text.to_owned());
             }
+
             // A temporary one-shot that fails is parked too.
             let is_parked_at_once = layout.nodes[at].has_restart_type(Restart::Temporary)
                 && matches!(layout.nodes[at].kind, NodeKind::Worker(worker) if worker.oneshot);
@@ -77,6 +82,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
                     "this temporary one-shot runs again after a failure when a supervisor above it restarts";
                 says(Deviation::FailedOneShotRunsAgain, text.to_owned());
             }
+
             let is_group = supervisor.order == Order::Listed && supervisor.strategy != Strategy::OneForOne;
             let is_last = layout.nodes[parent].children.last() == Some(&at);
             if is_group && !is_last && (is_parked_at_once || can_be_parked(layout, at)) {
@@ -85,6 +91,7 @@ pub fn of_node(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Dev
             }
         }
     }
+
     found
 }
 
@@ -114,6 +121,7 @@ fn of_supervisor(
             says(Deviation::NoDeadline, text);
         }
     }
+
     if supervisor.exhausted == Exhausted::Failover {
         says(
             Deviation::NoFailover,

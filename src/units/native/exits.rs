@@ -71,6 +71,7 @@ fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
         Status::Code(code) => format!("*:exited:{code}"),
         Status::Signal(_) => format!("*:killed:{}", format_status(*status).trim_start_matches("SIG")),
     };
+
     let mut words: Vec<String> = Vec::new();
     words.extend(ends.prevent.iter().map(|status| format!("final={}", pattern(status))));
     words.extend(ends.force.iter().map(|status| format!("lives={}", pattern(status))));
@@ -87,6 +88,7 @@ fn final_exit_patterns(place: &Node<'_>) -> Vec<String> {
         }
         Some(Restart::Permanent) | None => {}
     }
+
     words.push("lives=*".into());
     words
 }

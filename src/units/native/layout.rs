@@ -107,6 +107,7 @@ impl<'p> Layout<'p> {
         let ending = if matches!(kind, NodeKind::Template(_)) { "@.service" } else { ".service" };
         let mut ancestors = parent.map(|parent| self.nodes[parent].ancestors.clone()).unwrap_or_default();
         ancestors.extend(parent);
+
         self.nodes.push(Node {
             unit: format!("{stem}{ending}"),
             path,
@@ -122,6 +123,7 @@ impl<'p> Layout<'p> {
             description: None,
             lazy: false,
         });
+
         if let NodeKind::Supervisor(supervisor) = kind {
             for child in children(supervisor) {
                 let path = format!("{}/{}", self.nodes[at].path, child.id);
@@ -140,6 +142,7 @@ impl<'p> Layout<'p> {
                 self.resolve_dependencies(at);
             }
         }
+
         self.nodes[at].subtree.end = self.nodes.len();
         at
     }

@@ -99,21 +99,25 @@ fn render_node(
             else {
                 return;
             };
+
             let described = &*external::with_command(described, options);
             let described = &*super::service::with_pipes(described, options);
             let described = &*super::service::with_variables_in_probes(described);
             if let Some(schedule) = &described.schedule {
                 return timer::render(layout, at, (worker, described, schedule), options, rendering);
             }
+
             let pool = matches!(place.kind, NodeKind::Template(_));
             let template = pool.then(|| template::argument(described, &mut rendering.deviations));
             let described = template.as_ref().unwrap_or(described);
+
             let lazily = sockets::restarted(described, child);
             worker::add_lines(&lazily, worker, &mut unit);
             super::service::lines(&mut unit, described, child, options, &mut rendering.deviations);
             super::readiness::lines(&mut unit, described, child, options, &mut rendering.deviations);
             super::readiness::relies(&mut unit, described, &layout.unit_names(order::relied_on(layout, at)));
             template::fill(&mut unit);
+
             let root = &layout.nodes[0].unit;
             let mut beside = sockets::units(&mut unit, described, root, options, &mut rendering.deviations);
             if let (true, Some(parent)) = (described.lazy, place.parent) {
@@ -126,6 +130,7 @@ fn render_node(
             (unit, beside)
         }
     };
+
     rendering.deviations.extend(deviations::of_node(layout, at, options));
     order::add_lines(layout, at, &mut unit);
     gate::of_child(layout, at, options, &mut unit);
@@ -133,6 +138,7 @@ fn render_node(
     exits::add_lines(layout, at, options, &mut unit);
     first_start::add_lines(layout, at, options, &mut unit);
     exits::add_alert(layout, at, options, &mut unit);
+
     rendering.units.push(unit);
     rendering.units.extend(beside);
 }

@@ -59,6 +59,7 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, unit: &mut Unit) {
 pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Unit> {
     let place = &layout.nodes[at];
     let NodeKind::Supervisor(supervisor) = place.kind else { return Vec::new() };
+
     let mut units = Vec::new();
     let mut above = place.ancestors.clone();
     above.push(at);
@@ -73,10 +74,12 @@ pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Uni
             "marks that a part of the list has started",
             options,
         );
+
         let mut behind = predecessor_units(layout, first);
         behind.extend(row.iter().flat_map(|&child| subtree_units(layout, child)));
         let rule = "a long list of children is split into groups; this target is reached after its group and the previous one";
         unit.set(Section::Unit, "After", behind.join(" "), "", rule);
+
         let mut drags = layout.restarted_by(next);
         if supervisor.strategy == Strategy::OneForAll {
             drags.push(next);
@@ -84,15 +87,18 @@ pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Uni
         add_part_of(layout, &above, &drags, &mut unit);
         units.push(unit);
     }
+
     if !has_target(layout, at) {
         return units;
     }
+
     let name = format!("{}.target", place.stem);
     let mut unit = target(layout, at, &name, "marks that all children have started", options);
     if place.parent.is_none() {
         let rule = "starting the target starts the tree and waits until all of it is up";
         unit.set(Section::Unit, "Requires", place.unit.clone(), "", rule);
     }
+
     let mut behind = vec![place.unit.clone()];
     match rows.split_last() {
         Some((last, before)) if supervisor.order == Order::Listed => {
@@ -102,6 +108,7 @@ pub fn targets(layout: &Layout<'_>, at: NodeIndex, options: &Options) -> Vec<Uni
         _ => behind.extend(place.children.iter().flat_map(|&child| subtree_units(layout, child))),
     }
     unit.set(Section::Unit, "After", behind.join(" "), "", "starts after everything below the supervisor");
+
     add_part_of(layout, &above, &[], &mut unit);
     units.push(unit);
     units

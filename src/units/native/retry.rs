@@ -44,6 +44,7 @@ pub(super) fn add(layout: &Layout<'_>, options: &Options, units: &mut Vec<Unit>)
 
     let mut unit = Unit::new(name, root.path.clone());
     common::add_description(&mut unit, "Retries a service whose process cannot be set up", options);
+
     let command = gate::verb("retry", root, "%i.service", options);
     let lines = [
         (Section::Unit, "PartOf", "%i.service", "stopping the service cancels the retries"),
@@ -65,6 +66,7 @@ pub(super) fn add(layout: &Layout<'_>, options: &Options, units: &mut Vec<Unit>)
         (Section::Service, "SyslogLevel", "err", "the command reports only failures"),
         (Section::Woodward, "Role", "retry", "the unit represents no child of the tree"),
     ];
+
     for (section, key, value, rule) in lines {
         unit.set(section, key, value, "", rule);
     }

@@ -19,18 +19,21 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
     let Some(path) = text.lines().rev().find_map(|line| line.strip_prefix("Path=")) else {
         return vec![(name.to_owned(), text.to_owned())];
     };
+
     let stem = name.strip_suffix(".service").unwrap_or(name).trim_end_matches('@');
     let mut helpers = Vec::new();
     let mut helper = |stem: &str, what: &str, path: &str, lines: String| {
         let text = format!("{lines}[X-Woodward]\nPath={path}\n");
         helpers.push((format!("{stem}-{what}.service"), text));
     };
+
     let mut lines = Vec::new();
     for line in wrapping::join(text).lines() {
         let Some((verb, state, words)) = parse_units_call(line) else {
             lines.push(rewrite_plain_line(line));
             continue;
         };
+
         let above = state.rsplit('/').next().unwrap_or_default().replace('+', "\\");
         let above_path = path.rsplit_once('/').map_or(path, |(above, _)| above);
         lines.push(match verb {
@@ -40,6 +43,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                 if let Some((most, period)) = terms.intensity {
                     helper(&above, "meter", above_path, helper_service(&format!("{state} {most} {period}")));
                 }
+
                 if let Some(limit) = &terms.limit {
                     let escalates = limit.exhausted != Exhausted::Park;
                     let then = if escalates {
@@ -53,6 +57,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                         helper(stem, "retry", path, helper_service(&after.as_secs_f64().to_string()));
                     }
                 }
+
                 if let Some(backoff) = &terms.backoff {
                     let [first, max, reset] =
                         [backoff.first, backoff.max, backoff.reset_after].map(|time| time.as_millis());

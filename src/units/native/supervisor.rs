@@ -21,6 +21,7 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
     let place = &layout.nodes[at];
     let mut unit = Unit::new(place.unit.clone(), place.path.clone());
     common::add_description(&mut unit, place.description.unwrap_or(&place.path), options);
+
     let wanted: Vec<NodeIndex> = place
         .children
         .iter()
@@ -34,6 +35,7 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         let children = children.join(" ");
         unit.set(Section::Unit, "Wants", children, "", "a supervisor starts all its children");
     }
+
     let targets = super::order::target_names(layout, at);
     if !targets.is_empty() {
         let rule = "the targets that order the children stay active as long as the supervisor does";
@@ -43,6 +45,7 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         let rule = "its services may need the network, from their start until they have stopped";
         unit.set(Section::Unit, "After", "network.target", "", rule);
     }
+
     unit.set(Section::Service, "Type", "exec", "", "active as soon as its process exists");
     unit.set(
         Section::Service,
@@ -59,6 +62,7 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
         "intensity",
         "stores the restart count, which is discarded when the supervisor stops",
     );
+
     if options.scope == Scope::System {
         // Mounts and long system call lists each add milliseconds to every start, so avoid both. The list
         // also covers distributions whose `sleep` is written in Rust. Other calls fail with EPERM instead of
@@ -79,6 +83,7 @@ pub fn anchor(layout: &Layout<'_>, at: NodeIndex, supervisor: &Supervisor, optio
             );
         }
     }
+
     worker::add_restart_lines(place.child.map_or(Restart::Permanent, |child| child.restart), &mut unit);
     gate::of_anchor(place, supervisor, options, &mut unit);
     if place.parent.is_none() {

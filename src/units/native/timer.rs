@@ -26,16 +26,19 @@ pub fn render(
 ) {
     let place = &layout.nodes[at];
     let (Some(child), Some((parent, supervisor))) = (place.child, layout.supervisor_of(at)) else { return };
+
     let mut service = Unit::new(place.unit.clone(), place.path.clone());
     if !spec.ends.success.is_empty() {
         let statuses: Vec<String> = spec.ends.success.iter().copied().map(worker::format_status).collect();
         let rule = "these statuses count as a successful run, like 0";
         service.set(Section::Service, "SuccessExitStatus", statuses.join(" "), "success_exit_status", rule);
     }
+
     units::service::lines(&mut service, plan, child, options, &mut rendering.deviations);
     units::readiness::lines(&mut service, plan, child, options, &mut rendering.deviations);
     units::template::fill(&mut service);
     order::add_lines(layout, at, &mut service);
+
     // `Requisite=` and `PartOf=` also propagate restarts, which would run the job twice for one due time.
     let above = layout.unit_names(place.ancestors.iter().copied());
     service.set(
@@ -45,6 +48,7 @@ pub fn render(
         "",
         "a run stops with every supervisor above it",
     );
+
     let mut require_active = |other: NodeIndex, tree_key| {
         let command = active_check(&layout.nodes[parent], spec, &layout.nodes[other].unit, options);
         let rule = "the job does not run while this unit is down";
@@ -60,6 +64,7 @@ pub fn render(
             require_active(needed, "after");
         }
     }
+
     service.set(
         Section::Unit,
         "StartLimitIntervalSec",
@@ -77,10 +82,12 @@ pub fn render(
         "",
         "the timer stops and restarts with every supervisor above it",
     );
+
     let mut deviates = |deviation, text: &str| {
         rendering.deviations.push(Deviates { deviation, path: place.path.clone(), text: text.to_owned() });
     };
     add_timer_lines(schedule, options, &mut timer, &mut deviates);
+
     let log_files = log_files::unit(&mut service, plan, options);
     rendering.units.extend([service, timer].into_iter().chain(log_files));
 }
@@ -126,6 +133,7 @@ fn add_timer_lines(
             }
         },
     }
+
     set("AccuracySec", "100ms", "schedule", "by default, systemd may start a run up to a minute late");
     if schedule.late.is_none_or(|late| late > DEFAULT_LATE) {
         set(
@@ -136,10 +144,12 @@ fn add_timer_lines(
         );
     }
     differences.push("`late` is no time limit, and a run is not retried when a dependency was down");
+
     if !schedule.spread.is_zero() {
         set("RandomizedDelaySec", &escape::time(schedule.spread), "schedule.spread", "the largest offset");
         set("FixedRandomDelay", "yes", "schedule.spread", "the offset is fixed for each host");
     }
+
     match schedule.overlap {
         Overlap::Skip if options.release.0 >= DEFERS_SINCE => {
             set("DeferReactivation", "yes", "schedule.overlap", "a due time during a run is skipped");
@@ -153,6 +163,7 @@ fn add_timer_lines(
             );
         }
     }
+
     deviates(Deviation::TimerRules, &differences.join("; "));
 }
 

@@ -61,6 +61,7 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
     let (Some(child), Some((parent, supervisor))) = (node.child, layout.supervisor_of(at)) else {
         return Vec::new();
     };
+
     let wait = |rule, at: NodeIndex| Wait { rule, unit: layout.nodes[at].unit.clone() };
     // A lazy service counts as ready once its sockets are open, and a job never holds up a sibling.
     let can_hold_up = |at: &NodeIndex| !layout.nodes[*at].lazy && !layout.nodes[*at].is_job();
@@ -70,6 +71,7 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
         let named = layout.predecessors(at).into_iter().filter(can_hold_up).filter(is_named);
         return named.map(|at| wait(Rule::After, at)).collect();
     }
+
     let is_group = matches!(supervisor.strategy, Strategy::RestForOne | Strategy::OneForAll);
     let mut waits = Vec::new();
     for earlier in layout.nodes[parent].children[..node.position].iter().rev().copied().filter(can_hold_up) {
@@ -79,12 +81,14 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex) -> Vec<Wait> {
         } else if matches!(sibling.kind, NodeKind::Supervisor(_)) {
             waits.push(wait(Rule::First, earlier));
         }
+
         // This sibling takes part in every start, so it has already waited for the ones before it.
         let always_starts = !is_group || sibling.has_restart_type(Restart::Permanent);
         if always_starts && !sibling.is_manual() && !can_be_parked(layout, earlier) {
             break;
         }
     }
+
     waits.reverse();
     waits
 }

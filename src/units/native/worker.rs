@@ -29,6 +29,7 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
             "a finished one-shot stays active, and runs again when its restart group restarts",
         );
     }
+
     let ends = &worker.ends;
     let asked = match child.shutdown {
         Shutdown::BrutalKill => SIGKILL,
@@ -38,6 +39,7 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
         .then_some(Status::Signal(asked));
     let mut success = ends.success.clone();
     success.extend(strange.filter(|status| !ends.success.contains(status)));
+
     let clean = CLEAN_SIGNALS.iter().copied().filter(|_| !worker.oneshot).map(Status::Signal);
     let mut force: Vec<Status> = match child.restart {
         Restart::Transient => clean.chain(strange).filter(|status| !ends.success.contains(status)).collect(),
@@ -45,6 +47,7 @@ pub fn add_lines(child: &Child, worker: &Worker, unit: &mut Unit) {
     };
     // systemd does not allow this for a one-shot, and does not need it: there, every signal is a failure.
     force.extend(ends.force.iter().filter(|_| child.restart != Restart::Temporary && !worker.oneshot));
+
     let lists: [(&'static str, &[Status], &'static str, &'static str); 3] = [
         (
             "SuccessExitStatus",

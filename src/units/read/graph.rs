@@ -312,6 +312,7 @@ impl UnitGraph {
                 _ => None,
             };
         }
+
         for edge in &self.edges {
             let Some(to) = edge.to else { continue };
             let default = |at: usize| {
@@ -329,6 +330,7 @@ impl UnitGraph {
                 self.after[edge.from].entry(to).or_insert(None);
             }
         }
+
         for at in 0..self.units.len() {
             let loaded = &self.units[at].loaded;
             if loaded.name.kind != "socket" {
@@ -346,6 +348,7 @@ impl UnitGraph {
     pub fn circles(&self) -> Vec<Vec<usize>> {
         let exclusion = Exclusion::new(self.units.len(), &self.edges);
         let mut found: BTreeSet<Vec<usize>> = BTreeSet::new();
+
         // Depth-first search states: 0 is unvisited, 1 is on the current path, 2 is done.
         let mut state = vec![0; self.units.len()];
         for start in 0..self.units.len() {
@@ -359,6 +362,7 @@ impl UnitGraph {
                 state[start] = 1;
                 way.push((start, elders(start)));
             }
+
             while let Some((at, left)) = way.last_mut() {
                 let at = *at;
                 let Some(next) = left.pop() else {
@@ -387,6 +391,7 @@ impl UnitGraph {
                 }
             }
         }
+
         found.into_iter().collect()
     }
 }
@@ -406,10 +411,12 @@ impl Service {
             }
             .to_owned()
         });
+
         let restart = text("Restart", "no");
         let span = |section, key| {
             loaded.last(section, key).and_then(|a| values::span(&loaded.name.expand(&a.value).0))
         };
+
         let either = |keys: &[&str]| {
             let diagnostic = |a: &&Assignment| {
                 keys.contains(&&*a.key)
@@ -421,6 +428,7 @@ impl Service {
         let burst = either(&["StartLimitBurst"]);
         let seconds = interval.and_then(|a| values::span(&a.value)).unwrap_or(Duration::from_secs(10));
         let starts = burst.and_then(|a| a.value.parse().ok()).unwrap_or(5);
+
         Service {
             kind,
             restart: if RESTARTS.contains(&&*restart) { restart } else { "no".to_owned() },

@@ -119,6 +119,7 @@ impl SearchPath {
             }
             break;
         }
+
         let full = &unit.name.full;
         let links = self.links.get(full).into_iter().flatten().filter(|(directory, name)| {
             // The link may have been replaced by a later `put`.
@@ -128,6 +129,7 @@ impl SearchPath {
         unit.aliases.extend(links.map(|(_, name)| name.clone()));
         unit.aliases.sort();
         unit.aliases.dedup();
+
         for (path, bytes) in self.drop_ins(&unit) {
             unit.read(&path, bytes);
         }

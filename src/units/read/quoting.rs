@@ -82,6 +82,7 @@ pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
             commands.extend(current.take());
             continue;
         }
+
         let start = splitter.at;
         if splitter.next_word_is("\\;") && current.is_some() {
             splitter.at += 2;
@@ -89,6 +90,7 @@ pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
             current.get_or_insert_default().argv.push(word);
             continue;
         }
+
         let Some(word) = splitter.next_word() else { break };
         match &mut current {
             Some(command) => {
@@ -100,6 +102,7 @@ pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
         }
     }
     commands.extend(current);
+
     for command in commands.iter().filter(|command| command.argv.is_empty()) {
         let message = "`@` requires a second argument: the name under which the program runs";
         splitter.problems.push(Problem { range: command.range.clone(), message, fatal: true });
@@ -282,10 +285,12 @@ impl Splitter<'_> {
             let all = digits.chars().all(|c| c.is_digit(radix));
             u32::from_str_radix(digits, radix).ok().filter(|number| all && *number != 0)
         };
+
         let Some(c) = rest.chars().next() else {
             self.fatal(self.at..self.value.len(), "trailing backslash");
             return None;
         };
+
         let simple = "abfnrtvs\\\"'".find(c).map(|at| b"\x07\x08\x0c\n\r\t\x0b \\\"'"[at]);
         let read = match c {
             _ if simple.is_some() => simple.map(|byte| (1, vec![byte])),
@@ -295,6 +300,7 @@ impl Splitter<'_> {
             '0'..='7' => number(3, 8, 0).filter(|n| *n < 256).map(|n| (3, vec![n as u8])),
             _ => None,
         };
+
         if let Some((length, bytes)) = read {
             text.extend(bytes);
             self.at += 1 + length;

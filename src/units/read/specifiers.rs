@@ -66,6 +66,7 @@ impl Name {
                 at = percent + 1;
                 continue;
             };
+
             at = percent + 1 + c.len_utf8();
             let known = match c {
                 '%' => Some("%".to_owned()),
@@ -83,6 +84,7 @@ impl Name {
                 }
                 _ => None,
             };
+
             let what = match (&known, c) {
                 (_, '%') => Percent::Escaped,
                 (Some(_), _) => Percent::Known,
@@ -95,6 +97,7 @@ impl Name {
                 None => out.push_str(&text[percent..at]),
             }
         }
+
         out.push_str(&text[at..]);
         (out, found)
     }

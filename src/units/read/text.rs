@@ -147,6 +147,7 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
     let raw: Vec<&[u8]> = bytes.split(|byte| *byte == b'\n').collect();
     let lines: Vec<String> = raw.iter().map(|line| String::from_utf8_lossy(line).into_owned()).collect();
     let file = Arc::new(File { name: name.to_owned(), lines });
+
     let mut parser = Parser { file: file.clone(), section: None, ignored: false, out: Parsed::default() };
     let is_generated = file.lines.iter().any(|line| line == "[X-Woodward]");
     let mut pending: Option<LogicalLine> = None;
@@ -155,6 +156,7 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
         if trimmed.starts_with(['#', ';']) {
             continue;
         }
+
         let mut logical =
             pending.take().unwrap_or_else(|| LogicalLine { is_utf8: true, ..LogicalLine::default() });
         logical.is_utf8 &= std::str::from_utf8(raw[index]).is_ok();
@@ -166,10 +168,12 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
         } else if !logical.segments.is_empty() {
             logical.text.push_str(indentation);
         }
+
         let column = line.chars().count() - trimmed.chars().count() + 1;
         logical.segments.push((logical.text.len(), number, u32::try_from(column).unwrap_or(u32::MAX)));
         let text = trimmed.strip_suffix('\r').unwrap_or(trimmed);
         logical.text.push_str(text);
+
         let escaped = logical.text.chars().fold(false, |escaped, c| !escaped && c == '\\');
         if escaped {
             logical.text.pop();
@@ -177,6 +181,7 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
             pending = Some(logical);
             continue;
         }
+
         if text.trim_end_matches(BLANKS).ends_with('\\') {
             parser.warn_space_after_backslash(&logical);
         }
@@ -185,6 +190,7 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
             return parser.out;
         }
     }
+
     if let Some(logical) = pending {
         parser.parse_line(&logical);
     }
@@ -218,6 +224,7 @@ impl Parser {
         if text.starts_with(".include ") {
             return self.reject_file(logical, start, text, "`.include` is no longer supported");
         }
+
         if let Some(header) = text.strip_prefix('[') {
             let Some(section) = header.strip_suffix(']') else {
                 return self.reject_file(
@@ -231,6 +238,7 @@ impl Parser {
             self.section = Some(section.to_owned());
             return;
         }
+
         if self.ignored && self.section.is_none() {
             return;
         }
@@ -247,6 +255,7 @@ impl Parser {
             let message = "a line without `=` is ignored";
             return self.report(Severity::Warning, logical, start, text, message);
         };
+
         let value_start = start + key.len() + 1 + (value.len() - value.trim_start_matches(BLANKS).len());
         let key = key.trim_end_matches(BLANKS);
         if key.is_empty() {
@@ -258,6 +267,7 @@ impl Parser {
                 "a line without a key before `=` is ignored",
             );
         }
+
         let value = value.trim_matches(BLANKS);
         let (line, column) = source_position(&logical.text, &logical.segments, value_start);
         let later = logical.segments.iter().filter(|(from, ..)| *from > value_start);

@@ -93,6 +93,7 @@ pub fn is_calendar(text: &str) -> bool {
     if words.len() > 1 {
         words.pop_if(|word| zone(&&**word));
     }
+
     let word = |word: &str| word.to_ascii_lowercase();
     if let [one] = words[..]
         && (CALENDAR_SHORTHANDS.contains(&&*word(one))
@@ -100,6 +101,7 @@ pub fn is_calendar(text: &str) -> bool {
     {
         return true;
     }
+
     let is_day = |text: &str| {
         let text = word(text);
         let known = |day: &&str| text == **day || text == day[..3];
@@ -112,6 +114,7 @@ pub fn is_calendar(text: &str) -> bool {
     let only = |text: &str, with: &str| {
         text.chars().all(|c| c.is_ascii_digit() || "*,./~".contains(c) || with.contains(c))
     };
+
     let rest = match words.first() {
         Some(first) if is_days(first) => &words[1..],
         _ => &words[..],

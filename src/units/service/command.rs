@@ -49,6 +49,7 @@ impl Writer<'_> {
                 "Runs before the start. If it fails, the start fails.",
             );
         }
+
         if let Some((rest, key)) = self.wrapper_script() {
             let script = [SHELL.to_owned(), "-c".to_owned(), rest];
             let line = self.main_command_line(&script);
@@ -59,6 +60,7 @@ impl Writer<'_> {
             );
             self.set("ExecStart", line, "command", "The program and its arguments, unchanged.");
         }
+
         let is_piped = |command: &Vec<String>| without_pipe(command).len() < command.len();
         let mut commands = std::iter::once(&plan.command).chain(&plan.command_on_restart);
         if commands.any(is_piped) && !self.probes_log() {
@@ -66,10 +68,12 @@ impl Writer<'_> {
             let rule = "Forwards the last output before systemd kills the remaining processes.";
             self.set("ExecStopPost", line, "output", rule);
         }
+
         if plan.apply_first {
             let text = "`apply_first` has no effect; the one-shot runs at its position in the start order";
             self.add_deviation(Deviation::NoApplyFirst, text);
         }
+
         for hook in &plan.after_ready {
             let line = self.hook_command_line("", hook);
             self.set(
@@ -89,6 +93,7 @@ impl Writer<'_> {
                 "Runs after the service exits. A failure is only reported.",
             );
         }
+
         if plan.command_on_restart.is_some() {
             let script = format!("{SCRIPT_PATH}; : > {}", self.started_marker());
             let prefix = if self.options.scope == Scope::User { "-" } else { "-+" };
@@ -96,6 +101,7 @@ impl Writer<'_> {
             let rule = "Records that the service has started in this run of the tree, so the next start is a restart.";
             self.set("ExecStopPost", line, "command_on_restart", rule);
         }
+
         if let Some(reload) = &plan.reload {
             match reload {
                 Reload::Signal(number) => {
@@ -120,6 +126,7 @@ impl Writer<'_> {
             );
             self.add_deviation(Deviation::NoBeforeKill, text);
         }
+
         let stop = &self.plan.stop;
         let shutdown = self.child.shutdown;
         let brutal = shutdown == Shutdown::BrutalKill;
@@ -139,6 +146,7 @@ impl Writer<'_> {
                 "the `shutdown` timeout applies once to `stop.command` and again to the stop signal after it";
             self.add_deviation(Deviation::TimePerCommand, text);
         }
+
         let (kill, rule) = match stop.kill {
             KillMode::Mixed => (
                 "mixed",
@@ -156,11 +164,13 @@ impl Writer<'_> {
             let text = "`command`: it leaves background processes, which woodward kills and systemd does not";
             self.add_deviation(Deviation::BackgroundLives, text);
         }
+
         if brutal {
             self.set("KillSignal", "SIGKILL", "shutdown", "With brutal_kill, the service is killed at once.");
         } else if stop.signal != 15 {
             self.set("KillSignal", systemd_signal_name(stop.signal), "stop.signal", "The stop signal.");
         }
+
         let rule = "The service is killed if it is still running this long after the stop signal.";
         let (time, rule) = match shutdown {
             Shutdown::Infinity => ("infinity".to_owned(), rule),
@@ -266,6 +276,7 @@ impl Writer<'_> {
         let plan = self.plan;
         let mut steps = Vec::new();
         let mut key = "command";
+
         if plan.stdin == Stdin::Open {
             steps.push(format!("exec <>{}; unset RUNTIME_DIRECTORY", self.pipe_file()));
             key = "stdin";
@@ -285,6 +296,7 @@ impl Writer<'_> {
         if variables_needing_env(plan).iter().any(|(name, _)| plan.secret_names.iter().any(|it| it == name)) {
             key = "environment_file";
         }
+
         if steps.is_empty()
             && variables_needing_env(self.plan).is_empty()
             && self.without_shell(&plan.command).is_some()

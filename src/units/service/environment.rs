@@ -70,6 +70,7 @@ impl Writer<'_> {
                 if !names.is_empty() && plan.environment_files.is_empty() {
                     self.set("UnsetEnvironment", names.join(" "), "pass_environment", rule);
                 }
+
                 let text = "systemd still sets its own variables: INVOCATION_ID, JOURNAL_STREAM, ...";
                 self.add_deviation(
                     Deviation::OwnVariables,
@@ -83,6 +84,7 @@ impl Writer<'_> {
                     let rule = "These variables are inherited from the service manager.";
                     self.set("PassEnvironment", fitting, "pass_environment", rule);
                 }
+
                 let text = "systemd also passes PATH, LANG and its own variables";
                 self.add_deviation(
                     Deviation::OwnVariables,
@@ -90,6 +92,7 @@ impl Writer<'_> {
                 );
             }
         }
+
         if let Some(path) = plan.environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path) {
             let directories = escape::colons(path);
             if !directories.is_empty() && !self.needs_env_lookup() {
@@ -97,6 +100,7 @@ impl Writer<'_> {
                 self.set("ExecSearchPath", directories, "environment", rule);
             }
         }
+
         if mentions_generation(plan) {
             let text = "WOODWARD_GENERATION is not set; use INVOCATION_ID to distinguish starts";
             self.add_deviation(Deviation::NoGeneration, text);

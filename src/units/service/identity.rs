@@ -27,6 +27,7 @@ impl Writer<'_> {
             let words = escape::words(groups.iter().map(String::as_str));
             self.set("SupplementaryGroups", words, "supplementary_groups", "Supplementary groups.");
         }
+
         if let Some(umask) = identity.umask {
             self.set("UMask", format!("{umask:04o}"), "umask", "The file mode creation mask.");
         }
@@ -38,6 +39,7 @@ impl Writer<'_> {
             self.set("CPUAffinity", cpus, "cpu_affinity", "The CPUs on which the service may run.");
         }
         self.add_scheduling();
+
         let oom = identity.oom_score_adjust;
         if let Some(oom) = oom.filter(|oom| *oom >= 0 || !self.omit_in_user_scope("oom_score_adjust")) {
             self.set(
@@ -47,6 +49,7 @@ impl Writer<'_> {
                 "Adjusts which process the OOM killer chooses first.",
             );
         }
+
         for (resource, soft, hard) in &identity.limits {
             let one =
                 |number: u64| if number == u64::MAX { "infinity".to_owned() } else { number.to_string() };
@@ -58,6 +61,7 @@ impl Writer<'_> {
                 "A resource limit (see setrlimit(2)), as one value or as SOFT:HARD.",
             );
         }
+
         if let Some(directory) = &self.plan.working_directory {
             let value = self.absolute(directory);
             let made = overlaps_directories(&self.plan.directories, directory);
@@ -89,6 +93,7 @@ impl Writer<'_> {
                 self.set("CPUSchedulingResetOnFork", "yes", "cpu_scheduling_reset_on_fork", rule);
             }
         }
+
         if let Some(io) = scheduling.io {
             self.set(
                 "IOSchedulingClass",

@@ -53,6 +53,7 @@ impl Writer<'_> {
             let rule = "The container runtime creates a cgroup below the unit's cgroup.";
             self.set("Delegate", "yes", "container", rule);
         }
+
         let resources = &self.plan.cgroup_limits();
         if let Some(bytes) = resources.memory_max {
             let rule = "Above this limit, the kernel kills a process.";
@@ -66,6 +67,7 @@ impl Writer<'_> {
                 "Above this limit, the service is throttled.",
             );
         }
+
         if let Some(weight) = resources.cpu_weight {
             self.set("CPUWeight", weight.to_string(), "cpu_weight", "Share of CPU time under load.");
         }
@@ -77,6 +79,7 @@ impl Writer<'_> {
                 "Maximum CPU time, as a percentage of one CPU.",
             );
         }
+
         let tasks = resources.tasks_max.map_or_else(|| "infinity".to_owned(), |most| most.to_string());
         self.set(
             "TasksMax",
@@ -87,6 +90,7 @@ impl Writer<'_> {
         if let Some(weight) = resources.io_weight {
             self.set("IOWeight", weight.to_string(), "io_weight", "Share of disk I/O under load.");
         }
+
         let rule = "An OOM kill of one process does not stop the service. If it is the main process, the service has crashed.";
         self.set("OOMPolicy", "continue", "", rule);
         self.set("IgnoreSIGPIPE", "no", "", "SIGPIPE has its default action, as for any other program.");
@@ -98,6 +102,7 @@ impl Writer<'_> {
             let rule = "Programs that the service executes cannot gain privileges.";
             self.set("NoNewPrivileges", "yes", "no_new_privileges", rule);
         }
+
         if let Some(numbers) = &sandbox.capabilities
             && !(self.options.scope == Scope::User && numbers.is_empty() && sandbox.no_new_privileges)
             && !self.omit_in_user_scope("capabilities")
@@ -116,9 +121,11 @@ impl Writer<'_> {
                 );
             }
         }
+
         if sandbox.private_tmp {
             self.set("PrivateTmp", "yes", "private_tmp", "A private /tmp and /var/tmp, empty at each start.");
         }
+
         if let Some(writable) = &sandbox.strict {
             for (key, value, rule) in STRICT {
                 self.set(key, *value, "harden", rule);
@@ -136,6 +143,7 @@ impl Writer<'_> {
                 self.set("ReadWritePaths", words, "directories", "Paths that remain writable.");
             }
         }
+
         if !sandbox.read_only_paths.is_empty() {
             let paths: Vec<String> =
                 sandbox.read_only_paths.iter().map(|path| path.display().to_string()).collect();

@@ -23,6 +23,7 @@ fn names_a_stream(text: &str) -> bool {
 pub(in crate::units) fn with_pipes<'p>(plan: &'p WorkerPlan, options: &Options) -> Cow<'p, WorkerPlan> {
     let by_variable = plan.environment.iter().any(|(_, value)| names_a_stream(value));
     let mut piped = plan.clone();
+
     let main = std::iter::once(&mut piped.command).chain(&mut piped.command_on_restart);
     let mut others: Vec<&mut Vec<String>> = Vec::new();
     others.extend(piped.before_start.iter_mut().chain(&mut piped.after_ready).chain(&mut piped.after_stop));
@@ -36,6 +37,7 @@ pub(in crate::units) fn with_pipes<'p>(plan: &'p WorkerPlan, options: &Options) 
     if let Some(Check::Probe(Probe::Exec(command))) = piped.health.as_mut().map(|health| &mut health.check) {
         others.push(command);
     }
+
     let mut is_changed = false;
     let commands = main.map(|command| (command, true)).chain(others.into_iter().map(|other| (other, false)));
     for (command, is_main) in commands {
@@ -46,6 +48,7 @@ pub(in crate::units) fn with_pipes<'p>(plan: &'p WorkerPlan, options: &Options) 
             is_changed = true;
         }
     }
+
     if is_changed { Cow::Owned(piped) } else { Cow::Borrowed(plan) }
 }
 

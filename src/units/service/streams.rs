@@ -111,6 +111,7 @@ impl Writer<'_> {
                     let file = escape::specifiers(&file.display().to_string());
                     self.set(directive, format!("append:{file}"), file_key, appended);
                 }
+
                 if let Some(user) = self.plan.identity.user.as_ref().filter(|_| is_own) {
                     let text = format!(
                         "{} belongs to the service; if it exists, {user} must be allowed to write it",
@@ -130,6 +131,7 @@ impl Writer<'_> {
                         format!("{}: lines have no prefix", file.display()),
                     );
                 }
+
                 if max_size.is_some() {
                     let text = format!("{} is not rotated; use logrotate with copytruncate", file.display());
                     self.add_deviation(Deviation::LogRotation, text);
@@ -151,6 +153,7 @@ impl Writer<'_> {
                 format!("`console` has no effect; the service has no terminal{stop}"),
             );
         }
+
         match plan.stdin {
             Stdin::Null => {
                 self.set("StandardInput", "null", "stdin", "Standard input is empty.");
@@ -164,6 +167,7 @@ impl Writer<'_> {
                 );
             }
         }
+
         self.add_destination(&OUTPUT, &plan.output, &plan.log_file, plan.raw_output);
         if let Some(errors) = &plan.error_output {
             self.add_destination(&ERRORS, &errors.output, &errors.log_file, errors.raw);
@@ -196,6 +200,7 @@ impl Writer<'_> {
                 );
             }
         }
+
         self.set(
             "SyslogIdentifier",
             escape::specifiers(&plan.path),
@@ -211,6 +216,7 @@ impl Writer<'_> {
             "",
             "Makes journalctl WOODWARD_PATH=PATH work as it does under woodward.",
         );
+
         match plan.log_rate_limit {
             None => {
                 self.set(

@@ -154,6 +154,7 @@ pub(crate) fn within<T: Send + 'static>(
     if is_safe(path) {
         return call(path);
     }
+
     {
         let mut stuck = STUCK.locked();
         stuck.retain(|(.., thread)| !thread.is_finished());
@@ -161,6 +162,7 @@ pub(crate) fn within<T: Send + 'static>(
             return Err(timed_out());
         }
     }
+
     let (sender, receiver) = mpsc::channel();
     #[allow(clippy::disallowed_methods, reason = "this module is below `os`, which has the clock")]
     let (its_call, its_path, since) = (call.clone(), path.to_owned(), Instant::now());
@@ -168,6 +170,7 @@ pub(crate) fn within<T: Send + 'static>(
         // A host that is out of threads must still be able to read its files.
         return call(path);
     };
+
     match receiver.recv_timeout(timeout) {
         Ok(result) => {
             // The process may go on to become the keeper, which has one thread.
@@ -226,6 +229,7 @@ pub(crate) async fn in_background<T: Send + 'static>(
 ) -> T {
     let places: Vec<(&Path, Blocker)> = paths.iter().map(|path| (*path, blocker(path))).collect();
     let turn = Turn::take(format!("{purpose} {places:?}")).await;
+
     let (sender, result) = tokio::sync::oneshot::channel();
     let (running, finished) = mpsc::channel::<()>();
     let (mark_overdue, mark) = mpsc::channel();
@@ -235,6 +239,7 @@ pub(crate) async fn in_background<T: Send + 'static>(
         drop((turn, mark));
         drop((sender.send(value), running));
     });
+
     if spawned.is_ok()
         && OVERDUE.load(Ordering::Relaxed) == 0
         && finished.recv_timeout(GRACE) == Err(mpsc::RecvTimeoutError::Timeout)
@@ -244,6 +249,7 @@ pub(crate) async fn in_background<T: Send + 'static>(
         drop(mark_overdue.send(Overdue));
     }
     drop(mark_overdue);
+
     // A host that is out of threads must still be able to start its services.
     result.await.unwrap_or_else(|_| call())
 }

@@ -152,6 +152,7 @@ mod tests {
         ];
         let declared = include_str!("limits.rs").lines().filter(|line| line.contains("pub(crate) const "));
         assert_eq!(declared.filter(|line| line.contains(": Limit = ")).count(), input.len());
+
         let running = [
             Limit::count("processes", wire::SLOTS),
             Limit::bytes("service path length", wire::NAME),
@@ -162,6 +163,7 @@ mod tests {
             let row = format!("\n| {} | {limit} |", limit.name);
             assert!(page.contains(&row), "docs/reference/limits.md lacks the row {row}");
         }
+
         for timeout in [crate::util::input::READ_TIMEOUT, crate::util::input::hang::CHECK_TIMEOUT] {
             assert!(page.contains(&format!("waits up to {} s", timeout.as_secs())), "{timeout:?}");
         }

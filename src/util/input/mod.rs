@@ -101,6 +101,7 @@ fn read_stream(mut stream: File, limit: Limit, timeout: Duration, silence: Silen
     let mut bytes = Vec::new();
     let mut part = vec![0; 64 << 10];
     let mut timed_out = false;
+
     loop {
         match stream.read(&mut part) {
             Ok(0) if !may_lack_writer => return Ok(bytes),
@@ -118,6 +119,7 @@ fn read_stream(mut stream: File, limit: Limit, timeout: Duration, silence: Silen
             Err(_) if timed_out && silence == Silence::Fail => return Err(silent()),
             Err(_) => {}
         }
+
         match poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLIN)], timeout) {
             Ok(0) => timed_out = true,
             Ok(_) => may_lack_writer = false,

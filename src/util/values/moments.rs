@@ -20,6 +20,7 @@ pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Mi
     let here = zone(now);
     let now_local = i64::try_from(now).map_err(|_| wrong())? + i64::from(here) * 1000;
     let plain = text.trim().to_lowercase();
+
     if plain == "now" {
         return Ok(now);
     }
@@ -31,6 +32,7 @@ pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Mi
     if let Ok(ago) = quantities::duration(span) {
         return Ok(now.saturating_sub(u64::try_from(ago.as_millis()).map_err(|_| wrong())?));
     }
+
     let (date, clock) = match plain.split_once([' ', 't']).filter(|(date, _)| date.contains('-')) {
         Some((date, clock)) => (Some(date), clock.trim()),
         None => match plain.split_once(' ').filter(|(day, _)| named_day(day, now_local).is_some()) {
@@ -45,6 +47,7 @@ pub fn moment(text: &str, now: u64, zone: impl Fn(u64) -> i32) -> Result<u64, Mi
         Some(date) => named_day(date, now_local).or_else(|| parse_date(date)).ok_or_else(wrong)? + time,
         None => now_local - (now_local - time).rem_euclid(DAY_MS),
     };
+
     let at = |zone: i32| u64::try_from(local - i64::from(zone) * 1000).map_err(|_| wrong());
     match offset {
         Some(zone) => at(zone),
@@ -113,6 +116,7 @@ mod tests {
         let at = |text: &str| {
             Some(timestamps::format(Duration::from_millis(moment(text, NOW, |_| 3600).ok()?), 3))
         };
+
         for (text, expected) in [
             ("now", "2026-11-21T03:13:20.000Z"),
             ("10m", "2026-11-21T03:03:20.000Z"),
@@ -132,6 +136,7 @@ mod tests {
         ] {
             assert_eq!(at(text).as_deref(), Some(expected), "{text}");
         }
+
         for text in
             ["", "25:00", "1:2:3:4", "10", "2026-13-01", "2026-11-20 x", "last week", "3:", "@", "1960-01-01"]
         {

@@ -88,6 +88,7 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
     if rest.is_empty() {
         return Err(wrong());
     }
+
     let mut total: u128 = 0;
     while !rest.is_empty() {
         let Some((number, behind)) = parse_decimal(rest) else {
@@ -99,6 +100,7 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
             let instead = format!("{}s", text.trim());
             return Err(Misread::new(format!("\"{text}\" has no unit of time")).instead(Some(instead)));
         }
+
         let named = |name: &str| TIME_UNITS.iter().find(|(names, _)| names.contains(&name));
         let lower = name.to_lowercase();
         let Some((_, unit)) = named(name).or_else(|| named(&lower)) else {
@@ -110,11 +112,13 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
             .ok_or_else(wrong)?;
         rest = behind.trim_start();
     }
+
     if total > 36_525 * DAY {
         let message =
             format!("\"{text}\" is more than a hundred years; write \"infinity\" where it is allowed");
         return Err(Misread::new(message));
     }
+
     let seconds = total / (1_000 * MILLISECOND);
     let below = u32::try_from(total % (1_000 * MILLISECOND)).unwrap_or_default();
     Ok(Duration::new(u64::try_from(seconds).unwrap_or(u64::MAX), below))

@@ -125,6 +125,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
     let mut page = MetricsWriter::new(format);
     page.family("woodward_up", MetricType::Gauge, "1 if at least one daemon responds.");
     page.sample("", &[], u8::from(!all.is_empty()).into());
+
     page.family(
         "woodward_silent",
         MetricType::Gauge,
@@ -132,12 +133,14 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
     );
     let missing = silent.as_ref().map_or(0, |silent| silent.error.lines().count());
     page.sample("", &[], missing as f64);
+
     page.family("woodward_daemon", MetricType::Info, "Information about the daemon that runs a tree.");
     for reading in all {
         for tree in &reading.daemon.trees {
             page.sample("_info", &[("tree", tree), ("version", &reading.daemon.woodward)], 1.0);
         }
     }
+
     page.family(
         "woodward_daemon_start_time_seconds",
         MetricType::Gauge,
@@ -147,6 +150,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
         let started = from_rfc3339(&reading.daemon.started).unwrap_or(0) as f64 / 1000.0;
         reading.daemon.trees.iter().for_each(|tree| page.sample("", &[("tree", tree)], started));
     }
+
     page.family(
         "woodward_followers_dropped",
         MetricType::Counter,
@@ -298,6 +302,7 @@ fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
             }
         }
     };
+
     let up = |row: &Row| f64::from(u8::from(matches!(row.state, State::Up | State::Done)));
     let of = |row: &Row, supervisor: bool| (row.kind == Kind::Supervisor) == supervisor;
     gauge("woodward_child_up", "1 if a service is up or has completed.", &|row| {
@@ -315,10 +320,12 @@ fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     gauge("woodward_restarts_in_period", "Restarts that currently count toward the restart limit.", &|row| {
         row.limit.map(|limit| limit.used.into())
     });
+
     page.family("woodward_state", MetricType::Gauge, "1 for the state that a service or supervisor is in.");
     for row in rows() {
         page.sample("", &labels(&row.path, &[("state", state_label(row.state))]), 1.0);
     }
+
     page.family(
         "woodward_child_health_checks",
         MetricType::Counter,
@@ -331,6 +338,7 @@ fn write_status(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         page.sample("_total", &labels(&row.path, &[("result", "good")]), good.into());
         page.sample("_total", &labels(&row.path, &[("result", "missed")]), asked.saturating_sub(good).into());
     }
+
     page.family("woodward_child_dropped_lines", MetricType::Counter, "Lines of output that were dropped.");
     for row in rows().filter(|row| row.kind != Kind::Supervisor) {
         page.sample("_total", &labels(&row.path, &[]), row.dropped_lines as f64);
@@ -362,6 +370,7 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
             page.sample("_total", &labels(&child.path, &[("reason", why.name())]), times as f64);
         }
     }
+
     let mut family = |name, kind: MetricType, about, value: &dyn Fn(&ChildUsage) -> Option<f64>| {
         page.family(name, kind, about);
         for child in children() {
@@ -373,6 +382,7 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let seconds = |us: u64| us as f64 / 1e6;
     let bytes = |bytes: u64| bytes as f64;
     let (counter, gauge) = (MetricType::Counter, MetricType::Gauge);
+
     family(
         "woodward_child_readiness_seconds",
         gauge,
@@ -395,6 +405,7 @@ fn write_usage(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     family("woodward_child_tasks_limit", gauge, "Limit on the number of processes and threads.", &|child| {
         child.used.as_ref()?.tasks_max.map(bytes)
     });
+
     page.family(
         "woodward_child_pressure_seconds",
         counter,
@@ -414,12 +425,14 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     let Some(report) = all.iter().find_map(|reading| reading.cluster.as_ref()) else { return };
     let sheet = &report.sheet;
     let cluster = ("cluster", sheet.cluster.as_str());
+
     page.family("woodward_cluster_term", MetricType::Gauge, "Sequence number of a node's current lease.");
     for node in &sheet.nodes {
         if let Some(term) = node.term {
             page.sample("", &[cluster, ("node", &node.name)], term as f64);
         }
     }
+
     page.family(
         "woodward_cluster_term_left_seconds",
         MetricType::Gauge,
@@ -427,15 +440,18 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     );
     let left = sheet.term.map_or(0, |term| term.left);
     page.sample("", &[cluster, ("node", &sheet.node)], left as f64 / 1000.0);
+
     page.family("woodward_cluster_node_up", MetricType::Gauge, "1 if heartbeats from a node are arriving.");
     for node in &sheet.nodes {
         let alive = u8::from(node.state == Seen::Alive);
         page.sample("", &[cluster, ("node", &node.name)], alive.into());
     }
+
     page.family("woodward_cluster_group_up", MetricType::Gauge, "1 if a failover group is up on some node.");
     for part in &sheet.groups {
         page.sample("", &[cluster, ("group", &part.group)], u8::from(sheet.is_up(part)).into());
     }
+
     page.family(
         "woodward_cluster_group_condition",
         MetricType::Gauge,
@@ -445,6 +461,7 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
         let condition = ("condition", report.verdict(part).condition.name());
         page.sample("", &[cluster, ("group", &part.group), condition], 1.0);
     }
+
     page.family(
         "woodward_cluster_group_epoch",
         MetricType::Gauge,
@@ -454,10 +471,12 @@ fn write_cluster(page: &mut MetricsWriter, all: &[DaemonAnswer]) {
     for (group, node, epoch) in sheet.groups.iter().filter_map(owned) {
         page.sample("", &[cluster, ("group", &group), ("node", &node)], epoch as f64);
     }
+
     page.family("woodward_cluster_store_up", MetricType::Gauge, "1 if an etcd member is usable.");
     for member in &sheet.store {
         page.sample("", &[cluster, ("member", &member.member)], u8::from(member.fault.is_none()).into());
     }
+
     page.family(
         "woodward_cluster_maintenance",
         MetricType::Gauge,

@@ -19,6 +19,7 @@ fn responses(path: &str) -> Told {
         "woodward": "0.1.0", "pid": 7, "host": "h", "started": "1970-01-01T00:00:01.500Z", "trees": ["t"],
         "dropped": 0,
     });
+
     let answer = DaemonAnswer {
         daemon: serde_json::from_value(daemon).unwrap(),
         report: serde_json::from_value(serde_json::json!([row])).unwrap(),

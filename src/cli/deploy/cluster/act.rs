@@ -148,8 +148,10 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("move {}", args.group));
     let mut member = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
     refuse_while_unfenced(&member.status, &format!("move {}", args.group))?;
+
     let group = member.resolve_group(&args.group)?;
     let node = args.node.as_deref().map(|node| member.resolve_node(node)).transpose()?;
+
     let before = member.status.group(&group).cloned();
     let query = [("group", Some(&*group)), ("node", node.as_deref()), ("now", args.now.then_some("true"))];
     submit(&member, "move", &query, &args.request.message)?;
@@ -157,6 +159,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
         let text = format!("{group}: the earlier move request is withdrawn");
         return print_result(&mut member, &args.request.output, &text);
     }
+
     member.report_busy_services(&watch);
     let Some(before) = before.filter(|_| !args.wait.no_wait) else {
         return print_result(
@@ -165,6 +168,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
             &format!("{group}: move requested; not waiting for it"),
         );
     };
+
     let mut progress = Progress::new(args.request.output.json);
     // The request appears in the status after a short delay. Once it has appeared and gone, it has been
     // carried out or refused.
@@ -174,6 +178,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
         let part = sheet.group(&group)?;
         progress.update(part);
         watch.waiting_for(describe_next_step(part));
+
         let moved = part.epoch > before.epoch && is_settled(part);
         wished |= part.wish.is_some();
         let gone = part.wish.is_none() && (wished || clock::now() > asked + PROPAGATION_TIME);
@@ -182,12 +187,14 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
         (moved || given_up).then(|| part.clone())
     })?;
     progress.close();
+
     let Some(part) = after else { return timed_out(&group, "move", args.wait.timeout) };
     if part.epoch == before.epoch {
         let on = part.node.unwrap_or_default();
         let message = format!("cannot move {group}: the move did not happen, and it is still on {on}");
         return Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")));
     }
+
     warn_about_release(&part);
     let missed = node.as_deref().filter(|wanted| part.node.as_deref() != Some(wanted));
     let gap = progress.downtime.map(|time| format!(", {} of downtime", about(time))).unwrap_or_default();
@@ -198,6 +205,7 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
             &format!("{group} is on {on}, epoch {}{gap}", part.epoch),
         );
     }
+
     let where_to = part.node.as_deref().unwrap_or("no node");
     let message = format!("cannot move {group}: it is now on {where_to} ({})", part.why);
     Err(Failure::new(Code::Failed, message).hint(format!("woodward cluster why {group}")))
@@ -208,6 +216,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("drain {}", args.node));
     let mut member = Connection::find_for_waiting(&args.request.output.target, &args.wait)?;
     refuse_while_unfenced(&member.status, &format!("drain {}", args.node))?;
+
     let node = member.resolve_node(&args.node)?;
     let moved: Vec<String> = member.status.node(&node).map(|node| node.groups.clone()).unwrap_or_default();
     submit(
@@ -216,6 +225,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         &[("node", Some(&node)), ("now", args.now.then_some("true"))],
         &args.request.message,
     )?;
+
     member.report_busy_services(&watch);
     if args.wait.no_wait {
         return print_result(
@@ -224,6 +234,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
             &format!("{node}: drain requested; not waiting for it"),
         );
     }
+
     let mut progresses: BTreeMap<String, Progress> = BTreeMap::new();
     let quiet = args.request.output.json;
     let asked = clock::now();
@@ -250,11 +261,13 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         }
         all.then(|| sheet.clone())
     })?;
+
     let Some(sheet) = done else { return timed_out(&node, "drain", args.wait.timeout) };
     if sheet.node(&node).is_some_and(|node| node.drained.is_none()) {
         return Err(Failure::new(Code::Failed, format!("cannot drain {node}: the drain was cancelled"))
             .hint("woodward cluster status"));
     }
+
     let stays = |part: &&Part| part.node.as_deref() == Some(&node);
     if let Some(part) = sheet.groups.iter().filter(|part| moved.contains(&part.group)).find(stays) {
         let group = &part.group;
@@ -265,6 +278,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
             "it moves as soon as another node can run it; to stop it instead, run `woodward cluster stop {group}`, or cancel with `woodward cluster undrain {node}`"
         )));
     }
+
     moved.iter().filter_map(|name| sheet.group(name)).for_each(warn_about_release);
     let down: Vec<&str> = moved
         .iter()
@@ -274,6 +288,7 @@ pub fn drain(args: &DrainArgs) -> Result<Code, Failure> {
         .collect();
     let rest =
         if down.is_empty() { String::new() } else { format!("; no node could take {}", down.join(", ")) };
+
     let text = format!("{node} is drained and runs no groups until `woodward cluster undrain {node}`{rest}");
     let code = print_result(&mut member, &args.request.output, &text)?;
     Ok(if down.is_empty() { code } else { Code::Failed })

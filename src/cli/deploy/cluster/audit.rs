@@ -102,6 +102,7 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
     if let Some(facts) = story::read_history(file, None)? {
         return Ok(facts);
     }
+
     let cannot = |why: String| Failure::new(Code::Config, format!("cannot audit {}: {why}", file.display()));
     let text = crate::util::input::read_recording(file).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => cannot("no such file".to_owned()),
@@ -110,6 +111,7 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
     if let Ok(facts) = serde_json::from_str::<Vec<FactLine>>(&text) {
         return Ok(facts);
     }
+
     // A line of a history file wraps the event together with its checksum.
     #[derive(serde::Deserialize)]
     #[serde(untagged)]
@@ -117,6 +119,7 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
         Kept { fact: FactLine },
         Told(FactLine),
     }
+
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
     let mut lines = lines.map(|(n, line)| (n, serde_json::from_str::<Line>(line))).peekable();
     if matches!(lines.peek(), Some((_, Ok(Line::Kept { .. })))) {
@@ -127,12 +130,14 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
                 return Ok(facts);
             }
         }
+
         // Lines that a power failure has corrupted are skipped, as they are when a directory is read.
         let facts = lines.filter_map(|(_, line)| match line.ok()? {
             Line::Kept { fact } | Line::Told(fact) => Some(fact),
         });
         return Ok(steady(facts.collect()));
     }
+
     lines
         .map(|(n, line)| match line {
             Ok(Line::Kept { fact } | Line::Told(fact)) => Ok(fact),
@@ -151,6 +156,7 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
             out.push_str(&format!("{}{line}\n", " ".repeat(front)));
         }
     };
+
     let nodes: std::collections::BTreeSet<&str> = audit.lives.iter().map(|life| life.node.as_str()).collect();
     let lives = audit.lives.len();
     let s = if audit.lives.len() == 1 { "" } else { "s" };
@@ -161,10 +167,12 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     };
     let nodes: Vec<&str> = nodes.into_iter().collect();
     say(&format!("{}: {lives} epoch{s} on {}: {verdict}", audit.group, nodes.join(", ")), 2);
+
     if let (Some(first), Some(last)) = (audit.lives.first(), audit.lives.last()) {
         let when = |at: u64| format!("{} {}", format::day(at, zone(at)), format::clock(at, zone(at)));
         say(&format!("from {} to {}", when(first.from), when(last.until.unwrap_or(last.from))), 4);
     }
+
     let count = |by: &str| audit.proofs.iter().filter(|proof| proof.by == by).count();
     let mut how = Vec::new();
     let kinds = [
@@ -174,6 +182,7 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
     for (by, text) in kinds {
         how.extend(Some(count(by)).filter(|n| *n > 0).map(|n| format!("{n} {text}")));
     }
+
     let gaps = audit.proofs.iter().filter(|proof| proof.by == "clocks").map(|proof| proof.gap);
     if let Some(least) = gaps.min() {
         let n = count("clocks");
@@ -181,6 +190,7 @@ fn render(audit: &Audit, error: u64, zone: fn(u64) -> i32) -> String {
             "{n} proved by timestamps: stop and next start were at least {least} ms apart, with a clock error of up to {error} ms"
         ));
     }
+
     how.iter().for_each(|text| say(text, 4));
     audit.overlaps.iter().for_each(|text| say(&format!("OVERLAP: {text}"), 4));
     audit.unproved.iter().for_each(|text| say(&format!("not proved: {text}"), 4));

@@ -48,6 +48,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     let watch = args.wait.start_wait(&format!("stop {}", args.group));
     let mut member = Connection::find_for_waiting(&output.target, &args.wait)?;
     let group = member.resolve_group(&args.group)?;
+
     if member.status.engine.is_none() && member.status.group(&group).is_some_and(is_retained) {
         return print_result(&mut member, output, &format!("{group} is stopped already"));
     }
@@ -69,6 +70,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
     if args.wait.no_wait {
         return print_result(&mut member, output, &format!("{group}: stop requested; not waiting for it"));
     }
+
     let part = follow_handover(&mut member, std::slice::from_ref(&group), args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         let node = part.node.as_deref().unwrap_or("its node");
@@ -76,15 +78,18 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
             Some(_) => format!("{node} to be fenced, or for `woodward cluster confirm {node}`"),
             None => format!("{group} to stop on {node}"),
         });
+
         // The daemon responds only when it has seen the request, so a missing one has been handled.
         let is_pending = sheet.engine.is_some() || part.wish.as_ref().is_some_and(Wish::is_stop);
         (is_stopped(part) || !is_pending).then(|| part.clone())
     })?;
+
     let Some(part) = part else { return timed_out(&group, "stop", args.wait.timeout) };
     if is_stopped(&part) {
         let text = format!("{group} is stopped on all nodes until `woodward cluster start {group}`");
         return print_result(&mut member, output, &text);
     }
+
     let Some(node) = &part.node else {
         let message = format!(
             "cannot stop {group}: the stop request was dropped, and the group is not assigned to a node: {}",
@@ -92,6 +97,7 @@ pub fn stop(args: &StopArgs) -> Result<Code, Failure> {
         );
         return Err(Failure::new(Code::Failed, message).hint("run this command again"));
     };
+
     let message = format!("cannot stop {group}: the stop request was dropped, and the group is on {node}");
     Err(Failure::new(Code::Failed, message).hint(format!(
         "either an operator cancelled the stop or started the group again, or {node} runs an older woodward; run `woodward stop {group}` on {node}"
@@ -143,6 +149,7 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
     let mut member = Connection::find_for_waiting(&args.output.target, &args.wait)?;
     let group = member.resolve_group(&args.group)?;
     refuse_while_unfenced(&member.status, &format!("start {group}"))?;
+
     // A group that was stopped without etcd starts again in the same epoch.
     let before = member.status.group(&group).filter(|part| !is_retained(part)).map_or(0, |part| part.epoch);
     submit(&member, "start", &[("group", Some(&group))], &None)?;
@@ -150,12 +157,14 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
         let text = format!("{group}: start requested; not waiting for it");
         return print_result(&mut member, &args.output, &text);
     }
+
     let mut progress = Progress::new(args.output.json);
     let asked = clock::now();
     let outcome = poll_until(&mut member, args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         progress.update(part);
         watch.waiting_for(describe_next_step(part));
+
         // Pacemaker has already finished its actions, and raises the epoch only if it has tried a start.
         let is_new = part.epoch > before || sheet.engine.is_some();
         match part {
@@ -172,6 +181,7 @@ pub fn start(args: &StartArgs) -> Result<Code, Failure> {
         }
     })?;
     progress.close();
+
     match outcome {
         None => timed_out(&group, "start", args.wait.timeout),
         Some(Ok(text)) => print_result(&mut member, &args.output, &text),

@@ -59,6 +59,7 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
     if foretold.is_empty() {
         out.push_str("nothing changes: no group runs there\n");
     }
+
     let name = foretold.iter().map(|one| width(&one.group)).max().unwrap_or(0);
     let to = foretold.iter().filter_map(|one| one.to.as_deref()).map(width).max().unwrap_or(0);
     for one in foretold {
@@ -72,6 +73,7 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
                 why.clone().unwrap_or_else(|| "no node is able to run it".to_owned()),
             ),
         };
+
         let front = format!("{front}  {place}  ");
         let room = WIDTH.saturating_sub(width(&front)).max(24);
         for (n, line) in wrap(&text, room).iter().enumerate() {
@@ -79,6 +81,7 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
             out.push_str(&format!("{front}{line}\n"));
         }
     }
+
     let others: Vec<String> = sheet
         .groups
         .iter()
@@ -90,6 +93,7 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
         let text = format!("not affected: {}", others.join(", "));
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
     }
+
     style.for_locale(&out)
 }
 

@@ -48,6 +48,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         report.print(&rendered, args.json)?;
         return Err(refused);
     }
+
     let files = manifest::files(&rendered.plan, &rendered.options, &rendered.rendering);
     let Some(dir) = args.output.as_ref().filter(|_| !args.dry_run) else {
         if args.json {
@@ -59,9 +60,11 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         }
         return Ok(Code::Done);
     };
+
     if args.check {
         return check::check(&rendered, &files, dir, report, args.json);
     }
+
     let mut place = UnitDir::open(dir)?;
     let steps = place.steps(&rendered.plan.tree.id, &files)?;
     report.add_file_changes(dir, &steps);
@@ -72,6 +75,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         place.apply_steps(tree, after, &files, &steps, || Ok(()))?;
         report.mark_written();
     }
+
     report.print(&rendered, args.json)?;
     agreed.map(|()| Code::Done)
 }

@@ -41,6 +41,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let dir = manager.unit_directory()?;
     let id = head::tree_id(&args.tree, &tree::Options::of_this_process())
         .unwrap_or_else(|| args.tree.to_string_lossy().into_owned());
+
     let mut place = UnitDir::open_read_only(&dir)?;
     if place.manifest().trees.contains_key(&id) {
         // Lock and reread the manifest, which another command may change while this one waits.
@@ -49,9 +50,11 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let Some(owned) = place.manifest().trees.get(&id).cloned() else {
         return Err(unknown_tree_error(&place, &id, &dir));
     };
+
     let steps = place.steps(&id, &[])?;
     check_ownership(&dir, &steps, args.force)?;
     place.check_writable()?;
+
     let names: Vec<&str> = owned.files.keys().map(String::as_str).collect();
     if manager.is_running() {
         let (there, gone): (Vec<&str>, Vec<&str>) =
@@ -63,6 +66,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         unit_patterns(&gone).iter().for_each(|name| drop(manager.systemctl(&["stop"], [name.as_str()])));
     }
     manager.disable(names.iter().copied().filter(|name| place.has_install_section(name)))?;
+
     let texts: Vec<_> = names.iter().map(|name| place.read_text(name)).collect();
     let slices = slices_of(texts.iter().map(|text| &**text));
     let mut after = place.manifest().clone();
@@ -71,6 +75,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     // This removes only empty drop-in directories, so no operator's file is lost.
     names.iter().for_each(|name| drop(std::fs::remove_dir(dir.join(format!("{name}.d")))));
     manager.daemon_reload()?;
+
     if manager.is_running() {
         Progress::load(scope, &id).discard();
         // `reset-failed` fails for a unit that is not loaded, which is harmless.
@@ -84,6 +89,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
             }
         }
     }
+
     let mut out = format!("{}: {} removed\n", dir.display(), steps.len());
     for name in names.iter().filter(|name| dir.join(format!("{name}.d")).is_dir()) {
         out += &format!("{}/{name}.d was kept: woodward does not remove drop-ins\n", dir.display());

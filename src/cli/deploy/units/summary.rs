@@ -114,6 +114,7 @@ impl Report {
             options.mode == Mode::Native
                 || rendering.choices.iter().any(|choice| choice.path == path && choice.mode == Mode::Native)
         };
+
         Report {
             tree: plan.tree.id.to_string(),
             mode: options.mode.name(),

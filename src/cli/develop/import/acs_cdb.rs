@@ -84,6 +84,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         Some(dir) => read_existing_trees(dir)?,
         None => BTreeMap::new(),
     };
+
     let options = acs::Options {
         instance: args.instance,
         manager_host: args.manager_host.clone(),
@@ -99,6 +100,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
             format!("cannot import {}: {}; nothing was written", args.cdb.display(), summary(&diagnostics)),
         )
     })?;
+
     let text: String = import.said.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
     let text = text + &import.summary;
     let Some(dir) = &args.output else {
@@ -106,6 +108,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         report::print(&import.trees.into_values().collect::<Vec<_>>().join("\n"));
         return Ok(Code::Done);
     };
+
     let changes = Changes::compare(dir, &import.trees, &there);
     let text = text + &changes.text();
     if args.check || args.dry_run {
@@ -113,6 +116,7 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         let differs = args.check && !changes.is_empty();
         return Ok(if differs { Code::Failed } else { Code::Done });
     }
+
     if let Some(file) = changes.edited_manually.first().filter(|_| !args.force) {
         report::print(&text);
         let message = format!("cannot write {}: it was edited manually; nothing was written", file.display());
@@ -123,11 +127,13 @@ pub(super) fn run(args: &AcsCdb) -> Result<Code, Failure> {
         );
         return Err(Failure::new(Code::Failed, message).hint(hint));
     }
+
     let trees = import.trees.iter().filter(|(host, text)| there.get(*host) != Some(*text));
     // Write the files before printing, because a closed output pipe terminates the program.
     let written = write_scripts(&changes.scripts).and_then(|()| write_trees(dir, &trees.collect::<Vec<_>>()));
     report::print(&text);
     written?;
+
     check_with_layers(dir, import.trees.keys())
 }
 
@@ -175,6 +181,7 @@ impl Changes {
             if old == new {
                 continue;
             }
+
             let whose = match acs::hand(old) {
                 Hand::Import => "differs",
                 Hand::Changed => "was edited manually, and differs",
@@ -187,12 +194,14 @@ impl Changes {
                 changes.edited_manually.push(file);
             }
         }
+
         for (host, old) in there.iter().filter(|(host, _)| !trees.contains_key(*host)) {
             if acs::hand(old) != Hand::Foreign {
                 let file = dir.join(host).join(TREE_FILE);
                 changes.lines.push(format!("{}: nothing runs on {host} now; remove it", file.display()));
             }
         }
+
         changes
     }
 
@@ -345,10 +354,12 @@ impl Database {
                 format!("cannot read {}: symbolic links form a loop", dir.display()),
             ));
         }
+
         self.directories.push(resolved);
         limits::NESTING.check(self.directories.len()).map_err(too_much)?;
         let entries = input::list(dir).map_err(|error| io_failure("read", dir, &error))?;
         limits::CDB_ENTRIES.add(&mut self.entries, entries.len()).map_err(too_much)?;
+
         for file in entries {
             let name = file.file_name().and_then(|name| name.to_str());
             let Some(name) = name.filter(|name| !name.starts_with('.')) else { continue };
@@ -361,6 +372,7 @@ impl Database {
                 self.records.push(acs::File { path, shown: file.display().to_string(), bytes });
             }
         }
+
         self.directories.pop();
         Ok(())
     }

@@ -45,6 +45,7 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
     let groups = outline::groups(supervisor);
     let path_of = |at: usize| format!("{path}/{}", children[at].id);
     let is_temporary = |at: usize| children[at].restart == Restart::Temporary || children[at].is_job();
+
     for (at, child) in children.iter().enumerate() {
         // The crash of a temporary child affects no sibling. A temporary sibling is stopped and not started again.
         let group = groups[at].iter().copied().filter(|_| !is_temporary(at));
@@ -55,6 +56,7 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
             "crash_restarts": restarts.into_iter().map(path_of).collect::<Vec<_>>(),
             "crash_stops": stops.into_iter().map(path_of).collect::<Vec<_>>(),
         });
+
         match &child.kind {
             Kind::Worker(worker) => {
                 let planned = plan.workers.get(worker.key.0 as usize);
@@ -68,6 +70,7 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
                     external.provider.into_iter().for_each(|path| entry["provider"] = json!(path));
                     external.device.into_iter().for_each(|path| entry["device"] = json!(path));
                 }
+
                 entry["ready_when"] = json!(ready_when(planned, child, &plan.secrets));
                 entry["console"] = json!(planned.is_some_and(|planned| planned.console.is_some()));
                 if let Some(schedule) = planned.and_then(|planned| planned.schedule.as_ref()) {
@@ -76,6 +79,7 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
                     entry["schedule"] = json!(schedule.to_string());
                     entry["next_runs"] = json!(runs.collect::<Vec<_>>());
                 }
+
                 out.push(entry);
             }
             Kind::Supervisor(inner) => {

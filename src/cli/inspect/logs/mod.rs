@@ -116,6 +116,7 @@ fn from_daemons(
     let has_others = !others.cursors.is_empty();
     let mut printer = Printer::new(args.json, if has_others { &[] } else { &paths });
     let most = args.lines.unwrap_or(DEFAULT_LINES);
+
     // Filters apply before the limit, and a follower must know which lines are old.
     let needs_all =
         filter.is_set() || args.follow || queries.iter().any(|(_, paths)| path_list(paths).is_none());
@@ -125,12 +126,14 @@ fn from_daemons(
         let count = if needs_all { ALL_LINES } else { most };
         client.get::<Vec<Line>>(endpoint, &format!("{}&n={count}", uri("logs", paths)))
     })?;
+
     let mut memory: Vec<Line> =
         answers.into_iter().flatten().filter(|line| paths::contains(&paths, &line.path)).collect();
     let key = |line: &Line| (line.path.clone(), line.stream.clone());
     let seen: HashMap<StreamKey, Line> = memory.iter().map(|line| (key(line), line.clone())).collect();
     // The lines of each daemon are in order already.
     memory.sort_by_key(|line| line.at);
+
     if has_others || filter.is_set() || args.lines.is_some_and(|lines| lines > memory.len()) {
         let mut stores = others.stores;
         for (endpoint, selected) in queries {
@@ -143,6 +146,7 @@ fn from_daemons(
                 }
             }
         }
+
         let histories = || queries.iter().map(|(endpoint, _)| read_history(client, endpoint)).collect();
         let search = Search::new(filter, &stores, memory, histories).with_cursors(others.cursors);
         print(args, filter, search, &mut printer, true);
@@ -150,6 +154,7 @@ fn from_daemons(
         memory[memory.len().saturating_sub(most)..].iter().for_each(|line| printer.line(line));
         printer.flush();
     }
+
     if !args.follow || filter.has_ended() {
         return Ok(());
     }
@@ -182,6 +187,7 @@ fn from_daemons(
         report::exit_if_output_closed();
         Ok(())
     });
+
     let Some(result) = closed else { return Ok(()) };
     result?;
     Err(Failure::new(Code::TryAgain, "cannot keep following the logs: the daemon closed the connection"))
@@ -214,6 +220,7 @@ fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Pri
         printer.flush();
         return warnings.print(filter.since);
     };
+
     if !filter.is_set() {
         search.skip_to_last(most);
     }
@@ -230,8 +237,10 @@ fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Pri
             last.push_back(oldest);
         }
     });
+
     last.iter().for_each(|entry| printer.line(&entry.line));
     printer.flush();
+
     if omitted > 0 && args.lines.is_none() && filter.is_set() {
         print_stderr(format_args!(
             "note: showing the last {most} of {} matching lines; use -n for more",

@@ -61,6 +61,7 @@ impl Scope<'_> {
             }
             Err(failure) => return Err(failure),
         };
+
         match self.in_daemons(client) {
             Ok(queries) => Ok(ResolvedScope::Running(client, queries)),
             // The path may belong to a tree whose own daemon is not running.
@@ -80,11 +81,13 @@ impl Scope<'_> {
         if self.paths.is_empty() || self.paths.iter().any(|asked| is_pattern(asked)) {
             warn_if_silent(client, self.no_response_note);
         }
+
         let mut queries: Vec<Query<'c>> =
             client.endpoints().iter().map(|endpoint| (endpoint, Vec::new())).collect();
         if self.paths.is_empty() {
             return Ok(queries);
         }
+
         for asked in self.paths {
             let mut found = false;
             if is_pattern(asked) {
@@ -101,10 +104,12 @@ impl Scope<'_> {
                 let query = queries.iter_mut().find(|(endpoint, _)| endpoint.socket == owner.socket);
                 found = query.map(|(_, paths)| paths.push(path)).is_some();
             }
+
             if !found {
                 return Err(no_match(asked));
             }
         }
+
         queries.retain(|(_, paths)| !paths.is_empty());
         Ok(queries)
     }

@@ -101,14 +101,17 @@ mod tests {
             printer.line(line);
             printer.buffer
         };
+
         assert_eq!(shown(printer("t/a"), &line), "03:12:40 hello?\n");
         assert_eq!(shown(printer("t"), &line), "03:12:40 t/a: hello?\n");
         assert_eq!(
             shown(Printer { now: || 90_000_000, ..printer("t/a") }, &line),
             "1970-01-01 03:12:40 hello?\n"
         );
+
         let summer = Printer { zone: |at| if at < 11_560_200 { 3600 } else { 0 }, ..printer("t/a") };
         assert_eq!(shown(summer, &line), "04:12:40 hello?\n");
+
         let errors = Line { stream: Some("stderr".to_owned()), ..line.clone() };
         assert_eq!(shown(printer("t/a"), &errors), "03:12:40 stderr: hello?\n");
         assert_eq!(shown(printer("t"), &errors), "03:12:40 t/a stderr: hello?\n");

@@ -95,6 +95,7 @@ fn serve(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime
         .map_err(|error| Failure::new(Code::Failed, format!("cannot start the web console: {error}")))?;
+
     let listen = settings.web_listen;
     let certificate = certificate(settings)?;
     if !is_loopback(listen) && certificate.is_none() {
@@ -102,12 +103,14 @@ fn serve(
         return Err(Failure::new(Code::Config, message)
             .hint("set web_certificate and web_key, or listen on loopback behind a proxy on this host"));
     }
+
     let proxy = proxy(settings)?;
     let host = target::redirection().unwrap_or_else(|| Host::here(settings));
     // An explicit socket may belong to any daemon, so its history can only be found through `--state`.
     let has_history = socket.is_none() || state.is_some();
     let history =
         has_history.then(|| Arc::new(Histories { host: host.clone(), state, socket: socket.clone() }));
+
     runtime.block_on(async {
         let connections = Connections::open(listen, certificate.as_ref()).await?;
         let own = connections.address();
@@ -116,14 +119,17 @@ fn serve(
             Entry::Link { key, .. } => format!("{scheme}://{own}/#key={key}\n"),
             Entry::Accounts(_) => format!("{scheme}://{own}/\n"),
         };
+
         let mut access = Access::new(entry, proxy, &settings.web_names, certificate.is_some(), own);
         // The printed link is only valid for this run, and so are the sessions that it has opened.
         if access.has_accounts() {
             access.keep_sessions_in(sessions_file(accounts_file, own.port()));
         }
+
         report::print(&link);
         // There may be no service manager to notify.
         let _ = sd_notify::notify(&[NotifyState::Ready]);
+
         let served = server::serve(connections, access, Live::with_history(socket, host, history)).await;
         served.map_err(|error| Failure::new(Code::Failed, format!("cannot continue serving: {error}")))?;
         Ok(Code::Done)

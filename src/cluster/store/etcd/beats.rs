@@ -27,11 +27,13 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
     let now = Instant::now();
     let timeout = now + shared.beat() / 4;
     let until = now + shared.beat() * 2;
+
     let (Some(_), Some(base)) = (shared.common.cluster(), shared.common.base()) else {
         // A node reads the cluster state before its first heartbeat, and that read determines both values.
         return Answer::Unknown;
     };
     let Some(body) = gateway::transaction(&shared.prefix, base, transaction) else { return Answer::Refused };
+
     let (answers, mut heard) = unbounded_channel();
     let send = |member: &Arc<Member>| {
         let member = member.clone();
@@ -45,6 +47,7 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
             let _ = answers.send(answer);
         });
     };
+
     let (good, doubtful): (Vec<_>, Vec<_>) = shared.members.iter().partition(|member| member.is_healthy());
     let turn = shared.heartbeat_rotation.fetch_add(1, Ordering::Relaxed);
     let first = if good.is_empty() { None } else { Some(turn % good.len()) };
@@ -53,6 +56,7 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
         send(member);
         out += 1;
     }
+
     let mut rest: Vec<_> =
         good.iter().enumerate().filter(|(at, _)| Some(*at) != first).map(|(_, m)| *m).collect();
     while out > 0 {
@@ -68,10 +72,12 @@ pub(super) async fn send_hedged(shared: &Arc<Shared>, transaction: &Transaction)
                 }
             }
         }
+
         for member in rest.drain(..) {
             send(member);
             out += 1;
         }
     }
+
     Answer::Unknown
 }

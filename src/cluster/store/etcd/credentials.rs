@@ -142,8 +142,10 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
         // A login rereads the file too, but an unreadable file should be reported before a login is needed.
         login.password.latest().await;
     }
+
     let Some(tls) = tls else { return };
     let Some(candidate) = tls.candidate().await else { return };
+
     let mut asked = JoinSet::new();
     for member in shared.members.iter().filter(|member| member.is_secure()).cloned() {
         let new = candidate.value.clone();
@@ -157,6 +159,7 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
             Err((refuses, format!("{}: {why}", member.name)))
         });
     }
+
     let mut taken = 0;
     let mut refused = 0;
     let mut reason = String::new();
@@ -172,6 +175,7 @@ pub(super) async fn renew(shared: &Arc<Shared>) {
             Err(_) => {}
         }
     }
+
     if taken > refused {
         tls.adopt(candidate)
     } else {

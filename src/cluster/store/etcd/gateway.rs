@@ -67,10 +67,12 @@ pub fn encoded_transaction(
             "mod_revision": revision.to_string(),
         })
     };
+
     let mut compare = vec![is_at(prefix.base(), base.at)];
     for Condition::At(key, revision) in &transaction.conditions {
         compare.push(is_at(prefix.key(key), base.to_etcd(*revision)?));
     }
+
     let looked = json!({ "request_range": { "key": base64(prefix.first().as_bytes()) } });
     let mut success: Vec<_> = transaction
         .writes
@@ -88,6 +90,7 @@ pub fn encoded_transaction(
     if success.is_empty() {
         success.push(looked.clone());
     }
+
     Some(json!({ "compare": compare, "success": success, "failure": [looked] }).to_string().into())
 }
 

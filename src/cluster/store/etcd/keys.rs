@@ -130,11 +130,13 @@ impl Etcd {
         let end = base64(format!("{}0", prefix.strip_suffix('/').unwrap_or(prefix)).as_bytes());
         let name =
             |key: &[u8]| String::from_utf8_lossy(key.get(prefix.len()..).unwrap_or_default()).into_owned();
+
         let range = json!({ "key": first, "range_end": end });
         let listed: RangeResponse = match self.request_from_any(gateway::RANGE, &range).await {
             Ok(listed) => listed,
             Err(error) => return error,
         };
+
         let member = self.0.members[self.0.preferred_member.load(Ordering::Relaxed)].clone();
         let watch = json!({ "create_request": {
             "key": first,
@@ -163,6 +165,7 @@ impl Etcd {
                 Ok(Some(Err(_)) | None) => break "the connection was lost".to_owned(),
                 Err(_) => break "its watch stream timed out without data".to_owned(),
             }
+
             while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = rest.drain(..=end).collect();
                 let batch = match serde_json::from_slice::<WatchLine>(&line) {
@@ -179,10 +182,12 @@ impl Etcd {
                     report(KeyEvent::Changed(name(&change.kv.key), value));
                 }
             }
+
             if rest.len() > MAX_LINE {
                 break "invalid watch response: unterminated line".to_owned();
             }
         };
+
         member.mark_slow();
         Fault::unreachable(false, why).into_store_error(&member)
     }

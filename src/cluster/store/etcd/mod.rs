@@ -236,6 +236,7 @@ impl Etcd {
                 Err(why) => return Err(OpenError::Member { member, why }),
             }
         }
+
         if places.is_empty() {
             return Err(OpenError::Nobody);
         }
@@ -245,6 +246,7 @@ impl Etcd {
                 "the etcd password is sent unencrypted to {member}; use https:// in the `etcd` setting"
             );
         }
+
         let secure = places.iter().any(|(_, place)| place.secure);
         let certificates = secure.then(|| tls.unwrap_or_default());
         let common = Arc::new(Common {
@@ -259,6 +261,7 @@ impl Etcd {
             transactions: AtomicU64::new(0),
             others: AtomicU64::new(0),
         });
+
         let members =
             places.into_iter().map(|(name, place)| Arc::new(Member::new(name, place, common.clone())));
         Ok(Etcd(Arc::new(Shared {
@@ -346,6 +349,7 @@ impl Shared {
         for member in self.members.iter().cloned() {
             asked.spawn(async move { (member.identify(until).await, member) });
         }
+
         let mut answers: Vec<(u64, Arc<Member>)> = Vec::new();
         let mut faults = Vec::new();
         while let Some(answer) = asked.join_next().await {
@@ -354,6 +358,7 @@ impl Shared {
                 Ok((Err(fault), member)) => faults.push(fault.into_store_error(&member)),
                 Err(_) => {}
             }
+
             let Some(last) = answers.last().map(|(cluster, _)| *cluster) else { continue };
             let alike = answers.iter().filter(|(cluster, _)| *cluster == last);
             let members: Vec<Arc<Member>> = alike.map(|(_, member)| member.clone()).collect();
@@ -362,6 +367,7 @@ impl Shared {
                 return Ok((last, members));
             }
         }
+
         let mut clusters: Vec<u64> = answers.iter().map(|(cluster, _)| *cluster).collect();
         clusters.sort();
         clusters.dedup();
@@ -392,6 +398,7 @@ impl Shared {
         {
             return;
         }
+
         let this = self.clone();
         spawn(async move {
             let until = Instant::now() + this.request_timeout();
@@ -400,6 +407,7 @@ impl Shared {
                 let member = member.clone();
                 asked.spawn(async move { member.status(until).await });
             }
+
             let mut newest = Status::default();
             let mut secret = true;
             while let Some(answer) = asked.join_next().await {
@@ -411,6 +419,7 @@ impl Shared {
                     newest = status;
                 }
             }
+
             if newest.leader != 0 {
                 for member in &this.members {
                     member.note_leader(newest.leader);
@@ -430,11 +439,13 @@ impl Shared {
         if self.ensure_identified().await.is_err() {
             return Answer::Unknown;
         }
+
         let base = self.common.base().unwrap_or_default();
         let encode = |value: &_| notes::encode(value, note);
         let Some(body) = gateway::encoded_transaction(&self.prefix, base, transaction, encode) else {
             return Answer::Refused;
         };
+
         let until = Instant::now() + self.request_timeout();
         for (at, member) in self.members_by_preference() {
             let answer = tokio::select! {
@@ -453,6 +464,7 @@ impl Shared {
                 Err(_) => {}
             }
         }
+
         Answer::Unknown
     }
 
@@ -587,6 +599,7 @@ impl Shared {
     async fn lead(self: &Arc<Self>, wanted: &str) -> Result<(), StoreError> {
         let refused = |why: &str| Err(StoreError::Refused { member: wanted.to_owned(), why: why.to_owned() });
         self.ensure_identified().await?;
+
         let until = Instant::now() + self.request_timeout();
         let Some(to) = self.members.iter().find(|member| member.name == wanted) else {
             return refused("no such member is configured");
@@ -596,6 +609,7 @@ impl Shared {
         if status.leader == id {
             return Ok(());
         }
+
         for member in &self.members {
             if member.id().is_none() {
                 // A member that does not respond cannot be the leader either.
@@ -605,6 +619,7 @@ impl Shared {
         let Some(leader) = self.members.iter().find(|member| member.id() == Some(status.leader)) else {
             return refused("its leader is not among the configured members");
         };
+
         let body = gateway::transfer_leadership(id);
         let asked = leader.request::<TransferResponse>(
             Pool::General,

@@ -61,6 +61,7 @@ pub(super) async fn run(
         let _ = news.send(Watched::Lost);
         return;
     };
+
     let mut pause = MIN_RETRY_DELAY;
     let mut failed = None;
     let mut answer = String::new();
@@ -69,6 +70,7 @@ pub(super) async fn run(
         let mut members = shared.members_by_preference();
         members.sort_by_key(|(at, _)| failed == Some(*at));
         let Some((at, member)) = members.into_iter().next() else { return };
+
         let before = last_forwarded;
         let end = if shared.ensure_identified().await.is_ok() {
             follow(&shared, &member, base, part.as_ref(), &mut last_forwarded, &news).await
@@ -90,6 +92,7 @@ pub(super) async fn run(
                 }
             }
         }
+
         pause = if last_forwarded > before { MIN_RETRY_DELAY } else { (pause * 2).min(MAX_RETRY_DELAY) };
         tokio::select! {
             () = sleep(pause) => {}
@@ -119,6 +122,7 @@ async fn follow(
         Ok(stream) => stream,
         Err(fault) => return StreamEnd::Fault(fault),
     };
+
     let mut rest: Vec<u8> = Vec::new();
     let mut split = Vec::new();
     let mut heard = Instant::now();
@@ -127,6 +131,7 @@ async fn follow(
     // The highest revision that this client had written at the previous check. It must have been delivered by
     // the next one.
     let mut owed = 0;
+
     loop {
         let frame = tokio::select! {
             // Data that has already arrived is handled before the check for silence.
@@ -153,6 +158,7 @@ async fn follow(
                 continue;
             }
         };
+
         let data = match frame {
             Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             Some(Err(error)) => {
@@ -164,6 +170,7 @@ async fn follow(
             None => return StreamEnd::Fault(Fault::unreachable(false, "its watch was closed")),
         };
         rest.extend_from_slice(&data);
+
         while let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = rest.drain(..=end).collect();
             match serde_json::from_slice::<WatchLine>(&line) {
@@ -188,6 +195,7 @@ async fn follow(
             heard = Instant::now();
             look = heard + lag;
         }
+
         if rest.len() > MAX_LINE {
             return StreamEnd::Fault(Fault::refused(false, "invalid watch response: unterminated line"));
         }
@@ -215,10 +223,12 @@ fn deliver_batch(
         let why = if batch.cancel_reason.is_empty() { "no reason given" } else { &batch.cancel_reason };
         return Some(StreamEnd::Fault(Fault::refused(false, format!("it cancelled the watch: {why}"))));
     }
+
     split.extend(batch.events);
     if batch.fragment {
         return None;
     }
+
     let mut changed: Option<(u64, Vec<Changed>)> = None;
     let mut all = Vec::new();
     for change in split.drain(..) {
@@ -229,6 +239,7 @@ fn deliver_batch(
         if change.kv.key == shared.prefix.base().as_bytes() && revision != base.at {
             return Some(StreamEnd::Lost);
         }
+
         let Some(change) = decode_change(shared, &change) else { continue };
         match &mut changed {
             Some((at, changes)) if *at == revision => changes.push(change),
@@ -236,6 +247,7 @@ fn deliver_batch(
         }
     }
     all.extend(changed);
+
     for (revision, changes) in all {
         if news.send(Watched::Changed { revision: base.to_cluster(revision), changes }).is_err() {
             return Some(StreamEnd::ReceiverClosed);

@@ -143,6 +143,7 @@ impl Cluster {
         if self.failsafe_deadline().is_none_or(|due| due > self.now) {
             return;
         }
+
         self.failsafe.notify_at = None;
         let mut question = Message {
             owner: self.config.me.clone(),
@@ -158,6 +159,7 @@ impl Cluster {
         } else {
             self.failsafe.tested = Some(self.now);
         }
+
         let mut questions = Vec::new();
         for (group, epoch) in self.running_groups() {
             for (standby, address) in self.failsafe.saved.standbys.get(group).into_iter().flatten() {
@@ -172,6 +174,7 @@ impl Cluster {
             }
         }
         self.failsafe.outbox.append(&mut questions);
+
         // A group that lists only this node needs no answer.
         self.extend_lease_by_promises(effects);
     }

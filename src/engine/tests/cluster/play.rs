@@ -253,6 +253,7 @@ impl World {
             if node.frozen {
                 continue;
             }
+
             // The keeper's deadline takes priority over all other events.
             if let Some((term, Some(deadline))) = node.term
                 && deadline <= now
@@ -262,6 +263,7 @@ impl World {
                 node.term = None;
                 return Some((name.clone(), Event::Fired { term }));
             }
+
             while !node.partitioned
                 && node.watching
                 && let Some((revision, changes)) =
@@ -274,6 +276,7 @@ impl World {
                     return Some((name.clone(), Event::Changed { revision: *revision, changes }));
                 }
             }
+
             if let Some(at) = node.inbox.iter().position(|(at, _)| *at <= now) {
                 return Some((name.clone(), node.inbox.remove(at).1));
             }
@@ -281,6 +284,7 @@ impl World {
                 return Some((name.clone(), Event::Tick));
             }
         }
+
         None
     }
 
@@ -322,6 +326,7 @@ impl World {
     fn carry_out(&mut self, me: &Name, effect: Effect) {
         let now = self.now;
         let cut = self.node(me).partitioned;
+
         match effect {
             Effect::Read if cut => self.node(me).watching = false,
             Effect::Read => {
@@ -377,6 +382,7 @@ impl World {
                     before.is_none_or(|before| before < epoch),
                     "epochs of {group} rise: {before:?} {epoch:?}"
                 );
+
                 let tree = self.trees.get(&(me.clone(), group.clone())).copied().unwrap_or(Tree::Up(100));
                 let node = self.node(me);
                 node.running.insert(group.clone(), epoch);
@@ -415,6 +421,7 @@ impl World {
             Effect::Fact(fact) => self.facts.push((now, me.clone(), fact)),
             Effect::Reply { .. } => {}
         }
+
         // Drop the pending events of runs that have ended.
         let node = self.node(me);
         node.inbox.retain(|(_, event)| match event {
@@ -446,11 +453,13 @@ impl World {
             assert!(keys.insert(key.clone()), "a transaction writes each key once: {key:?}");
         }
         assert!(transaction.conditions.len() <= 128 && transaction.writes.len() <= 128);
+
         let holds =
             transaction.conditions.iter().all(|Condition::At(key, at)| self.register.revision_of(key) == *at);
         if !holds {
             return self.forced_answer.unwrap_or(Answer::Refused);
         }
+
         let revision = self.register.revision + 1;
         let mut changes = Vec::new();
         for write in transaction.writes {
@@ -466,6 +475,7 @@ impl World {
                 }
             }
         }
+
         if !changes.is_empty() {
             self.register.revision = revision;
             self.log.push((revision, changes));

@@ -69,17 +69,20 @@ impl Digest {
         let mut field = 0..0;
         let mut i = 0;
         let mut quoted = false;
+
         while i < text.len() {
             let byte = text[i];
             if byte == b'"' {
                 quoted = !quoted;
             }
+
             let inside = i > 0 && (text[i - 1].is_ascii_alphanumeric() || text[i - 1] == b'_');
             if !quoted && byte.is_ascii_digit() && !inside {
                 let end = (i..text.len()).find(|at| !text[*at].is_ascii_digit()).unwrap_or(text.len());
                 let number =
                     text[i..end].iter().fold(0u64, |n, d| n.wrapping_mul(10).wrapping_add((d - b'0').into()));
                 let separator = text[i - 1];
+
                 // In `Name(12` and `name: 12`, the preceding word determines the class. After a comma, the
                 // name of the enclosing tuple does.
                 let before = std::str::from_utf8(&text[word.clone()]).unwrap_or("");
@@ -93,10 +96,12 @@ impl Digest {
                     true => classify(before, separator),
                     false => classify_in_tuple(text, i),
                 };
+
                 numbers.push((of, number));
                 i = end;
                 continue;
             }
+
             if !quoted && (byte.is_ascii_alphabetic() || byte == b'_') {
                 if !inside {
                     word = i..i + 1;
@@ -107,9 +112,11 @@ impl Digest {
             if !quoted && byte == b':' && inside {
                 field = word.clone();
             }
+
             rest.push(byte);
             i += 1;
         }
+
         Digest { text: (hash_of(1, &rest), hash_of(2, &rest)), numbers }
     }
 }
@@ -148,6 +155,7 @@ pub fn key<'a>(parts: impl Iterator<Item = (&'a Digest, u64)> + Clone, past: u64
         all
     };
     let (revisions, beats, terms) = (ranks(Class::Revision), ranks(Class::Beat), ranks(Class::Term));
+
     let mut ids: Vec<u64> = Vec::new();
     let (mut a, mut b) = (DefaultHasher::new(), DefaultHasher::new());
     1u8.hash(&mut b);
@@ -155,11 +163,13 @@ pub fn key<'a>(parts: impl Iterator<Item = (&'a Digest, u64)> + Clone, past: u64
         n.hash(&mut a);
         n.hash(&mut b);
     };
+
     for (digest, now) in parts {
         ids.clear();
         ids.extend(digest.numbers.iter().filter(|(of, _)| *of == Class::Id).map(|(_, n)| *n));
         ids.sort_unstable();
         ids.dedup();
+
         add(digest.text.0);
         add(digest.text.1);
         for (class, n) in &digest.numbers {
@@ -175,5 +185,6 @@ pub fn key<'a>(parts: impl Iterator<Item = (&'a Digest, u64)> + Clone, past: u64
             });
         }
     }
+
     (u128::from(a.finish()) << 64) | u128::from(b.finish())
 }

@@ -92,6 +92,7 @@ impl State {
     pub(super) fn carry_out(&mut self, world: &World, n: usize, effect: Effect, seen: &mut Coverage) {
         let now = self.clock(n);
         let node = self.nodes[n].make_mut();
+
         match effect {
             Effect::Read => (node.reading, node.watch) = (true, None),
             Effect::Commit { id, transaction, beat } => {
@@ -106,6 +107,7 @@ impl State {
                 let untold =
                     node.flights.iter().filter(|f| lost.contains(&f.id) && !f.given_up).map(|f| f.id);
                 let untold: Vec<u64> = untold.collect();
+
                 node.flights.retain(|flight| !lost.contains(&flight.id));
                 node.flights.push(Flight { id, transaction, sent: now, answer: None, given_up: false, beat });
                 for id in untold {

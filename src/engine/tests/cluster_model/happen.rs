@@ -17,6 +17,7 @@ impl State {
             Action::AdvanceClock => {
                 self.now += TICK;
                 self.budget.make_mut().ticks -= 1;
+
                 let mut some_late = false;
                 for n in 0..self.nodes.len() {
                     if self.node(n).woke {
@@ -30,6 +31,7 @@ impl State {
                 if some_late && self.budget.get().messages > 0 {
                     self.budget.make_mut().messages -= 1;
                 }
+
                 // Drop transactions that are so old that no node waits for them.
                 for n in 0..self.nodes.len() {
                     let oldest = self.clock(n).0 - 6 * TICK;

@@ -17,6 +17,7 @@ impl State {
         if !matches!(answer, Answer::Done(_)) {
             return answer;
         }
+
         let me = &world.names[n];
         for write in &transaction.writes {
             match write {
@@ -26,6 +27,7 @@ impl State {
                         format!("I7: {group} came from {was:?}, and {:?} is written down", owner.from)
                     });
                     self.require(owner.by == *me, || format!("I7: {me} signs as {}", owner.by));
+
                     let stranger = was.as_ref().is_some_and(|was| was != me);
                     let fenced = stranger
                         && transaction.writes.iter().any(|write| match write {
@@ -37,6 +39,7 @@ impl State {
                     self.require(!stranger || fenced || over, || {
                         format!("{me} takes {group} from {was:?}, whose term stands")
                     });
+
                     seen.takeover |= fenced;
                     seen.handover |= matches!(owner.why, Why::Moved(_) | Why::Drained(_) | Why::Left)
                         && was.is_some()
@@ -61,6 +64,7 @@ impl State {
                 _ => {}
             }
         }
+
         answer
     }
 

@@ -27,6 +27,7 @@ pub fn search(world: &World, budget: &Budget, most: usize) -> SearchResult {
     let mut coverage = Coverage::default();
     let mut layer = vec![(0u32, first)];
     let mut depth = 0;
+
     while !layer.is_empty() && known.len() < most {
         let mut next = Vec::new();
         for (index, state) in layer {
@@ -50,6 +51,7 @@ pub fn search(world: &World, budget: &Budget, most: usize) -> SearchResult {
                         violation,
                     };
                 }
+
                 let number = origins.len() as u32;
                 known.entry(after.key()).or_insert_with(|| {
                     origins.push((index, act));
@@ -58,9 +60,11 @@ pub fn search(world: &World, budget: &Budget, most: usize) -> SearchResult {
                 });
             }
         }
+
         depth += 1;
         layer = next;
     }
+
     SearchResult { states: known.len(), depth, cut_short: !layer.is_empty(), coverage, violation: None }
 }
 

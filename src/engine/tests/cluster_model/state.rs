@@ -233,6 +233,7 @@ impl State {
             flights: Vec::new(),
             inbox: Vec::new(),
         };
+
         let calm = Budget { ticks: u64::MAX, ..Budget::none(world.names.len()) };
         let mut state = State {
             now: 100 * TICK,
@@ -241,11 +242,13 @@ impl State {
             budget: Part::new(if budget.cold { budget.clone() } else { calm }),
             violation: None,
         };
+
         let mut seen = Coverage::default();
         for n in 0..world.names.len() {
             state.start_daemon(world, n, &mut seen);
         }
         state.settle(world, &mut seen);
+
         if !budget.cold {
             for _ in 0..20 {
                 while let Some(act) =
@@ -294,10 +297,12 @@ impl State {
         if node.keeper.due(now) {
             return Some(Action::ExpireLease(n));
         }
+
         let cluster = node.cluster.as_ref().filter(|_| node.daemon_is_responsive())?;
         if cluster.next_deadline().is_some_and(|due| due <= now) {
             return Some(Action::DaemonTimer(n));
         }
+
         let late = if self.has_no_delay(n) { 0 } else { self.budget.get().late[n] };
         for (f, flight) in node.flights.iter().enumerate().filter(|(_, flight)| !flight.given_up) {
             match flight.answer {
@@ -309,6 +314,7 @@ impl State {
                 _ => {}
             }
         }
+
         let news = || node.watch.is_some_and(|Revision(at)| self.store.get().after(at).is_some());
         if self.budget.get().failures == 0
             && let Some((group, _)) = node.keeper.runs.iter().find(|(_, run)| run.phase == Phase::Starting)
@@ -345,12 +351,14 @@ impl State {
         if acts.is_empty() && left.ticks > 0 {
             acts.push(Action::AdvanceClock);
         }
+
         for n in 0..self.nodes.len() {
             let node = self.node(n);
             if !node.power {
                 acts.push(Action::Boot(n));
                 continue;
             }
+
             if node.frozen {
                 acts.push(Action::Thaw(n));
             } else if left.freezes > 0 {
@@ -359,6 +367,7 @@ impl State {
             if left.crashes > 0 {
                 acts.push(Action::PowerOff(n));
             }
+
             for (f, flight) in node.flights.iter().enumerate() {
                 match flight.answer {
                     None => acts.push(Action::Commit(n, f)),
@@ -371,6 +380,7 @@ impl State {
                     acts.push(Action::Lose(n, f));
                 }
             }
+
             if node.awake() {
                 if node.naps {
                     acts.push(Action::ResumeDaemon(n));
@@ -388,6 +398,7 @@ impl State {
                     }
                 }
             }
+
             if node.daemon_is_responsive() {
                 if left.naps > 0 {
                     acts.push(Action::StallDaemon(n));
@@ -408,11 +419,13 @@ impl State {
                 }
             }
         }
+
         for (r, (n, _)) in left.requests.iter().enumerate() {
             if self.node(*n).daemon_is_responsive() {
                 acts.push(Action::Request(r));
             }
         }
+
         let mut once = Vec::with_capacity(acts.len());
         for act in acts {
             if !once.contains(&act) {

@@ -12,6 +12,7 @@ impl State {
             format!("{}'s {what} (sent {age} ago)", world.names[*n])
         };
         let name = |n: &usize| &world.names[*n];
+
         match act {
             Action::AdvanceClock => "time goes on".into(),
             Action::DaemonTimer(n) => format!("{} looks at its clock", name(n)),

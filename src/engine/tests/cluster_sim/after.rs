@@ -14,11 +14,13 @@ pub fn check_recovery(world: &mut World) {
         world.boot(n);
         world.restart_after_leave(n);
     }
+
     let mut at = world.plan.heal + 15_000;
     world.run(at);
     for n in 0..world.hosts.len() {
         world.send_request(n, Request::Restored);
     }
+
     // Other requests are refused until the restored store has been confirmed.
     at += 1000;
     world.run(at);
@@ -27,6 +29,7 @@ pub fn check_recovery(world: &mut World) {
         world.send_request(n, Request::Undrain { node });
     }
     world.send_request(0, Request::Maintain { on: false, order: order.clone() });
+
     at += 3000;
     world.run(at);
     for group in world.plan.groups.clone() {
@@ -36,6 +39,7 @@ pub fn check_recovery(world: &mut World) {
             world.send_request(n, Request::Start { group: group.name });
         }
     }
+
     at = world.plan.end;
     world.run(at - 20_000);
     let before = world.checker.moves.len();
@@ -43,6 +47,7 @@ pub fn check_recovery(world: &mut World) {
     if world.checker.violation.is_some() {
         return;
     }
+
     world.checker.check_all_answered();
     if world.checker.moves.len() > before {
         let last = world.checker.moves.last().cloned();
@@ -55,6 +60,7 @@ pub fn check_recovery(world: &mut World) {
     if world.checker.violation.is_some() {
         return;
     }
+
     check_node_failure(world, &mut at);
     if world.checker.violation.is_none() {
         check_drain(world, at, order);
@@ -96,6 +102,7 @@ fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
         if let Some(node) = group.nodes.iter().find(able).filter(|_| at.is_empty()) {
             wrong = Some(format!("I6: {} is nowhere, and {node} is able", group.name));
         }
+
         if let (Failback::Earned(_), false, true) = (&group.failback, has_placement_rules(world, group), best)
         {
             let home = world.plan.nodes.iter().position(|name| *name == group.nodes[0]).expect("known");
@@ -112,6 +119,7 @@ fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
             }
         }
     }
+
     if let Some(wrong) = wrong {
         world.checker.report_violation(|| wrong);
     }

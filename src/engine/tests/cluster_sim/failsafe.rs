@@ -48,6 +48,7 @@ pub fn random_plan(seed: u64) -> Plan {
         replays: r.pick(&[0, 5, 50]),
         mutation: None,
     };
+
     // A backup has an outdated list, which no longer keeps other nodes away.
     let lists_may_differ = plan.faults.iter().all(|fault| fault.what != Restored);
     for _ in 0..1 + r.below(3) {
@@ -70,11 +71,13 @@ pub fn random_plan(seed: u64) -> Plan {
             };
             faults.push(((at + r.below(9000) as u64).saturating_sub(3000).min(plan.heal), what));
         }
+
         for (at, what) in faults {
             let longest = if matches!(what, Death(_)) { 400 } else { 15_000 };
             plan.faults.push(Fault { at, lasts: (r.below(longest) as u64).min(plan.heal - at), what });
         }
     }
+
     plan.faults.sort_by_key(|fault| fault.at);
     plan
 }

@@ -11,10 +11,12 @@ impl World {
         let what = self.plan.faults[f].what.clone();
         self.note(|| format!("** {what:?} {}", if begins { "begins" } else { "ends" }));
         let count = |n: &mut u32| if begins { *n += 1 } else { *n -= 1 };
+
         let backup = self.store.register.clone();
         if begins && self.store_away == 0 && !matches!(what, FaultKind::Restored | FaultKind::Bumped) {
             self.backup = backup;
         }
+
         match what {
             FaultKind::Freeze(n) => {
                 count(&mut self.hosts[n].frozen);

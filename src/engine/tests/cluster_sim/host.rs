@@ -67,6 +67,7 @@ impl World {
         if !self.hosts[n].power {
             return;
         }
+
         let config = self.config(n);
         let now = self.clock(n);
         let host = &mut self.hosts[n];
@@ -82,6 +83,7 @@ impl World {
             }
             _ => Cluster::new(config, now),
         };
+
         host.daemon = Some(cluster);
         host.started = now;
         host.left = false;
@@ -89,6 +91,7 @@ impl World {
         let life = host.daemon_incarnation;
         self.configure_failsafe(n);
         self.note(|| format!("n{} has a new daemon, {}", n + 1, if kept { "resumed" } else { "anew" }));
+
         let naps = |fault: &crate::plan::Fault| matches!(fault.what, crate::plan::FaultKind::KeeperNap(_));
         if self.plan.faults.iter().any(naps) {
             self.schedule_at(self.now + 50 * MS, SimEvent::Ping(n, life));
@@ -102,16 +105,19 @@ impl World {
         if !self.hosts[n].power || self.hosts[n].daemon.is_none() {
             return;
         }
+
         if !is_routine(&event) {
             self.note(|| format!("n{} < {}", n + 1, short_event(&event)));
         }
         self.hide_lists(n, &mut event);
+
         let mut effects = Vec::new();
         let host = &mut self.hosts[n];
         let cluster = host.daemon.as_mut().expect("looked at");
         cluster.handle(now, wall, event, &mut effects);
         host.saved = cluster.saved();
         host.saved_failsafe = cluster.saved_failsafe();
+
         for (address, message) in cluster.take_failsafe_messages() {
             self.send_datagram(n, &address, message);
         }
@@ -119,6 +125,7 @@ impl World {
             self.reveal_lists(n, &mut effect);
             self.carry_out(n, effect);
         }
+
         let due = self.hosts[n].daemon.as_ref().and_then(Cluster::next_deadline);
         if let Some(due) = due {
             let when = self.when(n, due);
@@ -137,6 +144,7 @@ impl World {
         if !matches!(&effect, Effect::Commit { beat: true, .. } | Effect::Arm { .. }) {
             self.note(|| format!("n{} > {}", n + 1, short_effect(&effect)));
         }
+
         match effect {
             Effect::Read => {
                 self.hosts[n].watch = None;
@@ -225,6 +233,7 @@ impl World {
         let life = self.hosts[n].daemon_incarnation;
         let hold = self.plan.timing.hold;
         self.check_keeper_deadline(n);
+
         let host = &mut self.hosts[n];
         match order {
             KeeperRequest::Begin(term) => {

@@ -163,6 +163,7 @@ impl Checker {
                     if matches!((&owner.why, &owner.node), (Why::Broken(words), None) if words.is_empty()) {
                         self.report_violation(|| format!("I7: {group} is broken without a word"));
                     }
+
                     if let Some(to) = &owner.node {
                         let may = self.groups.iter().any(|g| g.name == *group && g.nodes.contains(to));
                         if !may {
@@ -171,6 +172,7 @@ impl Checker {
                             });
                         }
                     }
+
                     let runs = was.as_ref().and_then(|was| self.nodes.iter().position(|node| node == was));
                     if was != owner.node && runs.is_some_and(|n| able[n].contains(group)) {
                         self.report_violation(|| {
@@ -258,6 +260,7 @@ impl Checker {
                 }
             }
         }
+
         let each =
             |group: &Group| self.moves.iter().filter(|m| m.group == group.name && m.to.is_some()).count();
         for group in &self.groups {
@@ -270,6 +273,7 @@ impl Checker {
                 ));
             }
         }
+
         if let Some(wrong) = wrong {
             self.report_violation(|| wrong);
         }

@@ -77,9 +77,11 @@ impl World {
             }
             return;
         }
+
         let before = (!beat).then(|| self.store.register.clone());
         let known = self.store.base == store.1;
         let answer = if known { self.store.commit(transaction) } else { Answer::Refused };
+
         if let Answer::Done(revision) = answer {
             if let Some(before) = before {
                 self.note(|| {
@@ -103,6 +105,7 @@ impl World {
         } else if !beat {
             self.note(|| format!("register refuses n{}: {}", n + 1, short_transaction(transaction)));
         }
+
         if self.hosts[n].drops_responses == 0 && !self.lost(n) {
             let at = self.now + self.delay(n);
             self.schedule_at(at, SimEvent::Outcome(n, life, id, answer));

@@ -122,6 +122,7 @@ impl Plan {
         if mix == FaultMix::Failsafe {
             return failsafe::random_plan(seed);
         }
+
         let mut r = Random::new(seed);
         let r = &mut r;
         let n = 2 + r.below(4);
@@ -132,6 +133,7 @@ impl Plan {
         let groups: Vec<Group> = (0..g).map(|at| random_group(r, at, &names, &nodes)).collect();
         let durations = (0..g).map(|_| (20 + r.below(2000) as u64, 10 + r.below(800) as u64)).collect();
         let rates = (0..n).map(|_| r.below(40_001) as i64 - 20_000).collect();
+
         let heal = 15_000 + r.below(25_000) as u64;
         let mut faults: Vec<Fault> =
             (0..r.below(14)).map(|_| random_fault(r, mix, heal, n, &names, &nodes)).collect();
@@ -141,6 +143,7 @@ impl Plan {
             faults.retain(|fault| !matches!(fault.what, FaultKind::Ask(_, Request::Pause { .. })));
         }
         faults.sort_by_key(|fault| fault.at);
+
         Plan {
             seed,
             nodes,
@@ -163,6 +166,7 @@ fn random_group(r: &mut Random, at: usize, names: &[Name], nodes: &[Name]) -> Gr
     }
     // Some groups may run on only some of the nodes, but always on at least two.
     of.truncate(2.max(of.len() - r.below(2)));
+
     let mut group = group(&names[at], &of);
     group.failback = match r.below(3) {
         0 => Failback::Manual,
@@ -180,6 +184,7 @@ fn random_group(r: &mut Random, at: usize, names: &[Name], nodes: &[Name]) -> Gr
     group.start_within = if r.chance(50) { Some(Duration::from_millis(5000)) } else { None };
     group.priority = r.below(4) as i32;
     group.prepares = at == 1;
+
     if at > 0 && r.chance(25) {
         let other = names[r.below(at)].clone();
         if r.chance(50) { group.with.push(other) } else { group.apart.push(other) }
@@ -200,6 +205,7 @@ fn random_fault(
     let at = 3000 + r.below(heal as usize - 3000) as u64;
     let lasts = if r.chance(60) { r.below(6000) as u64 } else { r.below(25_000) as u64 };
     let lasts = lasts.min(heal - at.min(heal));
+
     let what = loop {
         let what = match r.below(25) {
             24 => FaultKind::Restored,
@@ -225,6 +231,7 @@ fn random_fault(
             19 => FaultKind::Wall(node, r.below(7_200_000) as i64 - 3_600_000),
             _ => FaultKind::Ask(node, random_request(r, groups, nodes)),
         };
+
         let fits = match mix {
             FaultMix::All | FaultMix::Failsafe => true,
             FaultMix::Awake => {
@@ -248,6 +255,7 @@ fn random_fault(
             break what;
         }
     };
+
     match what {
         // A restore takes longer than any lease.
         FaultKind::Restored => {

@@ -58,6 +58,7 @@ impl World {
         let Some(run) = self.hosts[n].keeper.runs.get_mut(&group).filter(|run| run.epoch == epoch) else {
             return;
         };
+
         match progress {
             Progress::Up if run.phase == Phase::Starting => {
                 run.phase = Phase::Up;

@@ -192,6 +192,7 @@ impl World {
             deferred: Vec::new(),
             woke: 0,
         });
+
         let mut world = World {
             random: Random::new(plan.seed ^ 0x5555),
             now: 0,
@@ -210,6 +211,7 @@ impl World {
             last_request_id: 0,
             plan,
         };
+
         for n in 0..world.hosts.len() {
             let at = world.random.next() % (500 * MS);
             world.schedule_at(at, SimEvent::StartDaemon(n, 0));
@@ -221,6 +223,7 @@ impl World {
             world.schedule_at(at, SimEvent::FaultBegins(f));
             world.schedule_at(until, SimEvent::FaultEnds(f));
         }
+
         world
     }
 
@@ -294,6 +297,7 @@ impl World {
 
     fn handle(&mut self, next: SimEvent) {
         let Some(next) = self.defer_if_stalled(next) else { return };
+
         match next {
             SimEvent::FaultBegins(f) => self.toggle_fault(f, true),
             SimEvent::FaultEnds(f) => self.toggle_fault(f, false),

@@ -26,6 +26,7 @@ impl Store {
         if !transaction.conditions.iter().all(holds) {
             return Answer::Refused;
         }
+
         for (i, write) in transaction.writes.iter().enumerate() {
             let key = |write: &Write| match write {
                 Write::Put(key, _) | Write::Delete(key) => key.clone(),
@@ -33,6 +34,7 @@ impl Store {
             let twice = transaction.writes[..i].iter().any(|before| key(before) == key(write));
             assert!(!twice, "{:?} is written twice in one transaction", key(write));
         }
+
         let next = self.register.revision + 1;
         let mut changes = Changes::new();
         for write in &transaction.writes {
@@ -47,6 +49,7 @@ impl Store {
                 Write::Delete(_) => {}
             }
         }
+
         // As in etcd, a transaction that changes nothing creates no revision.
         if changes.is_empty() {
             return Answer::Done(self.register.revision);

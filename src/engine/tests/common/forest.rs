@@ -41,6 +41,7 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
     let order =
         if !pool && random.chance(flavour.dependencies) { Order::Dependencies } else { Order::Listed };
     let beyond = !flavour.otp_only;
+
     let children = if pool {
         Children::Template(Box::new(random_child(random, flavour, level + 9, "p", auto_shutdown)))
     } else {
@@ -55,6 +56,7 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
         }
         Children::List(list)
     };
+
     Supervisor {
         strategy: if pool {
             Strategy::SimpleOneForOne
@@ -90,6 +92,7 @@ pub fn random_child(
     let restart = if job || oneshot && restart == Restart::Permanent { Restart::Transient } else { restart };
     let is_supervisor = level < 3 && random.chance(35);
     let ms = |random: &mut Random, most: u64| Duration::from_millis(random.next() % most);
+
     Child {
         id: id.into(),
         restart,

@@ -23,6 +23,7 @@ fn change(random: &mut Random, flavour: TreeOptions, sup: &mut Supervisor, level
         }
         Children::List(list) => list,
     };
+
     let below = list.iter().filter(|child| matches!(child.kind, Kind::Supervisor(_))).count();
     if below > 0 && random.chance(60) {
         let i = random.below(below);
@@ -33,6 +34,7 @@ fn change(random: &mut Random, flavour: TreeOptions, sup: &mut Supervisor, level
         into.skip(i).take(1).for_each(|sup| change(random, flavour, sup, level + 1));
         return;
     }
+
     let n = list.len();
     match random.below(8) {
         0 | 1 if n > 0 => {

@@ -21,6 +21,7 @@ pub fn run(scenario: &Value, seed: Option<u64>) -> Value {
     let root = &scenario["root"];
     world.specs.insert("root".into(), root.clone());
     let tree = Tree { id: "root".into(), root: world.supervisor(root), shutdown: None, seed: 0 };
+
     let added = world.send_request("root", Verb::AddTree(Box::new(tree)));
     world.run_until_idle();
     let result = match world.replies.get(&added) {
@@ -28,6 +29,7 @@ pub fn run(scenario: &Value, seed: Option<u64>) -> Value {
         other => reply_json(other),
     };
     let init = world.take_step(result);
+
     let no_steps = Vec::new();
     let steps: Vec<Value> = scenario["steps"]
         .as_array()
@@ -38,11 +40,13 @@ pub fn run(scenario: &Value, seed: Option<u64>) -> Value {
             world.take_step(result)
         })
         .collect();
+
     let finals = world.snapshot();
     let stopped = world.send_request("root", Verb::StopTree);
     world.run_until_idle();
     let result = reply_json(world.replies.get(&stopped));
     let stop = world.take_step(result);
+
     let mut leaked: Vec<&String> = world.live.keys().collect();
     leaked.sort();
     let mut trace =
@@ -137,6 +141,7 @@ impl World {
 
     fn child(&mut self, c: &Value) -> Child {
         let is_supervisor = c["type"] == "supervisor";
+
         Child {
             id: c["id"].as_str().unwrap_or_default().into(),
             restart: match c["restart"].as_str() {
@@ -176,6 +181,7 @@ impl World {
 
     fn run_step(&mut self, step: &Value) -> Value {
         let text = |key: &str| step[key].as_str().unwrap_or_default();
+
         match text("a") {
             "exit" => {
                 let done = self.exit(text("p"), text("r"));
@@ -246,6 +252,7 @@ impl World {
         let child: Box<str> = step["id"].as_str().unwrap_or_default().into();
         let once_ran = self.ever_started.contains(&format!("{sup}/{child}")) && child.contains('#');
         let pool = self.specs.get(sup).is_some_and(|s| s["strategy"] == "simple_one_for_one");
+
         let mut asked_for = None;
         let verb = match step["a"].as_str().unwrap_or_default() {
             "start_child" if pool => Verb::StartInstance {
@@ -270,6 +277,7 @@ impl World {
             "count_children" => Verb::CountChildren,
             _ => Verb::WhichChildren,
         };
+
         let is_spec = matches!(verb, Verb::GetChildspec(_));
         Request { id: self.send_request(sup, verb), sup: sup.into(), once_ran, is_spec, asked_for }
     }
@@ -464,6 +472,7 @@ impl World {
         let is_worker = self.worker_generations.contains(&generation);
         let (above, name) = path.rsplit_once('/').unwrap_or(("", &path));
         let name = name.split('#').next().unwrap_or_default();
+
         match what {
             What::Started if is_worker => {
                 self.live.insert(path.clone(), generation);

@@ -138,6 +138,7 @@ impl ScriptRunner {
             let running = self.running.get(&full_path(who)).copied();
             running.unwrap_or_else(|| panic!("{who} does not run at {what}"))
         };
+
         let event = match words.as_slice() {
             ["boot"] => self.boot.take().expect("one boot"),
             ["found", found @ ..] => return self.adopt(found),
@@ -170,6 +171,7 @@ impl ScriptRunner {
             [who, ..] if who.ends_with(':') => self.request(what),
             _ => panic!("cannot play `{what}`"),
         };
+
         self.feed_engine(event);
     }
 

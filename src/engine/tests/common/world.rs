@@ -146,6 +146,7 @@ impl World {
             containing: HashSet::new(),
             jobs: BTreeSet::new(),
         };
+
         let root = world.tree.root.clone();
         world.register_supervisor("t", &root);
         world
@@ -233,6 +234,7 @@ impl World {
         if moving.is_empty() {
             return;
         }
+
         let generation = self.random.pick(&moving);
         let process = self.processes[&generation].clone();
         let event = match process.run {
@@ -268,6 +270,7 @@ impl World {
             }
             _ => return,
         };
+
         self.feed_engine(event);
     }
 
@@ -327,6 +330,7 @@ impl World {
         let above = above.to_owned();
         let id = Box::<str>::from(id);
         let time = self.now + Duration::from_millis(self.random.next() % 3000);
+
         let (to, verb) = match self.random.below(if self.mix.otp_only { 11 } else { 22 }) {
             0 => {
                 let name = format!("d{}", self.random.below(4));
@@ -366,6 +370,7 @@ impl World {
             _ if self.random.chance(10) => ("t".into(), Verb::StopTree),
             _ => (path, Verb::WhichChildren),
         };
+
         if let Verb::Abandon = verb {
             self.abandon(&to);
             return;
@@ -449,6 +454,7 @@ impl World {
         if self.processes.is_empty() {
             return;
         }
+
         // During an apply, some children are no longer planned, and a starting child may now come after
         // others.
         let applied = !self.reordered.is_empty();
@@ -457,6 +463,7 @@ impl World {
         self.check_incremental_save(&whole.paths);
         let remembers = self.random.chance(80);
         let saved = if remembers { whole } else { Saved::default() };
+
         self.engine = Engine::new();
         self.engine.reserve_generations(Gen(self.last_gen));
         self.before_adoption += &format!("{}the daemon dies\n", std::mem::take(&mut self.replay));
@@ -468,6 +475,7 @@ impl World {
         if !remembers {
             self.windows.clear();
         }
+
         let calm = self.random.chance(60);
         let mut found = Vec::new();
         for (generation, process) in std::mem::take(&mut self.processes) {
@@ -481,6 +489,7 @@ impl World {
                 self.live.remove(&process.path);
                 continue;
             }
+
             let told_later =
                 remembers && process.run == StartStage::Requested && !ended && self.random.chance(50);
             let fate = match process.run {
@@ -490,6 +499,7 @@ impl World {
                 StartStage::Requested | StartStage::Started => Fate::Started,
             };
             found.push(Found { path: process.path.clone(), generation, key: None, fate });
+
             if ended {
                 self.live.remove(&process.path);
             } else {
@@ -504,17 +514,20 @@ impl World {
                 );
             }
         }
+
         let mut effects = Vec::new();
         let unwanted = self.engine.adopt_tree(self.now, self.tree.clone(), &saved, found, &mut effects);
         for lost in unwanted.expect("no such tree lives in a new engine") {
             self.forget(lost.generation);
         }
+
         (self.adopting, self.starting) = (true, Gen(0));
         self.save_changes();
         let whole = self.engine.save().paths;
         self.saved_incrementally = whole.into_iter().map(|saved| (saved.path.clone(), saved)).collect();
         self.check_effects(effects);
         self.adopting = false;
+
         // The new engine handles pending exits at once, and a stopping supervisor may finish.
         let is_news = |path: &SavedPath| {
             let state = path.child.as_ref().map(|child| child.state);
@@ -563,12 +576,14 @@ impl World {
                 "{}",
                 old.path
             );
+
             let (Some(was), Some(is)) = (&old.child, &new.child) else { continue };
             // A stopping supervisor may have finished, if none of its children was running.
             if was.supervisor.is_some() == is.supervisor.is_some() {
                 assert_eq!(new.window, old.window, "{}", old.path);
             }
             assert_eq!((is.n, is.delay), (was.n, was.delay), "{}", old.path);
+
             let waits = |state| matches!(state, SavedState::Pending { until: Some(_) } | SavedState::Done);
             // A stopping supervisor cancels pending restarts.
             if waits(was.state) && is.state != SavedState::Down {
@@ -606,10 +621,12 @@ impl World {
             self.send_request(&path, Verb::Resume);
         }
         self.send_request("t", Verb::StopTree);
+
         for _ in 0..3000 {
             if self.processes.is_empty() {
                 break;
             }
+
             let before = self.processes.len();
             for _ in 0..20 {
                 self.progress();
@@ -626,6 +643,7 @@ impl World {
                 }
             }
         }
+
         assert!(self.processes.is_empty(), "the stop does not end: {:?}", self.processes);
         assert!(self.unanswered.is_empty(), "not answered: {:?}", self.unanswered);
         assert!(self.open.is_empty(), "never closed: {:?}", self.open);
@@ -765,6 +783,7 @@ impl World {
             self.processes.insert(generation, process);
             return;
         }
+
         assert!(generation.0 > self.last_gen, "generation {generation:?} after {}", self.last_gen);
         self.last_gen = generation.0;
         assert!(!self.live.contains_key(&path), "{path} is started twice");
@@ -789,6 +808,7 @@ impl World {
                 assert!(starting.is_empty(), "{path} ({strategy:?}) is started beside {starting:?}");
             }
         }
+
         let is_strange = |path: &str| {
             self.order_unchecked.contains(path)
                 || path.rsplit_once('/').is_some_and(|(above, _)| self.order_unchecked.contains(above))
@@ -799,6 +819,7 @@ impl World {
             let is_there = process.is_none_or(|p| p.run != StartStage::Requested && !p.stopping);
             assert!(is_there, "{path} is started after {process:?}");
         }
+
         self.live.insert(path.clone(), generation);
         let process = Process {
             path,
@@ -815,10 +836,12 @@ impl World {
         let Some(process) = self.processes.get_mut(&generation) else {
             panic!("{generation:?} does not run and is stopped");
         };
+
         let again = process.stopping;
         process.stopping = true;
         process.killed |= killed;
         let path = process.path.clone();
+
         let Some((above, _)) = path.rsplit_once('/') else { return };
         let swept = killed;
         let listed = !self.reordered.contains(above)
@@ -826,6 +849,7 @@ impl World {
         if again || swept || !listed || !self.ending.contains(above) {
             return;
         }
+
         let (Some(&mine), below) = (self.position.get(&path), format!("{above}/")) else { return };
         for other in self
             .live

@@ -198,6 +198,7 @@ impl Daemon {
         if n <= 0 {
             std::process::exit(1);
         }
+
         let mut records = Records::of(&buffer[..n as usize]).expect("a message");
         let mut heard = Vec::new();
         while let Some(report) = records.report().expect("a report") {

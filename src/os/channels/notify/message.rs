@@ -34,6 +34,7 @@ impl Message {
         let mut pid = 0;
         let mut uid = 0;
         let mut descriptors = Vec::new();
+
         // SAFETY: a zeroed `msghdr` is valid, and its buffers outlive the call. Each received descriptor is
         // new and gets exactly one owner.
         let (length, flags) = unsafe {
@@ -42,10 +43,12 @@ impl Message {
             head.msg_iovlen = 1;
             head.msg_control = control.0.as_mut_ptr().cast();
             head.msg_controllen = CONTROL_SIZE as _;
+
             let length = libc::recvmsg(socket, &mut head, libc::MSG_DONTWAIT | libc::MSG_CMSG_CLOEXEC);
             if length < 0 {
                 return Err(io::Error::last_os_error());
             }
+
             let mut c = libc::CMSG_FIRSTHDR(&head);
             while !c.is_null() {
                 let data = libc::CMSG_DATA(c);
@@ -66,6 +69,7 @@ impl Message {
             }
             (length as usize, head.msg_flags)
         };
+
         // SAFETY: the kernel has initialized `length` bytes.
         let mut text = unsafe { std::slice::from_raw_parts(buffer.as_ptr().cast::<u8>(), length) };
         if flags & libc::MSG_TRUNC != 0 {

@@ -148,6 +148,7 @@ impl NotifyServer {
             unauthorized: AtomicU64::default(),
             on_unauthorized: Mutex::new(Box::new(on_unauthorized)),
         });
+
         let hearing = Arc::downgrade(&subscribers);
         os.set_notify_flush(move |path| {
             let Some(subscribers) = hearing.upgrade() else { return };
@@ -156,6 +157,7 @@ impl NotifyServer {
             if !subscribers.lock().contains_key(path) {
                 return;
             }
+
             let sockets = subscribers.sockets().clone();
             for socket in sockets.iter().filter_map(Weak::upgrade) {
                 let heard = |_: &usize| {
@@ -164,6 +166,7 @@ impl NotifyServer {
                 (0..MAX_FLUSH).take_while(heard).for_each(drop);
             }
         });
+
         let shared = Shared { names, closed: AtomicBool::new(false), tasks: Mutex::default(), subscribers };
         sockets.into_iter().try_for_each(|socket| shared.serve(socket))?;
         Ok(NotifyServer { shared: Arc::new(shared) })
@@ -380,6 +383,7 @@ fn parse(text: &str) -> Vec<Notice> {
             _ => None,
         }
     };
+
     text.lines().filter_map(notice).collect()
 }
 

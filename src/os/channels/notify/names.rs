@@ -50,6 +50,7 @@ impl NotifyAddresses {
                 bind(os, "notify", file)?
             }
         };
+
         let public_link = link_publicly(file);
         let system = stored_socket(os, "notify system")
             .filter(|socket| path(socket).is_some_and(|path| path.exists()))
@@ -57,6 +58,7 @@ impl NotifyAddresses {
                 let is_needed = !is_confined && public_link.as_deref().is_none_or(is_temporary);
                 is_needed.then(|| bind_system_socket(os, file)).flatten()
             });
+
         let hidden = stored_socket(os, "notify abstract").or_else(|| {
             abstract_socket(file).and_then(|socket| configure_and_store(os, "notify abstract", socket).ok())
         });
@@ -64,6 +66,7 @@ impl NotifyAddresses {
             let address = socket.local_addr().ok()?;
             Some(format!("@{}", String::from_utf8_lossy(address.as_abstract_name()?)))
         });
+
         let names = NotifyAddresses {
             file: file.to_owned(),
             public_link,
@@ -245,6 +248,7 @@ mod tests {
             (plan.identity.user, plan.sandbox.private_tmp) = (user.map(str::to_owned), private_tmp);
             plan
         };
+
         let system = "/run/woodward/1-2.notify";
         let beside = "/tmp/state/t.notify";
         for (open, user, private_tmp, expected) in [

@@ -54,11 +54,13 @@ pub(super) fn encode_renewals(renewals: &[Renewal]) -> Option<Vec<u8>> {
                 unit,
             })
         };
+
         let patches: Vec<_> = renewal.places.iter().map(patch).collect::<Option<_>>()?;
         let protocol = u8::try_from(renewal.protocol).ok()?;
         if patches.len() > usize::from(u8::MAX) {
             return None;
         }
+
         if !renewal.renew.is_empty() {
             renewals::write(&mut list, renewals::When::Arm, protocol, &renewal.renew, &patches);
         }

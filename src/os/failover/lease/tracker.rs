@@ -67,6 +67,7 @@ impl LeaseTracker {
             let kill = group.as_ref().and_then(|group| group.kill_file().ok()).map(File::from);
             BoundGroup { group, kill }
         };
+
         let (events, receiver) = unbounded_channel();
         let time = |at: u64| (at > 0).then_some(Time(at));
         let initial = standing.map(|standing| Held {
@@ -77,6 +78,7 @@ impl LeaseTracker {
             groups: bound.iter().map(|(group, term)| (group.clone(), Term(*term))).collect(),
             means: decode_means(standing.means),
         });
+
         LeaseTracker {
             keeper: parent_pidfd(keeper),
             initial,
@@ -104,12 +106,14 @@ impl LeaseTracker {
         if state.keeper_lost {
             return;
         }
+
         if before.means & !standing.means & renewals::WATCHDOG != 0
             && let Some(watchdog) = &mut state.watchdog
         {
             // The keeper closed the device cleanly because no group was bound, so it must be passed again.
             watchdog.attempted = false;
         }
+
         let term = Term(standing.term);
         let emit = |event| {
             // Without a cluster there is no receiver.
@@ -124,6 +128,7 @@ impl LeaseTracker {
             let refused = (messages > 0).then_some(Refusal { messages, errno });
             emit(LeaseEvent::Armed { term, number: standing.armed, refused });
         }
+
         if standing.fired > 0 && (standing.term, standing.fired) != (before.term, before.fired) {
             let on_fired = state.on_fired.clone();
             let ahead = Duration::from_millis(standing.ahead.into());

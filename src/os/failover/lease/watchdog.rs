@@ -52,6 +52,7 @@ impl Lease {
         let Some(watchdog) = state.watchdog.as_mut().filter(|watchdog| wanted && !watchdog.attempted) else {
             return;
         };
+
         watchdog.attempted = true;
         let timeout = u32::try_from(watchdog.timeout.as_millis().div_ceil(1000)).unwrap_or(u32::MAX).max(1);
         match File::options().write(true).open(&watchdog.path) {

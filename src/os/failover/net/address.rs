@@ -348,6 +348,7 @@ fn list(kernel: &NetlinkSocket) -> io::Result<Vec<AssignedAddress>> {
 fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
     let prefix = *body.get(1)?;
     let index = u32::from_ne_bytes(body.get(4..8)?.try_into().ok()?);
+
     let mut local = None;
     let mut peer = None;
     let mut ours = false;
@@ -356,6 +357,7 @@ fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
     let number = |value: &[u8], at: usize| {
         value.get(at..at + 4).and_then(|four| four.try_into().ok()).map_or(0, u32::from_ne_bytes)
     };
+
     for (kind, value) in attributes(&body[8..]) {
         match kind {
             IFA_LOCAL => local = parse_ip(value),
@@ -367,6 +369,7 @@ fn parse_address(body: &[u8]) -> Option<AssignedAddress> {
             _ => {}
         }
     }
+
     let [preferred, valid] = times;
     let six = i32::from(*body.first()?) == libc::AF_INET6;
     // IPv6 addresses have no label. Only woodward combines a finite lifetime, a preferred lifetime of zero

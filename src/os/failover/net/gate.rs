@@ -252,12 +252,14 @@ impl Gate {
         const PRIORITY: u16 = 2;
         const NF_INET_LOCAL_OUT: u32 = 3;
         const NF_ARP_OUT: u32 = 1;
+
         for (family, hook) in [(NFPROTO_INET, NF_INET_LOCAL_OUT), (NFPROTO_ARP, NF_ARP_OUT)] {
             let chain = push_message(batch, NEWCHAIN, family);
             chain.text(TABLE, &self.table).text(NAME, "out").text(TYPE, "filter");
             chain.number(POLICY, libc::NF_ACCEPT as u32);
             chain.nest(HOOK, |hooks| _ = hooks.number(HOOKNUM, hook).number(PRIORITY, 0));
         }
+
         let level = self.level;
         self.push_rule(batch, NFPROTO_INET, |rule| {
             load_meta(rule, META_OIF);
@@ -267,6 +269,7 @@ impl Gate {
         self.push_rule(batch, NFPROTO_INET, |rule| {
             drop_unless_open(rule, "groups", "open", |rule| load_socket_cgroup(rule, level));
         });
+
         for (protocol, offset, behind, open, length) in [
             (libc::NFPROTO_IPV4, 12, "addresses", "open4", 4),
             (libc::NFPROTO_IPV6, 8, "addresses6", "open6", 16),

@@ -184,28 +184,34 @@ fn an_address_is_added_renewed_and_removed_or_expires() {
             let name = format!("{}/{}", one.ip, one.prefix);
             let there = || ip("addr show dev v0").contains(&name);
             address::check(&one).expect("it is free");
+
             let put = |life| address::add(&one, life).expect("it is put up");
             let shown = shown_after(|| put(Duration::from_millis(5900)));
             assert!(shown.contains(&name) && shown.contains("valid_lft 5sec"), "{shown}");
             put(crate::wait::timeout());
             assert!(!ip("addr show dev v0 scope global").contains("tentative"), "{shown}");
+
             let renewal = address::renewal(&one).expect("it can be renewed");
             let renewed = with_lifetime(&renewal, Duration::from_secs(90));
             let shown = shown_after(|| {
                 drop(NetlinkSocket::route().unwrap().request(&renewed).expect("it is renewed"))
             });
             assert!(shown.contains("valid_lft 90sec"), "{shown}");
+
             let shown = shown_after(|| put(Duration::from_millis(300)));
             assert!(shown.contains("valid_lft 1sec"), "a second at least: {shown}");
             until("the end of its life", || !there());
+
             address::add(&one, crate::wait::timeout()).expect("it is put up");
             NetlinkSocket::route().unwrap().request(&renewal.end).expect("the end is its end");
             assert!(!there());
+
             address::add(&one, crate::wait::timeout()).expect("it is put up");
             address::remove(&one).expect("it is taken down");
             assert!(!there());
             address::remove(&one).expect("repeating it is harmless");
         }
+
         let routes = ip("route");
         assert_eq!(routes.matches("10.9.0.0/24").count(), 1, "{routes}");
     });
@@ -237,6 +243,7 @@ fn an_address_that_cannot_be_added_reports_the_reason() {
             assert_eq!(address::add(&one, crate::wait::timeout()).expect_err(text).to_string(), words);
             address::remove(&one).expect("what is not ours is left alone");
         }
+
         assert!(ip("addr").contains("10.9.0.60/24"), "what is not ours is left alone");
     });
 }
@@ -333,11 +340,13 @@ fn a_group_thawed_after_its_deadline_cannot_send_packets() {
             net.presence(&place.group, &[address("10.9.0.50/24 dev v0")], true).expect("there is one");
         let writer = UdpWriter::new(&place, &outside);
         assert!(writer.count_delivered(50) > 0, "there is no gate yet");
+
         net.raise().expect("the gate is put up");
         assert!(writer.count_delivered(50) > 0, "no group is behind the gate yet");
         presence.admit().expect("it is put behind it");
         writer.settle();
         assert_eq!(writer.count_delivered(50), 0, "the gate has not been opened");
+
         for round in 0..12 {
             // On a busy machine the gate may close again before anything is sent.
             until("an open gate", || {
@@ -349,13 +358,16 @@ fn a_group_thawed_after_its_deadline_cannot_send_packets() {
             writer.thaw();
             assert_eq!(writer.count_delivered(200), 0, "its time was over");
         }
+
         renew(&presence.hidden(), crate::wait::timeout()).expect("it is opened");
         assert!(writer.count_delivered(50) > 0);
         renew(&presence.hidden(), crate::wait::timeout() * 2).expect("once more while it is open");
         assert!(writer.count_delivered(50) > 0);
+
         NetlinkSocket::netfilter().unwrap().request(&presence.hidden()[0].end).expect("it is closed");
         writer.settle();
         assert_eq!(writer.count_delivered(50), 0, "long before the end of its time");
+
         presence.dismiss().expect("it is let out");
         assert!(writer.count_delivered(50) > 0, "it no longer belongs to a group");
     });
@@ -369,10 +381,12 @@ fn the_gate_filters_only_the_group_and_its_addresses() {
         let net = place.net();
         let addresses = [address("10.9.0.50/24 dev v0"), address("fd09::50/64 dev v0")];
         let presence = net.presence(&place.group, &addresses, true).expect("there is one");
+
         presence.check().expect("all is free");
         net.raise().expect("the gate is put up");
         presence.admit().expect("it is put behind it");
         presence.appear(crate::wait::timeout()).expect("the addresses are put up");
+
         let port = outside.sink.local_addr().expect("it is bound").port();
         let passes = |from: &str| {
             let sent = UdpSocket::bind(from).expect("a port").send_to(b"x", ("10.9.0.2", port));
@@ -383,19 +397,23 @@ fn the_gate_filters_only_the_group_and_its_addresses() {
             assert_eq!(got, sent.is_ok());
             got
         };
+
         assert!(passes("10.9.0.1:0"), "who is not of the group is not stopped");
         assert!(!passes("10.9.0.50:0"), "but its address cannot be used");
         until("an answer", || outside.arp_is_answered("10.9.0.1"));
         assert!(!outside.arp_is_answered("10.9.0.50"));
+
         let to_neighbour = |from: &str| {
             let command = format!("-6 -c 1 -W 1 -q -I {from} fd09::2");
             Command::new("ping").args(command.split(' ')).status().expect("ping is installed").success()
         };
         until("an answer", || to_neighbour("fd09::1"));
         assert!(!to_neighbour("fd09::50"));
+
         renew(&presence.hidden(), crate::wait::timeout()).expect("it is opened");
         assert!(passes("10.9.0.50:0"));
         until("an answer", || outside.arp_is_answered("10.9.0.50") && to_neighbour("fd09::50"));
+
         presence.vanish().expect("the addresses are taken down");
         presence.dismiss().expect("it is let out");
         assert!(!ip("addr").contains("10.9.0.50") && !ip("addr").contains("fd09::50"));

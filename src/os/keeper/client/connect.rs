@@ -31,6 +31,7 @@ impl Client {
         set_nonblocking(&channel)?;
         // SAFETY: an `OwnedFd` keeps its descriptor open and unchanged.
         let channel = Arc::new(unsafe { AsyncFd::register(channel) }?);
+
         let mut buffer = vec![0; wire::MESSAGE];
         let mut keeper = 0;
         let mut page = None;
@@ -40,6 +41,7 @@ impl Client {
         let mut held = Vec::new();
         let mut standing = None;
         let mut bound = Vec::new();
+
         while !ended {
             let (length, descriptors) = receive(&channel, &mut buffer).await?;
             let mut descriptors = descriptors.into_iter();
@@ -63,6 +65,7 @@ impl Client {
                 }
             }
         }
+
         let page = page.ok_or_else(|| malformed(wire::Malformed))?;
         let hooks = table.find_hooks();
         let mut has_spared = false;
@@ -74,6 +77,7 @@ impl Client {
             (kept, has_spared) = remove_stale_cgroups(cgroups, &all, has_right).await;
             table.found_groups = all.into_iter().map(|found| found.path).zip(kept).collect();
         }
+
         let (inbox, locals) = mpsc::unbounded_channel();
         let (signals, receiver) = mpsc::unbounded_channel();
         (table.signal_sender, table.signal_receiver) = (Some(signals), Some(receiver));
@@ -98,6 +102,7 @@ impl Client {
             notify_flush: OnceLock::new(),
             leftovers: Mutex::default(),
         });
+
         {
             let mut table = client.lock();
             if let Some(Ok(file)) = client.cgroups.as_ref().map(Cgroups::kill_file) {
@@ -106,6 +111,7 @@ impl Client {
             client.send_request(&mut table, &Order::Logs, Vec::new());
             client.clean_up_old_helpers(&mut table);
         }
+
         spawn(serve(Arc::downgrade(&client), channel, locals, buffer));
         Ok(client)
     }
@@ -149,6 +155,7 @@ async fn remove_stale_cgroups(
     let kept = cgroups.existing_groups(found.iter().map(|f| (&*f.path, f.generation)));
     let living = found.iter().zip(&kept).filter(|(found, _)| found.ended.is_none() && found.pid > 0);
     living.for_each(|(found, group)| group.adopt_processes(found.pid));
+
     let all = cgroups.all();
     let mut alone = cgroup::spared_groups(&all, |group| {
         cgroups
@@ -156,6 +163,7 @@ async fn remove_stale_cgroups(
             .is_some_and(|place| place.split('/').next().is_some_and(&has_lease))
     });
     alone.retain(|group| !kept.contains(group));
+
     let themselves: HashSet<&Path> = kept.iter().chain(&alone).map(Group::directory).collect();
     let above: HashSet<&Path> = themselves.iter().flat_map(|dir| dir.ancestors()).collect();
     for group in all.iter().skip(1).rev() {
@@ -167,6 +175,7 @@ async fn remove_stale_cgroups(
         }
     }
     drop((themselves, above));
+
     let any_alone = !alone.is_empty();
     alone.into_iter().for_each(Group::retire);
     (kept, any_alone)

@@ -74,6 +74,7 @@ impl Client {
         if state == KILLED_ON_ENTRY && self.retry_in_new_cgroup(slot, generation) {
             return;
         }
+
         if let State::Ended(_) = state {
             let mut table = self.lock();
             if let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) {
@@ -87,17 +88,20 @@ impl Client {
                 self.flush_notify_messages(&path);
             }
         }
+
         let mut table = self.lock();
         let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
             self.send_request(&mut table, &Order::Ack { slot, generation }, Vec::new());
             return;
         };
+
         let path = place.path.clone();
         let role = place.role;
         let was_requested = place.stage == SlotState::Requested;
         if !place.accept_report(state, pid) {
             return;
         }
+
         place.exit = exit_status(state);
         let is_unclaimed =
             role == Role::Main && place.sink.is_none() && self.found_generation(&path, generation).is_some();
@@ -106,6 +110,7 @@ impl Client {
             table.slots[slot as usize].stage = SlotState::Ended;
             return;
         }
+
         let place = &mut table.slots[slot as usize];
         if was_requested && self.defer_for_stage(place, slot, state, pid) {
             if let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
@@ -115,6 +120,7 @@ impl Client {
             }
             return;
         }
+
         let Some(events) = place.transition(state, pid) else { return };
         let over = state != State::Running;
         if over {
@@ -123,6 +129,7 @@ impl Client {
                 self.ack_if_due(&mut table, slot);
             }
         }
+
         if role == Role::Main
             && let Some(child) = table.children.get_mut(&path).filter(|c| c.generation == generation)
         {
@@ -132,6 +139,7 @@ impl Client {
             }
         }
         drop(table);
+
         let exited = matches!(events, [_, Some(ProcessEvent::Exited(_))]);
         events.into_iter().flatten().for_each(|event| self.call_sink(slot, generation, event));
         match role {
@@ -233,6 +241,7 @@ impl Client {
         let Some(place) = table.slots.get_mut(slot as usize).filter(|p| p.generation == generation) else {
             return;
         };
+
         let before = std::mem::take(&mut place.staging);
         let pid = place.pid;
         match outcome {
@@ -253,6 +262,7 @@ impl Client {
                 place.staging = error.map_or(Staging::None, |error| Staging::Failed(Box::new(error)));
             }
         }
+
         drop(table);
         if let Staging::Exited(state) = before {
             self.handle_slot_state(slot, generation, state, pid);

@@ -45,6 +45,7 @@ pub(super) async fn serve(
             }
         }
     }
+
     if let Some(client) = client.upgrade() {
         client.handle_keeper_death().await;
         // Close the signal stream, so that its receiver learns that the keeper is gone.
@@ -102,6 +103,7 @@ impl Client {
                 | Report::End => {}
             }
         }
+
         Ok(())
     }
 

@@ -91,6 +91,7 @@ fn advance(
         ControlFlow::Break(())
     })?;
     let Some(first) = first else { return Ok(None) };
+
     let is_unchanged = |((file, length), (inode, read)): (&(std::fs::File, u64), &(u64, u64))| {
         length >= read && file.metadata().is_ok_and(|metadata| metadata.ino() == *inode)
     };
@@ -99,11 +100,13 @@ fn advance(
             && cache.read.len() <= files.len()
             && files.iter().zip(&cache.read).all(is_unchanged)
     });
+
     let mut shifts = corrections(files, earlier.as_ref().map_or(&[], |cache| &cache.read))?;
     if earlier.is_some() && shifts.iter().any(|(_, by)| *by != 0) {
         earlier = None;
         shifts = corrections(files, &[])?;
     }
+
     let (mut builder, read) = earlier.map_or((None, Vec::new()), |cache| (Some(cache.builder), cache.read));
     let mut shifts = shifts.into_iter().peekable();
     let mut by = 0;
@@ -115,6 +118,7 @@ fn advance(
             by = next;
         }
         fact.at = fact.at.saturating_add_signed(by);
+
         let builder = builder.get_or_insert_with(|| {
             let mut before = elsewhere();
             before.retain(|earlier| earlier.at < fact.at.min(now));
@@ -123,6 +127,7 @@ fn advance(
             before.iter().for_each(|earlier| builder.handle_event(earlier));
             builder
         });
+
         if fact.at <= now {
             builder.handle_event(&fact);
         } else {
@@ -130,6 +135,7 @@ fn advance(
         }
         ControlFlow::Continue(())
     })?;
+
     Ok(builder.map(|builder| (Cache { builder, first, read }, is_complete)))
 }
 
@@ -162,12 +168,14 @@ fn forwards(
 ) -> io::Result<Vec<(u64, u64)>> {
     let mut position = Vec::new();
     let mut block = Vec::new();
+
     for (n, (file, length)) in files.iter().enumerate() {
         let mut start = read.get(n).map_or(0, |(_, bytes)| *bytes);
         let mut size = BLOCK_SIZE;
         while start < *length {
             block.resize(size.min(length - start) as usize, 0);
             file.read_exact_at(&mut block, start)?;
+
             let is_last_block = start + block.len() as u64 == *length;
             let whole = match memchr::memrchr(b'\n', &block) {
                 // A rotated file is complete, even if its last line has no newline.
@@ -179,6 +187,7 @@ fn forwards(
                     continue;
                 }
             };
+
             let mut from = 0;
             for end in memchr::memchr_iter(b'\n', &block[..whole]).chain([whole]) {
                 if history::verified(&block[from..end]).is_some_and(|json| each(json).is_break()) {
@@ -188,6 +197,7 @@ fn forwards(
             }
             start += whole as u64;
         }
+
         position.push((file.metadata()?.ino(), start));
     }
     Ok(position)

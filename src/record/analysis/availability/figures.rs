@@ -12,11 +12,13 @@ pub(super) fn summarize(path: &str, spans: &[Span], since: u64, until: u64) -> F
     let mut repair_ms = 0u64;
     let mut causes = BTreeMap::new();
     let mut planned = BTreeMap::new();
+
     for (at, span) in spans.iter().enumerate() {
         let ms = span.until.min(until).saturating_sub(span.from.max(since));
         if ms == 0 && (span.until <= since || span.from >= until) {
             continue;
         }
+
         match span.condition {
             Condition::Absent => {}
             Condition::Up => sums.up_ms += ms,
@@ -37,6 +39,7 @@ pub(super) fn summarize(path: &str, spans: &[Span], since: u64, until: u64) -> F
             }
         }
     }
+
     let counted = sums.up_ms + sums.down_ms;
     sums.ratio = (counted > 0).then(|| sums.up_ms as f64 / counted as f64);
     sums.mttr_ms = repair_ms.checked_div(repaired);
@@ -86,6 +89,7 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) ->
         steps.extend(before.map(|last| (last.until, before, None)));
     }
     steps.sort_by_key(|(at, ..)| *at);
+
     let mut present: [Vec<&Span>; 5] = Default::default();
     let mut merged: Vec<Span> = Vec::new();
     for (at, before, after) in steps {
@@ -95,6 +99,7 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) ->
         if let Some(after) = after {
             present[after.condition as usize].push(after);
         }
+
         if let Some(last) = merged.last_mut() {
             last.until = at;
         }
@@ -103,6 +108,7 @@ pub(super) fn merge_timelines<'a>(children: impl Iterator<Item = &'a [Span]>) ->
             merged.push(Span { from: at, until: at, ..(*worst).clone() });
         }
     }
+
     merged.retain(|span| span.until > span.from || span.condition == Condition::Down);
     merged
 }

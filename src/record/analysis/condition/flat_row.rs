@@ -151,6 +151,7 @@ impl FlatRow {
                 root: self.root_cause,
             },
         });
+
         let row = Row {
             path: self.path,
             kind: self.kind,

@@ -121,12 +121,14 @@ where
     I: Iterator<Item = Cow<'a, ChildState>>,
 {
     let conditions = Conditions::compute(rows(), Moment::now());
+
     let mut text = vec![b'['];
     for mut row in rows().filter(|row| is_within(&row.path, top)) {
         let dropped = dropped(&row.path);
         if dropped > row.dropped_lines {
             row.to_mut().dropped_lines = dropped;
         }
+
         if text.len() > 1 {
             text.push(b',');
         }
@@ -143,6 +145,7 @@ where
             }
         };
     }
+
     text.push(b']');
     text
 }

@@ -145,6 +145,7 @@ impl<'a> Forest<'a> {
                 _ => {}
             }
         }
+
         let is_plainly_healthy = row.kind != Kind::Supervisor
             && matches!(row.state, State::Up | State::Done)
             && row.restarts < MIN_RESTARTS
@@ -281,6 +282,7 @@ impl<'a> Forest<'a> {
         let node = &self.nodes[at];
         let row = &*node.row;
         let why = reason(row);
+
         if matches!(row.cause(), Some(Cause::Stopped { .. } | Cause::Removed)) {
             let verb = if row.state == State::Stopping { "is being" } else { "was" };
             return Verdict::new(Stopped, format!("It {verb} {why}."));
@@ -294,11 +296,13 @@ impl<'a> Forest<'a> {
         if let Some(verdict) = self.down_with_supervisor(at) {
             return verdict;
         }
+
         if let Some(cause) = give_up_cause(row) {
             // While a nested supervisor stops its children, its parent has not yet decided whether to restart it.
             let is_final = row.state == State::Stopped || node.parent.is_none();
             return Verdict::new(if is_final { Failed } else { Degraded }, sentence("It gave up", &cause));
         }
+
         if row.state == State::Stopping {
             let is_restart = matches!(
                 row.cause(),
@@ -309,10 +313,12 @@ impl<'a> Forest<'a> {
             }
             return Verdict::new(Starting, sentence("It is being restarted", why));
         }
+
         if let Some(held) = self.nearest_hold(at) {
             let text = format!("It is not restarted because {} ran `woodward hold`", held.by);
             return Verdict::new(Stopped, sentence(&text, held.text.as_deref().unwrap_or_default()));
         }
+
         if row.kind == Kind::Supervisor {
             // Older daemons only note on the child that the restart limit was exceeded.
             return match node
@@ -326,6 +332,7 @@ impl<'a> Forest<'a> {
                 None => Verdict::new(Stopped, "It has shut down."),
             };
         }
+
         match row.cause() {
             _ if has_finished(row) => Verdict::new(Stopped, "It exited normally and is not restarted."),
             None if row.exit.is_none() => Verdict::new(Stopped, "It has not been started."),
@@ -438,14 +445,17 @@ impl<'a> Forest<'a> {
                     worst = below;
                 }
             }
+
             let services = node.services;
             let parent = node.parent;
             let manual = node.row.manual;
             if node.row.kind == Kind::Supervisor {
                 self.verdicts[at].services = Some(services);
             }
+
             let Some(above) = parent else { continue };
             self.nodes[above].services += services;
+
             // A child that only waits for a sibling ranks below that sibling, which is the cause.
             let rank = |at: usize| {
                 (self.verdicts[at].condition.urgency(), self.nodes[at].row.state != State::Waiting)

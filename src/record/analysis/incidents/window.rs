@@ -25,6 +25,7 @@ impl Window {
         let stored = history_tail::open(directory)?;
         let clock_set = Finder::new(r#""kind":"clock_set""#);
         let started = Finder::new(r#""kind":"daemon_started""#);
+
         let mut events = Vec::new();
         let mut correction = 0i64;
         let mut is_complete = false;
@@ -32,8 +33,10 @@ impl Window {
             if is_complete {
                 return ControlFlow::Break(());
             }
+
             events.push((Box::from(json), correction));
             is_complete = at.saturating_add_signed(correction) < since;
+
             let decoded = || serde_json::from_slice::<FactLine>(json).ok();
             if clock_set.find(json).is_some() {
                 let jump = decoded().and_then(|fact| fact.fields.get(JUMP_FIELD)?.as_i64());
@@ -44,6 +47,7 @@ impl Window {
             }
             ControlFlow::Continue(())
         };
+
         if history_tail::unwritten(&stored, run, &mut take)?.is_continue() {
             let _ = history_tail::backwards(&stored, &mut take)?;
         }

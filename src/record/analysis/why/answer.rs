@@ -164,6 +164,7 @@ fn describe_blocker(known: &Present<'_>, row: &ChildState) -> Option<String> {
                     state(other)
                 ));
             }
+
             let before = known.rows.iter().take_while(|other| other.path != row.path);
             let siblings = before.filter(|other| parent(&other.path) == parent(&row.path));
             let busy = siblings.filter(|other| !matches!(other.state, State::Up | State::Done)).last();
@@ -208,9 +209,11 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
         Asked, AutoShutdown, BackgroundKilled, Backoff, Ended, Killed, LeftoversKilled, LimitExceeded,
         Restart, Sick, StartFailed,
     };
+
     let again = chain
         .own_events()
         .any(|fact| matches!(fact.event_kind(), Ended | Asked | Killed | StartFailed | Backoff | Sick));
+
     // Skip events that only comment on another event or on leftover processes.
     let last = chain.own_events().rfind(|fact| {
         !matches!(
@@ -225,6 +228,7 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
             names => format!("restarted {}", list_names(names)),
         };
     };
+
     match last.event_kind() {
         EventKind::Ready | EventKind::Started | EventKind::StartedByHand if again => "was restarted",
         EventKind::Ready | EventKind::Started | EventKind::StartedByHand => "was started",

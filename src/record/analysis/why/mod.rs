@@ -205,6 +205,7 @@ impl<'a> Chain<'a> {
         let runs = || known.facts.split(starts_numbering).rev();
         let touched =
             |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact);
+
         // Skip incidents in which a new daemon merely took over, unless nothing else has happened.
         let happened = |run: &'a [FactLine]| {
             let taken_over = takeover_incidents(run);
@@ -212,10 +213,12 @@ impl<'a> Chain<'a> {
             Some((run, found?.incident))
         };
         let any = |run: &'a [FactLine]| Some((run, run.iter().rfind(touched)?.incident));
+
         let last = runs().find_map(happened).or_else(|| runs().find_map(any));
         let Some((run, incident)) = last else {
             return Chain { path, events: Vec::new(), operator: None, chaos: None, lease: None };
         };
+
         let events = match failure_that_ended(run, path) {
             // The last events of a tree can carry the incident of its first start, which explains nothing.
             Some(failure) => {
@@ -229,6 +232,7 @@ impl<'a> Chain<'a> {
                     .collect()
             }
         };
+
         let chain = Chain { path, events, operator: None, chaos: None, lease: None };
         let chaos = chain.cause().and_then(|cause| injected_fault(run, cause));
         let operator = chain.cause().and_then(|cause| operator_action(run, cause));
@@ -251,6 +255,7 @@ impl<'a> Chain<'a> {
 
     fn steps(&self) -> Vec<Step> {
         let Some(cause) = self.cause() else { return Vec::new() };
+
         let step = |(at, fact): (usize, &&FactLine)| Step {
             after: fact.at.saturating_sub(cause.at),
             who: match fact.event_kind() {
@@ -268,6 +273,7 @@ impl<'a> Chain<'a> {
             },
             fact: (**fact).clone(),
         };
+
         let told = self.events.iter().enumerate().filter(|(at, fact)| self.is_shown(*at, fact));
         let earlier = self.operator.into_iter().chain(self.chaos).chain(self.lease).map(|fact| Step {
             after: 0,

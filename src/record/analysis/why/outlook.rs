@@ -16,11 +16,13 @@ use crate::record::view::{Exhausted, Kind, Limit, State};
 pub(super) fn now(known: &Present<'_>) -> Option<String> {
     let row = known.row(known.path)?;
     let since = from_rfc3339(&row.since).map(|at| known.now.saturating_sub(at));
+
     if let Some(schedule) = row.schedule() {
         let state = if row.state == State::Up { "running" } else { "idle" };
         let result = row.reason.as_ref().map(|result| format!("; {result}")).unwrap_or_default();
         return Some(format!("{state}, on the schedule {schedule}{result}"));
     }
+
     let lasts = since.map(|ms| format!(" for {}", about(Duration::from_millis(ms)))).unwrap_or_default();
     let mut text = format!("{}{lasts}", state_name(row.state));
     if let Some(health) = &row.health {
@@ -32,6 +34,7 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
     if let Some(wanted) = row.waits_for.as_ref() {
         text.push_str(&format!("; waits for {wanted}"));
     }
+
     if let Some(left) = time_left(known, row) {
         let what = match row.state {
             State::Starting => "times out in",
@@ -46,6 +49,7 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
     if row.dropped_lines > 0 {
         text.push_str(&format!("; {} lines of its output dropped", row.dropped_lines));
     }
+
     Some(text)
 }
 
@@ -115,9 +119,11 @@ fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
             format!("the run due at {when} is pending and starts as soon as possible")
         });
     }
+
     if matches!(row.state, State::Parked | State::Stopped | State::Done) {
         return None;
     }
+
     // Use the row's own restart budget if it has one, and otherwise its supervisor's. A supervisor's budget
     // counts the crashes of its children.
     let account = match row.limit {
@@ -125,9 +131,11 @@ fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
         None => known.row(parent(known.path)?)?,
     };
     let limit = account.limit?;
+
     let more = (limit.intensity + 1).saturating_sub(limit.used).max(1);
     let crashes = if more == 1 { "crash" } else { "crashes" };
     let below = if account.kind == Kind::Supervisor { "below" } else { "of" };
+
     let counted = chain
         .events
         .iter()
@@ -138,6 +146,7 @@ fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
         Some(end) => format!("by {}", clock(end, known.zone)),
         None => format!("within {}", span(period)),
     };
+
     let again = if limit.used > 0 { "more " } else { "" };
     let then = describe_consequence(known, account, &limit);
     Some(format!("after {more} {again}{crashes} {below} {} {window}, it {then}", account.path))

@@ -63,6 +63,7 @@ fn group_restart_events() -> Vec<FactLine> {
     let (channel, logger) = ("acs/logging/channel", "acs/logging/logger");
     let restart =
         fact(0, channel, 2, "restart", "rest_for_one: also restarts 1 sibling; restart 2 of 5 in 1m");
+
     vec![
         fact(0, channel, 2, "ended", "ended: SIGKILL, not sent by woodward")
             .with("exit", "SIGKILL")
@@ -223,8 +224,10 @@ fn a_long_chain_of_failed_starts_is_shortened() {
         facts.push(failed.with("exit", "exit 1"));
     }
     facts.push(fact(20_000, path, 20, "backoff", "backing off, restart in 30s"));
+
     let backoff = Row { next: Some(rfc3339(AT + 50_000)), ..row(path, State::Backoff, AT + 20_000) };
     let text = check(path, &facts, &[supervisor("acs", "one_for_one", 3, 3, 300), backoff], &[], AT + 41_000);
+
     insta::assert_snapshot!(text, @r"
     acs/x is waiting to restart because it exited with code 1
                                                              incident 7f3a, 03:12:40

@@ -17,6 +17,7 @@ impl Why {
             out.push_str(&format!("{:>WIDTH$}\n", self.heading(cause)));
             self.write_steps(&mut out);
         }
+
         if let Some(now) = &self.now {
             wrap(&mut out, "now", 6, now);
         }
@@ -24,6 +25,7 @@ impl Why {
             wrap(&mut out, "next", 6, next);
         }
         self.facts.iter().for_each(|step| write_evidence(&mut out, step));
+
         if let Some(last) = self.lines.first() {
             let of = &last.path;
             let title = format!("last lines of {} before it exited (woodward logs {of}):", leaf(of));

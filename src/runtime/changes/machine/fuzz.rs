@@ -34,8 +34,10 @@ pub(in crate::runtime::changes) fn run(stored: Option<Machine>, script: &[u8]) {
     if revisions.map(|revision| revision.number).chain([world.machine.last_id]).any(|n| n > u64::MAX / 2) {
         return;
     }
+
     world.running.insert("t0".to_owned(), release(0));
     world.restart(false);
+
     for &[action, argument] in script.as_chunks().0 {
         let tree = format!("t{}", argument % 32);
         match action % 8 {
@@ -55,6 +57,7 @@ pub(in crate::runtime::changes) fn run(stored: Option<Machine>, script: &[u8]) {
             world.check();
         }
     }
+
     if is_sound {
         world.finish();
     }

@@ -320,6 +320,7 @@ impl Machine {
                 }
             }
         }
+
         self.settle(&mut effects);
         effects
     }
@@ -406,6 +407,7 @@ impl Machine {
                 }
             }
         };
+
         let has_failed = verdict.is_some();
         if let Some(change) = self.change_mut(id) {
             change.parts.push(Part { tree: tree.clone(), role, is_switched: false, verdict, reverted: None });
@@ -569,6 +571,7 @@ impl Machine {
                 part.verdict.get_or_insert_with(|| Err(fault.clone()));
             }
         }
+
         loop {
             if let Some(at) = self.changes.iter().position(|change| self.is_finished(change)) {
                 let change = self.changes.remove(at);
@@ -582,6 +585,7 @@ impl Machine {
                 effects.push(Effect::Finish(Box::new(change)));
                 continue;
             }
+
             if self.changes.iter().any(|change| !matches!(change.phase, Phase::Queued | Phase::Waiting)) {
                 return;
             }
@@ -590,6 +594,7 @@ impl Machine {
             let Some(next) = self.changes.iter_mut().find(|change| change.phase == Phase::Queued) else {
                 return;
             };
+
             let in_effect = |tree: &String| self.ledgers.get(tree).and_then(|ledger| ledger.in_effect);
             if next.reverts.as_ref().is_none_or(|(tree, failed)| in_effect(tree) == Some(*failed)) {
                 next.phase = Phase::Checking;
@@ -636,6 +641,7 @@ impl Machine {
         );
         let identity_of =
             |tree: &str| trees.iter().find(|(id, _)| id == tree).map(|(_, running)| &running.identity);
+
         if is_cold {
             self.changes.clear();
             self.undo = None;
@@ -643,12 +649,14 @@ impl Machine {
         for change in self.changes.clone() {
             self.recover(&change, &identity_of, &fault);
         }
+
         for tree in self.ledgers.keys().cloned().collect::<Vec<_>>() {
             self.close(&tree, is_cold, &fault);
             if identity_of(&tree).is_none() {
                 self.put_into_effect(&tree, None);
             }
         }
+
         for (tree, configuration) in trees {
             let ledger = self.ledgers.entry(tree.clone()).or_default();
             let current = ledger.current().filter(|now| now.configuration.identity == configuration.identity);
@@ -659,6 +667,7 @@ impl Machine {
             let open = self.ledgers.get(&tree).and_then(Ledger::current).filter(|now| now.is_under_way());
             effects.extend(open.map(|current| Effect::Watch(tree.clone(), current.number)));
         }
+
         let timed = |change: &&Change| change.phase == Phase::Waiting && change.order.timeout.is_some();
         effects.extend(self.changes.iter().filter(timed).map(|change| Effect::Arm(change.id)));
     }
@@ -696,12 +705,14 @@ impl Machine {
                 self.switched(change.id, &part.tree);
             }
         }
+
         let Some(change) = self.change_mut(change.id) else { return };
         let has_begun = change.parts.iter().any(|part| part.is_switched);
         if change.reverts.is_some() && change.phase != Phase::Waiting && !has_begun {
             (change.phase, change.parts) = (Phase::Queued, Vec::new());
             return;
         }
+
         for part in &mut change.parts {
             let verdict = match part.role {
                 Role::Joins(_) => continue,
@@ -711,6 +722,7 @@ impl Machine {
             };
             part.verdict.get_or_insert(verdict);
         }
+
         if change.parts.is_empty() {
             change.refusal.get_or_insert_with(|| fault.clone());
         }

@@ -120,6 +120,7 @@ impl World {
     fn feed(&mut self, event: Event) {
         let before = self.ledger().clone();
         let effects = self.machine.step(event);
+
         for old in before.revisions.iter().filter(|old| !old.is_under_way()) {
             let new = self.ledger().get(old.number).expect("it is kept");
             let is_same = (new.stage, &new.fault) == (old.stage, &old.fault);
@@ -130,6 +131,7 @@ impl World {
         }
         let in_effect = |revision: &&Revision| matches!(revision.stage, Stage::Live | Stage::Switching);
         assert!(self.ledger().revisions.iter().filter(in_effect).count() <= 1);
+
         for effect in effects {
             match effect {
                 Effect::Check(id) => self.begin(Work::Check(id)),
@@ -141,6 +143,7 @@ impl World {
                 Effect::Finish(change) => self.finish(&change),
             }
         }
+
         let machine = &self.machine;
         self.work.retain(|work| match work {
             Work::Watch(number, id) => {
@@ -192,6 +195,7 @@ impl World {
                     assert!(matches!(self.role(id), Role::Creates(_)), "preparation belongs to a revision");
                     self.migrations.push(wanted.identity.clone());
                 }
+
                 let fault = Fault::Refused { code: 1, error: String::new() };
                 if is_due && (wanted.identity == "broken" || self.aborted.contains(&id)) {
                     self.feed(Event::Refused { id, fault, invalid: None })
@@ -261,6 +265,7 @@ impl World {
             step(&mut next);
             next
         };
+
         let mut steps = Vec::new();
         let mut disturbances = Vec::new();
         for work in &self.work {
@@ -271,6 +276,7 @@ impl World {
                 _ => steps.push(after(&|world| world.perform(work))),
             }
         }
+
         for (at, client) in self.clients.iter().enumerate() {
             if client.id.is_none() {
                 steps.push(after(&|world| world.submit(at)));
@@ -282,6 +288,7 @@ impl World {
                 }));
             }
         }
+
         if self.crashes > 0 {
             disturbances.push(after(&|world| {
                 (world.crashes, world.is_disturbed) = (world.crashes - 1, true);

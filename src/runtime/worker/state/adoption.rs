@@ -98,6 +98,7 @@ impl WorkerState {
         let os = &worker.context.os;
         let path = &worker.child.path;
         let plan = &worker.child.plan;
+
         {
             let mut progress = worker.lock();
             progress.step = step;
@@ -109,6 +110,7 @@ impl WorkerState {
                 progress.readiness = Readiness::Met;
             }
         }
+
         adoption.hook.iter().for_each(|hook| worker.adopt_hook(hook));
         if let Err(error) = os.limit(path, &plan.cgroup_limits()) {
             worker.report(WorkerEvent::Note("limits_missing", format!("cannot enforce its limits: {error}")));
@@ -117,11 +119,13 @@ impl WorkerState {
         if let Some(main) = &adoption.main {
             worker.adopt_main(main, step);
         }
+
         if adoption.leftovers_signalled {
             os.resume_stop_of_leftovers(path, generation.0);
         } else if adoption.is_stopping() {
             worker.include_leftovers_in_stop();
         }
+
         match (step, adoption.stop_sent) {
             (Step::AfterStopHook(_), _) => {
                 let is_killed = matches!(adoption.state, Some(SavedState::Stopping { killed: true, .. }));
@@ -160,13 +164,16 @@ impl WorkerState {
         let path = &self.child.path;
         let plan = &self.child.plan;
         let generation = main.generation;
+
         let is_running = main.pid > 0 && main.ended.is_none();
         self.lock().main =
             if is_running { MainProcess::Running { pid: main.pid } } else { MainProcess::Launched };
+
         // Use the earlier count, so that OOM kills while no daemon was running are detected.
         let before = os.killed_for_memory_before(path, generation);
         let starved = self.oom_kills().map(|now| before.unwrap_or(now));
         self.lock().set_oom_baseline(starved);
+
         os.recover_sockets(path, generation, &plan.listen);
         if self.wants_notify() {
             self.listen_for_notify();
@@ -175,6 +182,7 @@ impl WorkerState {
             let newline = self.kept_newline_pipe();
             self.lock().rare().newline = newline;
         }
+
         if let Some(pid) = os.adopt(path, generation, plan.stop.kill, self.main_sink()) {
             // Set the PID now, because the row is published before the `Started` event arrives.
             self.lock().main = MainProcess::Running { pid };

@@ -32,6 +32,7 @@ impl WorkerState {
         if plan.credentials.is_empty() {
             return Some(Ok(()));
         }
+
         let before = std::mem::replace(&mut self.lock().rare().credentials, Credentials::Installed);
         let secrets = match before {
             Credentials::Installed => return Some(Ok(())),
@@ -56,6 +57,7 @@ impl WorkerState {
                 }
             },
         };
+
         Some(
             secrets.and_then(|secrets| {
                 self.context.credentials.install(&self.child.path, &plan.identity, &secrets)

@@ -36,6 +36,7 @@ impl WorkerState {
             }
             return;
         }
+
         if let Some(error) = self.context.faults.injected_start_error(&self.child.path) {
             self.lock().main = MainProcess::SpawnFailed(error.into());
             return;
@@ -43,8 +44,10 @@ impl WorkerState {
         if let Some(task) = self.context.tasks.get(&self.child.path) {
             return self.launch_task(task);
         }
+
         let starved = self.oom_kills();
         self.lock().set_oom_baseline(starved);
+
         let mut additions = self.identity_variables();
         let (mut descriptors, of_sockets) = match sockets {
             Ok(sockets) => sockets,
@@ -55,6 +58,7 @@ impl WorkerState {
         };
         additions.extend(of_sockets);
         additions.extend(self.context.groups.variables(&self.child.path));
+
         if let Some(server) = self.context.notify.as_ref().filter(|_| self.wants_notify()) {
             self.listen_for_notify();
             additions.push(("NOTIFY_SOCKET", server.address_for(plan)));
@@ -62,6 +66,7 @@ impl WorkerState {
         if let Some(Check::Watchdog(time)) = plan.health.as_ref().map(|health| &health.check) {
             additions.push(("WATCHDOG_USEC", time.as_micros().to_string()));
         }
+
         if let Some(Probe::Fd(number)) = &plan.ready {
             match self.newline_pipe() {
                 Ok(writer) => descriptors.push((*number, Arc::new(writer))),
@@ -72,6 +77,7 @@ impl WorkerState {
                 }
             }
         }
+
         let output = match plan.console.as_ref().map(|_| self.open_terminal()) {
             None => {
                 descriptors.extend(self.error_descriptor());
@@ -94,6 +100,7 @@ impl WorkerState {
                 return;
             }
         };
+
         self.lock().main = MainProcess::Launched;
         self.context.os.launch(Launch {
             program: self.with_limits(self.child.program(self.first)),
@@ -152,12 +159,14 @@ impl WorkerState {
                     worker.report(WorkerEvent::Note("limits_missing", text));
                 }
             }
+
             if let ProcessEvent::Exited(crate::os::ExitStatus::Signal(signal)) = event
                 && crate::os::core_dump::dumps_core(signal)
                 && let Some(pid) = worker.pid()
             {
                 worker.report(WorkerEvent::Crashed { pid, signal });
             }
+
             worker.update(|progress| {
                 let before = std::mem::replace(&mut progress.main, MainProcess::NotLaunched);
                 progress.main = match (event, before) {
@@ -325,6 +334,7 @@ impl WorkerState {
     /// Subscribes to the generation's sd_notify messages.
     pub(super) fn listen_for_notify(self: &Arc<WorkerState>) {
         let Some(server) = &self.context.notify else { return };
+
         let worker = self.clone();
         let is_container = self.child.plan.container.is_some();
         let mut is_pulling = false;
@@ -355,6 +365,7 @@ impl WorkerState {
             }
             Notice::WatchdogOff => worker.report(WorkerEvent::Watchdog(WatchdogMessage::Interval(None))),
         });
+
         if self.child.plan.busy.is_some() {
             let worker = self.clone();
             server.listen_for_busy(&self.child.path, move |is_busy| {

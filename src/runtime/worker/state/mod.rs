@@ -338,6 +338,7 @@ impl WorkerState {
             #[cfg(test)]
             panic_next: false,
         };
+
         let updated_plan = Mutex::new(None);
         let progress = Mutex::new(initial);
         let reload_lock = OnceLock::new();

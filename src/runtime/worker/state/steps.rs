@@ -25,6 +25,7 @@ impl WorkerState {
             if std::mem::take(&mut self.lock().panic_next) {
                 panic!("a fault in a worker");
             }
+
             let next = match step {
                 Step::Opening => Some(self.step_opening()),
                 Step::Listening => self.step_listening(),
@@ -65,6 +66,7 @@ impl WorkerState {
         if aim != Goal::Run {
             return Some(self.end_with(Outcome::Ended(Exit::Code(0))));
         }
+
         if n == 0 && matches!(helper, Helper::Idle) {
             if let Err(error) = self.await_previous_run()? {
                 return Some(self.end_with(Outcome::Failed(Box::new(error))));
@@ -74,6 +76,7 @@ impl WorkerState {
             }
             self.record_hooks(0);
         }
+
         let hook = self.child.plan.before_start.get(n);
         match (helper, hook) {
             (Helper::Idle, None) if !self.has_start_capacity() => None,
@@ -130,6 +133,7 @@ impl WorkerState {
         if self.lock().goal > Goal::Run && !matches!(step, Step::StopCommand | Step::Signalled) {
             return Some(self.begin_stop());
         }
+
         match step {
             Step::AwaitingReady => self.step_awaiting_ready(),
             Step::AfterReadyHook(n) => self.step_after_ready(n),
@@ -357,6 +361,7 @@ impl WorkerState {
         let hook = plan.after_stop.get(n);
         let (aim, helper) = self.goal_and_helper();
         let is_late = aim == Goal::Kill || self.lock().hooks_timed_out;
+
         let is_refused =
             matches!(&helper, Helper::Finished(Err(error)) if matches!(**error, SpawnError::NoRight));
         let has_succeeded = matches!(helper, Helper::Finished(Ok(ExitStatus::Code(0))));
@@ -364,6 +369,7 @@ impl WorkerState {
             // The remaining hooks stay on record, and the cluster runs them when no process of the group is left.
             return Some(Step::KillingLeftovers);
         }
+
         let next = match (helper, hook) {
             (_, None) => Some(Step::KillingLeftovers),
             (Helper::Idle, Some(command)) if is_late && self.context.os.start_capacity() == 0 => {
@@ -399,6 +405,7 @@ impl WorkerState {
                 Some(Step::AfterStopHook(n + 1))
             }
         };
+
         match next {
             Some(Step::AfterStopHook(next)) => self.record_hooks(next),
             Some(_) => self.record_hooks(usize::MAX),

@@ -58,6 +58,7 @@ impl WorkerState {
     pub(super) fn start_hook_timeout(self: &Arc<WorkerState>, time: Duration, began: Time) {
         let worker = Arc::downgrade(self);
         let mut end = clock::now() + time;
+
         spawn(async move {
             tokio::time::sleep(time).await;
             while let Some(worker) = worker.upgrade() {
@@ -74,6 +75,7 @@ impl WorkerState {
                     }
                     progress.rare.as_mut().map(|rare| rare.queue_time.take(now.min(stuck_from)))
                 };
+
                 end = end + waited.unwrap_or_default();
                 if end <= now || waited.is_none_or(|waited| waited.is_zero()) {
                     return worker.update(|progress| progress.hooks_timed_out |= is_current(progress));

@@ -84,11 +84,13 @@ pub fn admit(args: &Args) -> ExitCode {
             return ExitCode::from(FAILED);
         }
     };
+
     let supervisor = Supervisor::from_state_dir(&args.state);
     let skipped = ExitCode::from(skip);
     supervisor.forget_waiting(unit);
     supervisor.forget_failed_launch(unit);
     supervisor.start_waiters(unit);
+
     let Some(mut book) = supervisor.lock_budget() else {
         print_stderr(format_args!("{unit} does not start: {} is down", supervisor.unit));
         return skipped;
@@ -96,6 +98,7 @@ pub fn admit(args: &Args) -> ExitCode {
     if supervisor.take_from_skip_list(unit) {
         return skipped;
     }
+
     if book.account.started_at(unit).is_none() || supervisor.is_trial_due(unit) {
         // A unit that has only waited must stay unknown to the budget, so that its next start is its first.
         drop(book);
@@ -104,6 +107,7 @@ pub fn admit(args: &Args) -> ExitCode {
             Outcome::Skip => return skipped,
             Outcome::Stopped => return ExitCode::SUCCESS,
         }
+
         let Some(mut book) = supervisor.lock_budget() else { return skipped };
         let now = clock::now();
         let answer = book.account.admit(unit, terms.clone(), now);
@@ -113,6 +117,7 @@ pub fn admit(args: &Args) -> ExitCode {
         if answer == Answer::Skip {
             return skipped;
         }
+
         // While the budget cannot be saved (/run is full), every start looks like the first, so use systemd's
         // restart count.
         let restarts = if noted { 0 } else { supervisor.property_of(unit, "NRestarts").parse().unwrap_or(0) };
@@ -120,10 +125,12 @@ pub fn admit(args: &Args) -> ExitCode {
         wait_for_backoff(until, restarts, signals.as_ref());
         return ExitCode::SUCCESS;
     }
+
     let now = clock::now();
     let retry = terms.limit.as_ref().and_then(|limit| limit.retry_after);
     let many = describe_limit(&terms);
     book.account.agree(unit, terms);
+
     let looks = supervisor.query_states(book.account.names());
     supervisor.review_trials(&mut book.account, &looks, now);
     let mut with = book.account.notice(unit, &looks, now);
@@ -133,6 +140,7 @@ pub fn admit(args: &Args) -> ExitCode {
     book.save();
     // Release the lock, because the units started below need it too.
     drop(book);
+
     // Wait for the units that are ordered before this one. The others will wait for this one.
     let after = looks.get(unit).map(|look| &*look.after).unwrap_or_default();
     let (before, behind): (Vec<&String>, Vec<&String>) = with.iter().partition(|other| after.contains(other));
@@ -142,6 +150,7 @@ pub fn admit(args: &Args) -> ExitCode {
     } else {
         supervisor.systemctl(&["start", "--no-block"], &before);
     }
+
     match answer {
         Answer::Start(at) => {
             wait_for_backoff(at, tries, signals.as_ref());
@@ -297,6 +306,7 @@ pub fn close(args: &Args) -> ExitCode {
     let started: Vec<String> = book.account.names().map(str::to_owned).collect();
     let closing = book.account.closing;
     drop(book);
+
     if !closing {
         supervisor.remove_environment_copies();
         if says("pool") {
@@ -304,14 +314,17 @@ pub fn close(args: &Args) -> ExitCode {
         }
         return ExitCode::SUCCESS;
     }
+
     let why = fs::read_to_string(args.state.join(REASON_FILE)).ok();
     if let Some(why) = &why {
         print_stderr(format_args!("{} gives up: {why}", supervisor.unit));
     }
+
     let wanted = supervisor.property_of(&supervisor.unit, "Wants");
     let below: BTreeSet<String> =
         started.into_iter().chain(wanted.split_whitespace().map(str::to_owned)).collect();
     supervisor.systemctl(&["stop"], &supervisor.in_stop_order(&below));
+
     if let Some(why) = &why {
         supervisor.alert_if_left_down(why, says("reboot"));
         let retry = args.words.iter().find_map(|word| word.strip_prefix("retry=")?.strip_suffix("ms"));
@@ -605,12 +618,14 @@ fn parse_unit_state(text: &str) -> Option<(String, Look)> {
     let list = |key: &str| value(key).split_whitespace().map(str::to_owned).collect();
     let micros = |key: &str| value(key).parse::<u64>().unwrap_or_default();
     let time = |key: &str| Time(micros(key) / 1000);
+
     let lives = !matches!(value("ActiveState"), "inactive" | "failed");
     // A stopped unit leaves the active state before its process exits. If it exits on its own, the order is
     // reversed.
     let exited = micros("ExecMainExitTimestampMonotonic");
     let left = micros("ActiveExitTimestampMonotonic");
     let by_itself = value("RemainAfterExit") != "yes" && exited > 0 && exited <= left;
+
     let look = Look {
         restart: match value("Restart") {
             "no" => Restart::Temporary,

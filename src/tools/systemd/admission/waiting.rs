@@ -91,6 +91,7 @@ impl Supervisor {
                 }
                 return Outcome::Start;
             };
+
             if state == Sibling::Down {
                 self.note_waiting(unit, sibling);
                 // The sibling may have been admitted before the note was there.
@@ -101,6 +102,7 @@ impl Supervisor {
                 self.forget_waiting(unit);
                 continue;
             }
+
             extend_start_timeout(TIMEOUT_MARGIN, &format!("waiting for {sibling}"));
             if sleep_until_signal(interval, signals) {
                 // Any other signal must not let the service start early.

@@ -84,6 +84,7 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     let about = work.0.join("about");
     let cannot =
         |error: std::io::Error| Failure::new(Code::Failed, format!("cannot assemble the package: {error}"));
+
     let own = Path::new("usr/share").join(&name);
     [Path::new(UNIT_DIR), &own]
         .into_iter()
@@ -116,6 +117,7 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
         let systemd = systemd.map(|release| format!("systemd {open}>= {release}{close}"));
         list(woodward.into_iter().chain(systemd).chain(dependencies.iter().cloned()).collect())
     };
+
     let tree = &rendered.plan.tree.id;
     let mut declared = vec![
         ("name", name.clone()),
@@ -135,6 +137,7 @@ pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Co
     if !has_machine_code(&root) {
         declared.push(("arch", "all".to_owned()));
     }
+
     let scripts = MAINTAINER_SCRIPTS
         .map(|(file, text)| (file, fill_placeholders(text, &name, rendered, &units, timeout)));
     for (file, text) in declared.into_iter().chain(scripts) {

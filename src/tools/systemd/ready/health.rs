@@ -48,18 +48,21 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
     if let Check::Watchdog(every) = health.check {
         return arm_watchdog(prober, health.start_after, every).await;
     }
+
     let detection_time = health.start_after + health.every * health.misses + health.timeout + LEEWAY;
     let reports_only = prober.options.reports_only;
     let mut is_reported = false;
     if !reports_only {
         prober.notify(&format!("WATCHDOG_USEC={}", detection_time.as_micros()));
     }
+
     let mut watch = Watch::new(health, std::process::id(), clock::now()).retrying(prober.options.retry_every);
     let last_observation = LastObservation::default();
     let mut open: Option<(u32, CheckFuture<'_>)> = None;
     let mut why = String::new();
     let mut suspended = false;
     let dependencies = Dependencies::from_environment();
+
     loop {
         let due = Duration::from_millis(watch.next_due().0.saturating_sub(clock::now().0));
         let answered = async {
@@ -79,11 +82,13 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
             }
             () = tokio::time::sleep(due) => HealthInput::Due(clock::now().since(watch.next_due()) > LATE_AFTER),
         };
+
         if let HealthInput::CheckResult(n, Err(NotReady { is_inconclusive: true, .. })) = next {
             watch.check_not_run(n, clock::now());
             prober.notify("WATCHDOG=1");
             continue;
         }
+
         let bad = matches!(&next, HealthInput::CheckResult(_, Err(_)))
             || watch.is_failing()
             || suspended
@@ -97,6 +102,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
         } else {
             DependencyState::default()
         };
+
         let actions = match next {
             HealthInput::CheckResult(n, answer) => {
                 watch.handle_result(n, answer.map_err(|why| why.why), &current_context(false, others))
@@ -150,6 +156,7 @@ pub(super) async fn run_health_checks(prober: &Prober, health: &Health) {
                 }
             }
         }
+
         if suspended {
             // No checks run while suspended, so keep the watchdog from expiring.
             prober.notify("WATCHDOG=1");

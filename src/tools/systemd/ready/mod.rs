@@ -289,11 +289,13 @@ pub fn run(args: Args) -> ExitCode {
             runtime().and_then(|runtime| Err(runtime.block_on(device::follow(path)))),
         );
     }
+
     let Args { condition, within, settle, checks, command, secret, external, .. } = args;
     let options = match probe_options(&condition, &checks) {
         Ok(options) => options,
         Err(failure) => return crate::util::report::end(Err(failure)),
     };
+
     let probe = condition.probe();
     let health = checks.health();
     let secrets = secrets::collect(probe.as_ref(), health.as_ref(), &secret);
@@ -305,6 +307,7 @@ pub fn run(args: Args) -> ExitCode {
     };
     let manager = Manager::find();
     let prober = Prober { probe, options, file_before_start, within, settle, main: None, manager, secrets };
+
     let outcome = if command.is_empty() {
         run_after_start(prober, health)
     } else {
@@ -322,6 +325,7 @@ fn run_after_start(mut prober: Prober, health: Option<Health>) -> Result<(), Fai
             "give a condition such as --tcp HOST:PORT or --log TEXT -- COMMAND; see woodward ready --help",
         ));
     }
+
     prober.main = probe::main_process().map_err(|why| Failure::new(Code::Failed, why))?;
     let Some(health) = health else {
         return runtime()?.block_on(prober.until_ready(None)).map_err(|why| Failure::new(Code::Failed, why));
@@ -332,11 +336,13 @@ fn run_after_start(mut prober: Prober, health: Option<Health>) -> Result<(), Fai
         )
         .hint("run health checks from a service's ExecStartPost=, or add -- COMMAND"));
     }
+
     // The sidecar reports the result through a pipe. One byte means ready, and end-of-file without it means
     // not ready.
     let (signalled, signaller) = sidecar::pipe().map_err(|error| cannot("create a pipe", &error))?;
     let mut keep = prober.descriptors();
     keep.extend([signalled.as_raw_fd(), signaller.as_raw_fd()]);
+
     match sidecar::sidecar(&keep).map_err(|error| cannot("fork", &error))? {
         Side::Main => {
             drop(signaller);
@@ -369,6 +375,7 @@ fn run_command(mut prober: Prober, health: Option<Health>, command: &[OsString])
     let mut keep = prober.descriptors();
     keep.extend(taps.descriptors());
     keep.extend(meeting.as_ref().map(AsRawFd::as_raw_fd));
+
     match sidecar::sidecar(&keep).map_err(|error| cannot("fork", &error))? {
         Side::Main => {
             // Keep the original standard error, so that later errors do not depend on the sidecar.
@@ -376,6 +383,7 @@ fn run_command(mut prober: Prober, health: Option<Health>, command: &[OsString])
             for (writer, number) in &taps.writers {
                 sidecar::put(writer, *number).map_err(|error| cannot("set up its descriptors", &error))?;
             }
+
             // Keep `NOTIFY_SOCKET` only for a service that sends watchdog pings. Otherwise its own `READY=1`
             // would count too.
             let watchdog = std::env::var_os("WATCHDOG_USEC").is_some();
@@ -401,6 +409,7 @@ fn run_sidecar(prober: Prober, taps: ProbePipes, meeting: Option<UnixListener>, 
     let signalled = Arc::new(Notify::new());
     let over = Arc::new(Notify::new());
     let (states, newline) = taps.start_reading(&prober, &signalled, &over);
+
     runtime.block_on(async {
         if let Some(meeting) = meeting.and_then(|meeting| tokio::net::UnixListener::from_std(meeting).ok()) {
             spawn(serve_drain_requests(meeting, states.clone()));
@@ -414,6 +423,7 @@ fn run_sidecar(prober: Prober, taps: ProbePipes, meeting: Option<UnixListener>, 
                 signalled.notify_one();
             });
         }
+
         // systemd itself reports a failed start or a timeout.
         if prober.until_ready(Some(&signalled)).await.is_ok() {
             prober.notify("READY=1\nSTATUS=");
@@ -422,6 +432,7 @@ fn run_sidecar(prober: Prober, taps: ProbePipes, meeting: Option<UnixListener>, 
                 health::run_health_checks(&prober, health).await;
             }
         }
+
         // Keep forwarding output until all writers have closed their pipes.
         while !states.iter().all(|state| state.is_over()) {
             over.notified().await;
@@ -502,10 +513,12 @@ impl ProbePipes {
         let Some(Probe::Log(text)) = &prober.probe else {
             return (Arc::new([]), self.readers.into_iter().next().map(|(reader, _)| reader));
         };
+
         let started = self.readers.into_iter().filter_map(|(reader, to)| {
             let main = prober.main.as_ref().map_or(0, Process::pid);
             let passing = Passing::new(reader, to, main).ok()?;
             let state = passing.state();
+
             let signalled = found.clone();
             let over = closed.clone();
             let mut lines = probe::TextScanner::containing(text);

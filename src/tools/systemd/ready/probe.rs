@@ -97,6 +97,7 @@ impl Prober {
     pub(super) async fn until_ready(&self, signalled: Option<&Notify>) -> Result<(), String> {
         let age = self.main.as_ref().and_then(Process::age).unwrap_or_default();
         let left = self.within.map(|within| within.saturating_sub(age).max(MIN_PROBE_TIME.min(within)));
+
         let mut last = None;
         let over = async {
             match left {
@@ -113,6 +114,7 @@ impl Prober {
             .await;
             tokio::time::sleep(self.settle).await;
         };
+
         let outcome = tokio::select! {
             biased;
             () = self.main_exited() => Err::<(), String>(exited_message(self.main.as_ref().map(Process::pid))),

@@ -218,6 +218,7 @@ impl Variables {
             }
             VariableState::Unevaluated(value) => value,
         };
+
         self.computing.push(name.to_owned());
         let datum = if let Err(exceeded) = limits::NESTING.check(self.computing.len()) {
             self.report.exceeded(Some(value.span), exceeded);
@@ -226,6 +227,7 @@ impl Variables {
             self.evaluate(&value)
         };
         self.computing.pop();
+
         let variable = datum.map(|datum| Variable { datum, origin: Origin::File(value.span) });
         let state = variable.clone().map_or(VariableState::Failed, VariableState::Evaluated);
         self.scopes[scope].insert(name.to_owned(), state);
@@ -267,6 +269,7 @@ impl Variables {
                     None
                 }
             };
+
             if let Some(Datum::List(list)) = &datum
                 && let Err(exceeded) =
                     limits::VALUE_SIZE.add(&mut spliced, list.iter().map(|text| text.len() + 1).sum())
@@ -274,6 +277,7 @@ impl Variables {
                 self.report.exceeded(Some(element.span), exceeded);
                 return None;
             }
+
             all = match (all, datum) {
                 (Some(mut all), Some(datum)) => {
                     all.extend(datum.elements());

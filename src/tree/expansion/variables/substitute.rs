@@ -79,11 +79,13 @@ impl Variables {
                 at = dollar + 3;
                 continue;
             }
+
             if !rest.starts_with("${") {
                 out.push('$');
                 at = dollar + 1;
                 continue;
             }
+
             if context.mode == Mode::Literal {
                 return Err(ExpandError::Silent);
             }
@@ -92,6 +94,7 @@ impl Variables {
             let datum = self
                 .evaluate_braces(span, &text[dollar + 2..end - 1], context)
                 .map_err(|fault| fault.shifted(dollar + 2).widen_for_hint(&(dollar..end)))?;
+
             if dollar == 0 && end == text.len() {
                 return Ok(escape(datum, context.mode));
             }
@@ -100,10 +103,12 @@ impl Variables {
                     "a list can only be used as a whole element or argument, not as part of a string";
                 return Err(error_at(dollar..end, message));
             }
+
             out.push_str(&escape(datum, context.mode).to_string());
             limits::VALUE_SIZE.check(out.len()).map_err(|over| self.exceeded(span, over))?;
             at = end;
         }
+
         out.push_str(&text[at..]);
         limits::VALUE_SIZE.check(out.len()).map_err(|over| self.exceeded(span, over))?;
         Ok(Datum::Text(out))
@@ -122,6 +127,7 @@ impl Variables {
             let tail = &rest[name.len()..];
             let value = self.env(name);
             let missing = if value.is_some() { "is empty" } else { "is not set" };
+
             // As in a shell, `:-` and `:?` treat an empty variable like an unset one.
             let set = value.filter(|value| !value.is_empty()).map(Datum::Text);
             if let Some(default) = tail.strip_prefix(":-") {
@@ -133,6 +139,7 @@ impl Variables {
                 return set.ok_or_else(|| error_at(0..inner.len(), format!("{name} {missing}: {message}")));
             }
         }
+
         let expression = expression::parse(inner).map_err(|wrong| ExpandError::At {
             range: wrong.range,
             message: wrong.message,
@@ -194,6 +201,7 @@ impl Variables {
                         format!("`{name}` is a string and cannot be used in arithmetic"),
                     ));
                 }
+
                 let datum = self.look_up(span, name, range.clone(), context)?;
                 datum
                     .integer()
@@ -216,6 +224,7 @@ impl Variables {
         {
             return item.get(rest).ok_or_else(|| item.unknown_field(rest, range));
         }
+
         let text = |text: &str| Ok(Datum::Text(text.to_owned()));
         match (first, rest) {
             ("env", Some(variable)) => match self.env(variable) {

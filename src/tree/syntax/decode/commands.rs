@@ -22,6 +22,7 @@ impl Decoder<'_, '_> {
                 None => return self.wrong_type("a command: a string or a list of strings", ""),
             },
         };
+
         if value.list().is_some() && words.first().is_some_and(|program| looks_like_command_line(program)) {
             let message = format!(
                 "`{}` would run a program named {}: a list element is not split at spaces",
@@ -43,6 +44,7 @@ impl Decoder<'_, '_> {
             };
             self.vars.report.error_if_strict(value.span, message).hint(format!("write {hint}"));
         }
+
         match words.first() {
             Some(program) if !program.is_empty() => Some(words),
             _ => {

@@ -67,6 +67,7 @@ fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Sp
         && [keys::SUPERVISOR, keys::WORKER, keys::CHILD]
             .iter()
             .any(|group| group.iter().any(|key| key.name == written));
+
     let hint = if outside {
         Some(format!(
             "TOML assigns this key to the table {}: move it above that header",
@@ -81,6 +82,7 @@ fn report_unknown_key(vars: &mut Variables, table: Span, written: &str, span: Sp
         };
         needless.or_else(meant)
     };
+
     // Listing the allowed keys helps for a small table such as `ready`, but those of a child would fill a
     // page.
     let names: Vec<&str> = keys::names(at.keys).collect();

@@ -164,6 +164,7 @@ impl Decoder<'_, '_> {
             Kind::Shutdown => "a duration such as \"10s\", or \"infinity\", \"brutal_kill\"",
             _ => "a duration such as \"250ms\", \"10s\", \"1m30s\"",
         };
+
         if let Data::Integer(number) = self.value.data {
             return self.wrong_type("a duration", &format!("write \"{number}s\""));
         }
@@ -173,6 +174,7 @@ impl Decoder<'_, '_> {
         if self.value.text().is_none() {
             return self.wrong_type("a duration", "");
         }
+
         let text = self.text()?;
         match (text.as_str(), kind) {
             ("infinity", Kind::DurationOrInfinity | Kind::Shutdown) => return Some(TypedValue::Infinity),
@@ -252,6 +254,7 @@ impl Decoder<'_, '_> {
         let Some(list) = self.value.list() else {
             return self.wrong_type("a list of exit codes and signals", "");
         };
+
         let mut statuses = Vec::new();
         for element in list {
             let status = match &element.data {
@@ -270,6 +273,7 @@ impl Decoder<'_, '_> {
                 }
                 _ => Err(format!("{} is not an exit status", element.type_name())),
             };
+
             match status {
                 Ok(status) => statuses.push(status),
                 Err(message) => {

@@ -15,6 +15,7 @@ impl Decoder<'_, '_> {
             return self.wrong_type("a table of names and strings", &hint);
         };
         report_misplaced_keys(self.vars, table, at.keys);
+
         let mut pairs = Vec::new();
         for entry in &table.entries {
             if self.key.name == "credentials" && !crate::plan::credentials::is_valid_name(&entry.key) {
@@ -32,6 +33,7 @@ impl Decoder<'_, '_> {
                 );
                 continue;
             }
+
             let value = match &entry.value.data {
                 Data::Text(text) => self.vars.expand_to_string(entry.value.span, text, self.context),
                 _ => {
@@ -47,6 +49,7 @@ impl Decoder<'_, '_> {
             };
             pairs.extend(value.map(|value| (entry.key.clone(), value)));
         }
+
         Some(TypedValue::Pairs(pairs))
     }
 
@@ -109,12 +112,14 @@ impl Decoder<'_, '_> {
                 }
             }
         }
+
         match self.key.name {
             "health" => health::check_health_table(self.vars, written, settings, whole),
             "reload" if whole => health::check_reload_table(self.vars, self.value, written),
             "listen" if whole => sockets::shape(&mut self.vars.report, written),
             _ => {}
         }
+
         let needed = match self.key.name {
             "output" | "stderr" => Some("file"),
             "log_rate_limit" => Some("lines"),

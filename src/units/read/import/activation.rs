@@ -70,6 +70,7 @@ impl<'g> Activation<'g> {
         let mut pulls = Relation::new();
         let mut needs = Relation::new();
         let mut roots = Units::new();
+
         let trigger_of = |at: usize| match &*graph.units[at].loaded.name.kind {
             "socket" => socket::service_of(graph, at),
             _ => timer::started_by(graph, at),
@@ -81,6 +82,7 @@ impl<'g> Activation<'g> {
         let is_own = |at: usize| {
             members.contains(&at) || triggers.contains_key(&at) || is_target(at) && graph.units[at].asked
         };
+
         for (at, unit) in graph.units.iter().enumerate() {
             let written = graph.edges_from(at, &["Wants", "Requires", "BindsTo", "Upholds", "Requisite"]);
             let mut edges: Vec<_> = written.filter_map(|edge| Some((Some(at), edge.key, edge.to?))).collect();
@@ -89,6 +91,7 @@ impl<'g> Activation<'g> {
                     unit.loaded.many("Install", key).into_iter().flat_map(|a| a.value.split_whitespace());
                 edges.extend(names.map(|name| (graph.find(&unit.loaded.name.expand(name).0), *key, at)));
             }
+
             for (from, key, to) in edges {
                 // A unit outside the import is assumed to start at boot.
                 let Some(from) = from.filter(|from| is_own(*from)) else {
@@ -103,6 +106,7 @@ impl<'g> Activation<'g> {
                 }
             }
         }
+
         let pulled: Units = pulls.values().flatten().copied().collect();
         roots.extend(
             (0..graph.units.len()).filter(|at| is_target(*at) && is_own(*at) && !pulled.contains(at)),
@@ -114,6 +118,7 @@ impl<'g> Activation<'g> {
             roots.extend(members.iter().filter(|at| !triggered.contains(*at) && !inner.contains(*at)));
             roots.extend(triggers.keys());
         }
+
         let at_boot = &reachable(&pulls, roots.iter().copied()) | &roots;
         let mut starts = pulls.clone();
         for (trigger, service) in &triggers {
@@ -147,11 +152,13 @@ impl<'g> Activation<'g> {
             elders.retain(|early| !hooks.contains(early) && !self.jobs.contains(early));
         }
         let optional = self.tolerate_failures(services, &waits);
+
         let repeating: Vec<(usize, Units)> = services
             .iter()
             .filter(|(at, service)| self.started.contains(*at) && self.repeats(service))
             .map(|(at, _)| (*at, reachable(&self.pulls, [*at])))
             .collect();
+
         for (at, service) in services.iter_mut().filter(|(at, _)| !hooks.contains(*at)) {
             if self.started.contains(at) {
                 let starters = repeating.iter().filter(|(other, pulled)| other != at && pulled.contains(at));
@@ -211,6 +218,7 @@ impl<'g> Activation<'g> {
             };
             let [user] = naming(&self.pulls)[..] else { continue };
             let (Some(own), Some(other)) = (services.get(&step), services.get(&user)) else { continue };
+
             let is_enabled =
                 INSTALL_KEYS.iter().any(|key| self.graph.units[step].loaded.last("Install", key).is_some());
             let is_alone = groups.iter().any(|group| group.members == [step])
@@ -218,6 +226,7 @@ impl<'g> Activation<'g> {
                 && naming(after) == [user]
                 && reachable(&self.pulls, [step]).iter().all(|at| !self.members.contains(at))
                 && self.graph.naming(step, &["Wants", "Requires"]).all(|edge| edge.from == user);
+
             // The start of a unit that pulls in a running service also runs that service's one-shots.
             let is_only_starter = services.values().all(|third| {
                 third.at == user
@@ -230,9 +239,11 @@ impl<'g> Activation<'g> {
             if is_enabled || !is_alone || !is_only_starter || !fits {
                 continue;
             }
+
             let command = list(&if is_required { own.command.clone() } else { self.ignoring_failure(own) });
             let Some(other) = services.get_mut(&user) else { continue };
             other.lines.push(("before_start".to_owned(), command));
+
             // systemd gives up when a required one-shot fails, but a tree retries a failed hook.
             let difference = match (self.jobs.contains(&user), is_required) {
                 (true, _) => "",

@@ -131,6 +131,7 @@ pub fn import(
     let mut words = line.argv.iter();
     let called = words.next().filter(|_| line.prefix.contains('@'));
     let called = called.map(|word| host.fill(loaded, &word.text)).transpose()?;
+
     let mut written = vec![program.clone()];
     let mut filled = Some(vec![program]);
     for word in words {
@@ -144,6 +145,7 @@ pub fn import(
             filled.iter_mut().for_each(|filled| filled.push(text.clone()));
         }
     }
+
     let mut options = variables.exec_options();
     options.extend(called.into_iter().flat_map(|name| ["--name".to_owned(), name]));
     let argv = match filled {
@@ -153,6 +155,7 @@ pub fn import(
             [exec.to_vec(), options, vec!["--".to_owned()], written.clone()].concat()
         }
     };
+
     let privileges = ['+', '!', '|'].into_iter().find(|c| line.prefix.contains(*c));
     let privileges = privileges.map(|c| {
         format!(
@@ -268,6 +271,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
     if !ours {
         return None;
     }
+
     let mut keys = Vec::new();
     let mut at = 2;
     let string = crate::tree::write::string;
@@ -283,6 +287,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
             keys.push((format!("{table}.insecure_skip_verify"), "true".to_owned()));
             continue;
         }
+
         let (name, value) = match option.split_once('=') {
             Some((name, value)) => (name, value.to_owned()),
             None => {
@@ -291,6 +296,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
                 (option, value)
             }
         };
+
         let key = match name {
             // A tree already knows which variables come from an `environment_file`.
             "secret" => continue,
@@ -317,6 +323,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
                 None => format!("ready.{name}"),
             },
         };
+
         if key.ends_with(".exec") {
             // The probe command extends to a lone `;`.
             let rest: Vec<String> = argv[at - 1..].iter().take_while(|word| *word != ";").cloned().collect();
@@ -324,6 +331,7 @@ pub fn ready_keys(argv: &[String]) -> Option<Vec<(String, String)>> {
             keys.push((key, crate::tree::write::list(strip_variables(&rest))));
             continue;
         }
+
         let value = if key == "ready.status" || key == "health.status" { value } else { string(&value) };
         keys.push((key, value));
     }

@@ -63,6 +63,7 @@ impl Tree<'_> {
         let at = self.anchors[path];
         let id = path.rsplit('/').next().unwrap_or(path);
         let mut node = Node { id: id.to_owned(), ..Node::default() };
+
         let parent = |child: &str| child.rsplit_once('/').map(|(parent, _)| parent.to_owned());
         let mut children: Vec<(String, usize)> = self
             .anchors
@@ -77,10 +78,12 @@ impl Tree<'_> {
             (wanted.iter().position(|w| w == at).unwrap_or(usize::MAX), path.clone())
         });
         let members: Vec<usize> = children.iter().map(|(_, at)| *at).collect();
+
         let description = graph.units[at].loaded.text("Unit", "Description", "");
         if description != path && !description.is_empty() {
             node.set("description", string(&description));
         }
+
         let after = group::after(graph, &members);
         // A job takes no part in the order or the strategy.
         let services: Vec<usize> =
@@ -88,6 +91,7 @@ impl Tree<'_> {
         let has_needs =
             |at: &usize| !services.contains(at) && services.iter().any(|to| self.job_needs(*at, *to));
         let listed = is_listed(&services, &after) && !members.iter().any(has_needs);
+
         let strategy = self.strategy(&services);
         node.set("strategy", string(strategy));
         node.set("order", if listed { "\"listed\"" } else { "\"dependencies\"" });
@@ -96,6 +100,7 @@ impl Tree<'_> {
             node.set("period", string(&show(Duration::from_secs(period))));
         }
         self.set_restart_keys(path, at, &mut node);
+
         let names: Vec<String> = members.iter().map(|at| graph.name(*at).to_owned()).collect();
         imported.found.push(Found {
             units: names,
@@ -103,6 +108,7 @@ impl Tree<'_> {
             exact: true,
             text: format!("supervisor {path}"),
         });
+
         let mut shutdown = None;
         for (child, child_at) in &children {
             let mut below = if self.anchors.contains_key(child) {
@@ -115,6 +121,7 @@ impl Tree<'_> {
                 below.after =
                     before.map(|(path, _)| path.rsplit('/').next().unwrap_or(path).to_owned()).collect();
             }
+
             if let Some(all) = self.exit_stops_supervisor(*child_at, at) {
                 below.set("significant", "true");
                 shutdown = Some(if all { "\"all_significant\"" } else { "\"any_significant\"" });
@@ -123,6 +130,7 @@ impl Tree<'_> {
             }
             node.children.push(below);
         }
+
         if let Some(shutdown) = shutdown {
             node.set("auto_shutdown", shutdown);
         }

@@ -67,6 +67,7 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
     let restarts = service.is_some_and(|service| service.restarts());
     let direct = service.is_some_and(|service| service.direct);
     let at_once = service.is_some_and(|service| service.delay.is_zero());
+
     let mut restarted = Vec::new();
     let mut lost = Vec::new();
     if restarts {
@@ -75,6 +76,7 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
     if restarts && direct {
         return fates;
     }
+
     for edge in graph.naming(at, &["Requires", "Requisite", "PartOf", "BindsTo", "StopPropagatedFrom"]) {
         let upheld = || graph.edges_from(at, &["Upholds"]).any(|upholds| upholds.to == Some(edge.from));
         match edge.key {
@@ -84,12 +86,14 @@ pub fn crash(graph: &UnitGraph, at: usize) -> Fates {
             _ => {}
         }
     }
+
     while let Some(next) = lost.pop() {
         if next != at && fates.lost.insert(next) {
             let following = ["Requires", "Requisite", "PartOf", "BindsTo", "StopPropagatedFrom"];
             lost.extend(graph.naming(next, &following).map(|edge| edge.from));
         }
     }
+
     while let Some(next) = restarted.pop() {
         if !fates.lost.contains(&next) && fates.restarted.insert(next) {
             let following = ["Requires", "Requisite", "PartOf", "BindsTo"];

@@ -108,11 +108,13 @@ impl<'u> Ledger<'u> {
             }
             lines.extend((!a.value.is_empty()).then_some(a));
         }
+
         let mut lines: Vec<&Assignment> = effective.into_values().flatten().collect();
         lines.sort_by_cached_key(|a| (a.file.name.clone(), a.key_at));
         for line in lines {
             self.leave(line, why(line));
         }
+
         let fatal = unit.problems().into_iter().filter(|problem| problem.severity == Severity::Error);
         for Diagnostic { message, place, excerpt, .. } in unit.diagnostics.iter().cloned().chain(fatal) {
             let text = excerpt.map(|(text, _)| text).unwrap_or_default();
@@ -120,6 +122,7 @@ impl<'u> Ledger<'u> {
             let (key, value) = (key.trim().to_owned(), value.trim().to_owned());
             self.left.push(Left { unit: unit.name.full.clone(), key, value, place, why: message });
         }
+
         if unit.last("X-Woodward", EDITED).is_some() {
             let why = "the generated file was edited, and the import may not read every edit back";
             self.left.push(Left::of_unit(&unit.name.full, "Hash", why));

@@ -176,6 +176,7 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
         "target" => graph.units[at].asked,
         _ => generated::is_anchor(graph, at),
     };
+
     while let Some(at) = left.pop() {
         let unit = &graph.units[at];
         let is_auxiliary = unit.loaded.last("X-Woodward", "Role").is_some();
@@ -183,6 +184,7 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
             continue;
         }
         left.extend(timer::started_by(graph, at));
+
         // A template that has instances is not imported itself.
         let is_instance = |other: &usize| {
             graph.units[*other].loaded.name.template().as_deref() == Some(&*unit.loaded.name.full)
@@ -193,6 +195,7 @@ fn services_to_import(graph: &UnitGraph) -> Vec<usize> {
         } else if unit.service.is_some() {
             found.push(at);
         }
+
         if leads(at) && !unit.loaded.name.is_template() {
             let pulled = graph.edges_from(at, &["Wants", "Requires", "Requisite", "BindsTo", "Upholds"]);
             let mut pulled: Vec<usize> = pulled.filter_map(|edge| edge.to).collect();
@@ -218,11 +221,13 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
     activation.drop_idle_waits(&mut after);
     let groups = group::groups(graph, members);
     let names: BTreeMap<usize, String> = members.iter().map(|at| (*at, stem(graph, *at))).collect();
+
     let mut root = Node { id: root_id(graph, members), ..Node::default() };
     root.comments = vec![
         "Converted from systemd units by `woodward units import`. Lines that begin with \"left:\" were not carried over.".into(),
     ];
     root.set("order", "\"dependencies\"");
+
     let path = ("PATH".to_owned(), "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin".to_owned());
     let given = std::iter::once(&path).chain(&graph.host.locale);
     root.set("environment", table(given.map(|(name, value)| (name.clone(), string(value)))));
@@ -232,12 +237,14 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
     root.set("defaults.shutdown", "\"90s\"");
     root.set("defaults.ready.within", "\"90s\"");
     root.set("defaults.stop.kill", "\"group\"");
+
     let alone: Vec<String> =
         groups.iter().filter(|g| g.members.len() == 1).map(|g| graph.name(g.members[0]).to_owned()).collect();
     if !alone.is_empty() {
         let text = "a crash of one service restarts no other service".to_owned();
         imported.found.push(Found { units: alone, strategy: "one_for_one".to_owned(), exact: true, text });
     }
+
     // Units outside a group depend on the group's supervisor instead of its members.
     let mut outside: BTreeMap<usize, String> = names.clone();
     let mut used: BTreeSet<String> = names.values().cloned().collect();
@@ -250,6 +257,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
             outside.insert(*at, name.clone());
         });
     }
+
     let follows: BTreeSet<usize> = members
         .iter()
         .flat_map(|at| group::crash(graph, *at).restarted.into_iter().filter(move |other| other != at))
@@ -257,6 +265,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
     let convert = |at: &usize| (*at, ServiceImporter::new(graph, *at, members, false, follows.contains(at)));
     let mut services: BTreeMap<usize, ServiceImporter<'_>> = members.iter().map(convert).collect();
     let hooks = activation.apply(&mut services, &after, &groups);
+
     for group in &groups {
         let mut node = |at: usize, imported: &mut Imported| {
             let Some(reader) = services.remove(&at) else { return Node::default() };
@@ -277,6 +286,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
                 .map(|e| outside[e].clone())
                 .collect()
         };
+
         if let [at] = group.members[..] {
             let mut child = node(at, imported);
             child.after = foreign(&at, &[at]).into_iter().collect();
@@ -287,6 +297,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
             }
             continue;
         }
+
         let mut child = Node { id: outside[&group.members[0]].clone(), ..Node::default() };
         child.comments = vec![describe_group(graph, group, imported)];
         child.set("strategy", string(group.strategy.name()));
@@ -294,6 +305,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         let behind: BTreeSet<String> =
             group.members.iter().flat_map(|at| foreign(at, &group.members)).collect();
         child.after = behind.into_iter().collect();
+
         for at in &group.members {
             let mut below = node(*at, imported);
             below.after =
@@ -302,6 +314,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
         }
         root.children.push(child);
     }
+
     drop_waits_for_jobs(&mut root, imported);
     break_cycles(&mut root, imported);
     root
@@ -311,6 +324,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
 fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> String {
     let name = |at: &usize| graph.name(*at).to_owned();
     let after = group::after(graph, &group.members);
+
     let mut crashes = Vec::new();
     for at in &group.members {
         let fates = group::crash(graph, *at);
@@ -318,6 +332,7 @@ fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> 
             let names: Vec<String> = group.members.iter().filter(|m| set.contains(m)).map(name).collect();
             names.join(", ")
         };
+
         let wanted = group::dragged(group.strategy, *at, &group.members, &after);
         let agrees = fates.restarted == wanted && fates.lost.is_empty();
         if fates.restarted.contains(at) && !agrees {
@@ -334,6 +349,7 @@ fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> 
             ));
         }
     }
+
     let strategy = group.strategy.name();
     let text = if group.exact {
         format!("under systemd, these units restart as with {strategy}")
@@ -348,6 +364,7 @@ fn describe_group(graph: &UnitGraph, group: &Group, imported: &mut Imported) -> 
             crashes.join("\n")
         )
     };
+
     let found = Found {
         units: group.members.iter().map(name).collect(),
         strategy: strategy.to_owned(),
@@ -391,6 +408,7 @@ fn break_cycles(root: &mut Node, imported: &mut Imported) {
             started.insert(child.id.clone());
             continue;
         }
+
         let Some(child) = root.children.iter_mut().find(|child| !started.contains(&child.id)) else { break };
         let (kept, dropped): (Vec<String>, Vec<String>) =
             std::mem::take(&mut child.after).into_iter().partition(|id| started.contains(id));

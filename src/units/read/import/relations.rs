@@ -55,6 +55,7 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
         // The graph has an edge for each word of these lines.
         let _ = ledger.take_all("Unit", key);
     }
+
     for edge in graph.edges_from(at, DEPENDENCY_KEYS) {
         let is_derived = |(line, _): &(super::Assignment, _)| Some(&line.file.name) == loaded.files.first();
         let why = match edge.key {
@@ -75,11 +76,13 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
             }
             _ => "that unit is not part of this tree",
         };
+
         let mut left = Left::of_unit(graph.name(at), edge.key, why);
         left.value.clone_from(&edge.name);
         left.place = edge.at.as_ref().map(|(line, range)| line.place(range.start));
         ledger.left.push(left);
     }
+
     ledger.note("Unit", "DefaultDependencies", "a tree has no implicit dependencies");
     ledger.note("Install", "Alias", "the tree uses only the unit's own name");
     for key in ["WantedBy", "RequiredBy", "UpheldBy", "Also"] {
@@ -117,6 +120,7 @@ pub fn account_for_other_units(
             "timer" | "path" => true,
             _ => false,
         };
+
         // The lines of a template count in each of its instances.
         let has_instance =
             || graph.units.iter().any(|other| other.loaded.name.template().as_deref() == Some(name));
@@ -126,6 +130,7 @@ pub fn account_for_other_units(
         if is_read_elsewhere || !(unit.asked || members.contains(&at)) {
             continue;
         }
+
         let mut ledger = Ledger::new(&unit.loaded);
         if unit.loaded.masked {
             ledger.left.push(Left::of_unit(name, "Unit", "the unit is masked"));
@@ -141,6 +146,7 @@ pub fn account_for_other_units(
             };
             ledger.left.push(Left::of_unit(name, "Unit", why));
         }
+
         ledger.close(no_equivalent);
         imported.add(name, ledger);
     }

@@ -93,14 +93,17 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>
         Some(_) => ledger.take_derived("Unit", "Description"),
         None => ledger.note_descriptions(),
     }
+
     // `descriptor_name`, `service_of` and the loop below read these keys.
     for key in ["FileDescriptorName", "Service"].into_iter().chain(ADDRESS_KEYS.iter().map(|(key, _)| *key)) {
         let _ = ledger.take_all("Socket", key);
     }
     let _ = ledger.parse("Socket", "Accept", |text| values::boolean(text).filter(|accepts| !accepts));
+
     let mut common: Listen = vec![("name", string(&descriptor_name(graph, socket)))];
     let backlog = ledger.parse("Socket", "Backlog", |text| text.parse::<NonZeroU16>().ok());
     common.extend(backlog.map(|backlog| ("backlog", backlog.to_string())));
+
     let mut file: Listen = Vec::new();
     for (theirs, ours) in FILE_KEYS {
         let Some(line) = ledger.take("Socket", theirs) else { continue };
@@ -109,6 +112,7 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>
             Err(why) => ledger.leave(line, why),
         }
     }
+
     // An empty address resets all earlier addresses, of every kind.
     let addresses = loaded.assignments.iter().filter_map(|a| {
         let (_, ours) = ADDRESS_KEYS.iter().find(|(key, _)| a.section == "Socket" && a.key == *key)?;
@@ -116,6 +120,7 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>
     });
     let addresses: Vec<_> = addresses.collect();
     let from = addresses.iter().rposition(|(a, _)| a.value.is_empty()).map_or(0, |at| at + 1);
+
     for (assignment, ours) in &addresses[from..] {
         let Ok(value) = graph.host.fill(loaded, &assignment.value) else {
             ledger.leave(assignment, "a specifier's value is known only on the target host");
@@ -139,6 +144,7 @@ fn convert_socket_unit(graph: &UnitGraph, socket: usize, ledger: &mut Ledger<'_>
             ),
         }
     }
+
     if !listen.iter().flatten().any(|(key, _)| *key == "unix") {
         for (key, _) in FILE_KEYS {
             ledger.note("Socket", key, "the unit has no Unix socket that the tree supports");

@@ -83,6 +83,7 @@ impl Timers {
         let mut delays = Vec::new();
         let mut pairs: Vec<(&str, String)> = Vec::new();
         let mut overlap = Some("wait");
+
         for trigger in (0..graph.units.len()).filter(|trigger| started_by(graph, *trigger) == Some(at)) {
             let name = graph.name(trigger);
             let loaded = &graph.units[trigger].loaded;
@@ -92,6 +93,7 @@ impl Timers {
                 // The loop below reads these lines in the order of the file.
                 let _ = ledger.take_all("Timer", key);
             }
+
             // An empty value of any of the keys for due times clears them all.
             let is_trigger = |a: &&Assignment| a.section == "Timer" && TRIGGER_KEYS.contains(&&*a.key);
             let triggers: Vec<&Assignment> = loaded.assignments.iter().filter(is_trigger).collect();
@@ -112,6 +114,7 @@ impl Timers {
                     _ => delays.push((name, a)),
                 }
             }
+
             if ledger.parse("Timer", "Persistent", values::boolean) == Some(true) {
                 pairs.push(("late", string("infinity")));
             }
@@ -127,6 +130,7 @@ impl Timers {
             if ledger.parse("Timer", "DeferReactivation", values::boolean) == Some(true) {
                 overlap = None;
             }
+
             for key in ["WakeSystem", "OnClockChange", "OnTimezoneChange"] {
                 let _ = ledger.parse("Timer", key, |text| values::boolean(text).filter(|is_on| !is_on));
             }
@@ -142,10 +146,12 @@ impl Timers {
             } else {
                 ledger.note_descriptions();
             }
+
             // `started_by` has read the name of the service.
             let is_path = loaded.name.kind == "path";
             let _ = ledger.take(if is_path { "Path" } else { "Timer" }, "Unit");
             timers.has_lost_trigger |= is_path;
+
             relations::account(graph, trigger, members, &mut ledger);
             ledger.close(|line| match &*line.section {
                 "Path" => "trees cannot start a service when a file changes",
@@ -154,6 +160,7 @@ impl Timers {
             timers.left.append(&mut ledger.left);
             timers.remarks.append(&mut ledger.remarks);
         }
+
         let times = timers.choose_times(&calendars, intervals, delays);
         pairs.sort();
         pairs.dedup_by_key(|(key, _)| *key);
@@ -174,6 +181,7 @@ impl Timers {
             [one] => ("at", string(one)),
             several => ("at", list(several)),
         });
+
         for (name, a, span) in intervals {
             match span.filter(|span| times.is_none() && span.as_secs() > 0 && span.subsec_nanos() == 0) {
                 Some(span) => {
@@ -193,6 +201,7 @@ impl Timers {
                 }
             }
         }
+
         for (name, a) in delays {
             match times {
                 Some(("every", _)) => self.remarks.push(format!(
@@ -220,6 +229,7 @@ impl Timers {
             }
             return;
         };
+
         let loaded = &graph.units[at].loaded;
         let restart = loaded.last("Service", "Restart").filter(|a| a.value != "no");
         let lasting =
@@ -234,6 +244,7 @@ impl Timers {
         if lines.iter().any(|(key, _)| key == "listen") {
             self.left.push(Left::of_unit(graph.name(at), "Sockets", "a scheduled job cannot have sockets"));
         }
+
         let is_dropped = |(key, _): &mut (String, String)| {
             let first = key.split('.').next().unwrap_or(key);
             NOT_FOR_JOBS.contains(&first) || first == "listen"

@@ -138,6 +138,7 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
             }
             _ => {}
         }
+
         if matches!(edge.key, "BindsTo" | "PartOf" | "Requires") && service.restarts() && service.direct {
             let message = format!("{other} has RestartMode=direct: {own} is not restarted with it");
             findings.report(&DIRECT_KEEPS, at, graph.at(edge, message));
@@ -147,6 +148,7 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
             findings.report(&UPHOLDS_UNDOES_STOP, at, graph.at(edge, message));
         }
     }
+
     check_start_limit(findings, at);
     check_stop_when_unneeded(findings, at);
     check_shared_directory(findings, at);
@@ -243,12 +245,14 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
     let Some((starts, interval)) = graph.units[at].service.as_ref().and_then(|service| service.limit) else {
         return;
     };
+
     let mut providers: Vec<(usize, &Edge)> = graph
         .edges_from(at, &["PartOf", "Requires", "BindsTo", "Requisite"])
         .filter_map(|edge| Some((edge.to?, edge)))
         .collect();
     providers.sort_by_key(|(to, _)| *to);
     providers.dedup_by_key(|(to, _)| *to);
+
     let restarts = |to: usize| {
         let service = graph.units[to].service.as_ref().filter(|s| s.restarts() && !s.direct)?;
         let by_delay = times(interval, service.delay.max(Duration::from_millis(1)));
@@ -259,6 +263,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         };
         Some(by_delay.min(by_limit))
     };
+
     let counted: Vec<(usize, &Edge, u64)> =
         providers.into_iter().filter_map(|(to, edge)| Some((to, edge, restarts(to)?))).collect();
     let sum = counted.iter().fold(0_u64, |sum, (.., n)| sum.saturating_add(*n));
@@ -274,6 +279,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         );
         findings.report(&LIMIT_USED_BY_DEPENDENCY, at, graph.at(edge, message));
     }
+
     let unit = &graph.units[at];
     let service = unit.service.as_ref().filter(|s| s.limit_said && s.restart == "no");
     let wanted = unit.loaded.assignments.iter().any(|a| a.section == "Install" && a.key.ends_with("By"));

@@ -174,10 +174,12 @@ fn check_part_of_gap(findings: &mut Findings<'_>, at: usize) {
     let own: Vec<&Edge> =
         graph.edges_from(at, &["PartOf", "Requires", "BindsTo", "StopPropagatedFrom"]).collect();
     let covered: BTreeSet<usize> = own.iter().filter_map(|edge| edge.to).collect();
+
     for edge in own.iter().filter(|edge| edge.key == "PartOf") {
         let Some(middle) = edge.to else { continue };
         for above in graph.edges_from(middle, &["PartOf"]) {
             let Some(first) = above.to.filter(|to| *to != at && !covered.contains(to)) else { continue };
+
             // Only a unit that can be down on its own is a gap. Units that are mutually `PartOf=` cannot.
             let mesh = graph.edges_from(first, &["PartOf"]).any(|edge| edge.to == Some(middle));
             let service = graph.units[middle].service.as_ref();
@@ -187,6 +189,7 @@ fn check_part_of_gap(findings: &mut Findings<'_>, at: usize) {
             if mesh || sleeps || !service.is_some_and(ends) {
                 continue;
             }
+
             let message = format!(
                 "when {} is down, stopping {} leaves {} running",
                 graph.name(middle),

@@ -114,6 +114,7 @@ fn check_value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
     if value.is_empty() || value.contains('%') || keys::wrong(&loaded.name.kind, a, release).is_some() {
         return;
     }
+
     let words: Option<Vec<&str>> = match &*a.key {
         "Type" if a.section == "Service" => {
             Some(TYPES.iter().filter(|(_, since)| *since <= release.0).map(|(name, _)| *name).collect())
@@ -143,6 +144,7 @@ fn check_value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
         }
         return;
     }
+
     let wrong = match keys::kind(&a.section, &a.key) {
         "boolean" => {
             let settled = release <= Release::default() || BOOLEANS.contains(&&*a.key);
@@ -181,6 +183,7 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
             let message = format!("no instance name follows the @, so systemd reads this as {}", edge.name);
             findings.report(&NO_INSTANCE, at, graph.at(edge, message));
         }
+
         // A specifier may get its value only in an instance or on the target host.
         if let Some((assignment, range)) = &edge.at
             && assignment.value.get(range.clone()).is_some_and(|text| !text.contains('%'))
@@ -196,6 +199,7 @@ fn check_dependencies(findings: &mut Findings<'_>, at: usize) {
             findings.report(&BAD_VALUE, at, diagnostic);
             continue;
         }
+
         let known = ["service", "socket", "timer", "path"].iter().any(|end| edge.name.ends_with(end));
         let template = graph.units[at].loaded.name.is_template();
         if matches!(edge.key, "Requires" | "BindsTo") && edge.to.is_none() && known && !template {

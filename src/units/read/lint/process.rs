@@ -141,6 +141,7 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
             findings.report_at_value(&VAR_RUN, at, assignment, "/var/run is an old name for /run");
         }
     }
+
     let Some(service) = &graph.units[at].service else { return };
     check_stop(findings, at, service);
     check_start(findings, at, service);
@@ -149,6 +150,7 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
             check_command(findings, at, service, assignment, &command);
         }
     }
+
     for assignment in loaded.many("Service", "Environment") {
         for word in quoting::split(&assignment.value, quoting::Escapes::C).0 {
             let Ok((variable, value)) = quoting::variable(&word) else { continue };
@@ -180,6 +182,7 @@ fn check_stop(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
     let own = graph.name(at);
+
     let timeout = loaded
         .assignments
         .iter()
@@ -200,6 +203,7 @@ fn check_stop(findings: &mut Findings<'_>, at: usize, service: &Service) {
         }
         _ => {}
     }
+
     match &*loaded.text("Service", "KillMode", "control-group") {
         "process" if runs => {
             let message = format!("the other processes of {own} keep running after its main process exits");
@@ -217,6 +221,7 @@ fn check_start(findings: &mut Findings<'_>, at: usize, service: &Service) {
     let graph = findings.graph;
     let loaded = &graph.units[at].loaded;
     let own = graph.name(at);
+
     let guesses = values::boolean(&loaded.text("Service", "GuessMainPID", "yes")) != Some(false);
     if service.kind == "forking" && loaded.last("Service", "PIDFile").is_none() && service.restart != "no" {
         let message = if guesses {
@@ -226,6 +231,7 @@ fn check_start(findings: &mut Findings<'_>, at: usize, service: &Service) {
         };
         findings.report_at_key(&FORKING_GUESS, at, ("Service", "Type"), message);
     }
+
     let needing = graph.naming(at, &["Requires", "Requisite", "BindsTo", "Wants"]).map(|edge| edge.from);
     let behind =
         needing.into_iter().find(|other| graph.is_after(*other, at) && graph.units[*other].service.is_some());
@@ -234,12 +240,14 @@ fn check_start(findings: &mut Findings<'_>, at: usize, service: &Service) {
             format!("{} is started even if the program of {own} cannot be executed", graph.name(other));
         findings.report_at_key(&SIMPLE, at, ("Service", "Type"), message);
     }
+
     let starts = loaded.last("Service", "ExecStart").is_some();
     if service.kind == "oneshot" && !service.remains && starts && loaded.last("Service", "ExecStop").is_some()
     {
         let message = format!("{own} runs ExecStop= as soon as ExecStart= has finished");
         findings.report_at_key(&STOPS_AT_ONCE, at, ("Service", "ExecStop"), message);
     }
+
     let watchdog = loaded.last("Service", "WatchdogSec").and_then(|a| values::span(&a.value));
     if watchdog.is_some_and(|time| !time.is_zero() && time != INFINITY)
         && !service.kind.starts_with("notify")
@@ -266,6 +274,7 @@ fn check_command(
         let diagnostic = a.at_value(Severity::Warning, command.range.start..command.range.start + 1, message);
         findings.report(&BARE_PROGRAM, at, diagnostic);
     }
+
     let script = shell_script(command);
     if script.is_none() {
         super::shell::check_command(findings, at, a, command);
@@ -273,6 +282,7 @@ fn check_command(
     if a.key == "ExecStart" && service.kind != "oneshot" && service.kind != "forking" {
         check_wrapping_shell(findings, at, service, a, script);
     }
+
     let program = command.program.rsplit('/').next().unwrap_or_default();
     let foreign = INTERPRETERS.iter().any(|language| program.starts_with(language));
     for word in &command.argv {
@@ -344,6 +354,7 @@ fn check_dollars(
     if a.value.get(word.range.clone()).is_some_and(|written| written == "$") {
         return;
     }
+
     for (range, dollar) in quoting::dollars(&word.text) {
         match dollar {
             Dollar::Words(name) if !is_variable_name(&name) => {

@@ -50,6 +50,7 @@ fn check_commands(findings: &mut Findings<'_>, at: usize) {
         );
         findings.report(&REFUSED, at, diagnostic);
     }
+
     let name = &unit.loaded.name.full;
     let acts = unit.loaded.last("Unit", "SuccessAction").is_some();
     let ends = unit.loaded.last("Service", "ExecStop").is_some();
@@ -62,6 +63,7 @@ fn check_commands(findings: &mut Findings<'_>, at: usize) {
         }
         findings.report(&REFUSED, at, diagnostic);
     }
+
     if service.kind == "oneshot" && matches!(&*service.restart, "always" | "on-success") {
         let message = format!("Type=oneshot does not allow Restart={}", service.restart);
         findings.report_at_key(&REFUSED, at, ("Service", "Restart"), message);

@@ -106,6 +106,7 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
     let loaded = &graph.units[at].loaded;
     let own = graph.name(at);
     check_start_limit(findings, at);
+
     let old = |key: &&str| loaded.last("Service", key).is_some();
     if let Some(key) = ["StartLimitBurst", "StartLimitInterval"].into_iter().find(old) {
         findings.report_at_key(&OLD_LIMIT, at, ("Service", key), format!("{key}= belongs in [Unit]"));
@@ -117,12 +118,14 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
         );
         findings.report_at_key(&REMAINS, at, ("Service", "RemainAfterExit"), message);
     }
+
     check_kill_signal(findings, at);
     let is_set = |key| loaded.last("Service", key).is_some();
     if graph.release.0 >= 254 && is_set("RestartSteps") != is_set("RestartMaxDelaySec") {
         let key = if is_set("RestartSteps") { "RestartSteps" } else { "RestartMaxDelaySec" };
         findings.report_at_key(&STEPS_ALONE, at, ("Service", key), format!("{key}= alone is ignored"));
     }
+
     if let Some(edge) =
         graph.edges_from(at, &["OnFailure"]).next().filter(|_| service.restarts() && !service.direct)
     {
@@ -190,6 +193,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         }
         return;
     };
+
     if !service.limit_is_reached() && service.limit_said && interval != INFINITY {
         let key = if graph.units[at].loaded.last("Unit", "StartLimitBurst").is_some() {
             "StartLimitBurst"
@@ -203,6 +207,7 @@ fn check_start_limit(findings: &mut Findings<'_>, at: usize) {
         );
         findings.report_at_key(&LIMIT_NEVER, at, ("Unit", key), message);
     }
+
     let over = service.delay.saturating_mul(starts);
     if service.limit_is_reached() && over < BRIEF_FAULT && service.kind != "oneshot" {
         let message = if over.is_zero() {

@@ -32,6 +32,7 @@ pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, com
         diagnostic.hint = Some(hint.to_owned()).filter(|hint| !hint.is_empty());
         findings.report(&SHELL_SYNTAX, at, diagnostic);
     };
+
     let name = command.program.rsplit('/').next().unwrap_or_default();
     let assigns =
         command.program.split_once('=').is_some_and(|(name, _)| !name.is_empty() && !name.contains('/'));
@@ -43,6 +44,7 @@ pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, com
         let hint = if name == "cd" { "use WorkingDirectory=" } else { "" };
         return say(program, format!("`{name}` is shell syntax or a shell builtin, not a program"), hint);
     }
+
     for (index, word) in command.argv.iter().enumerate().skip(1) {
         let written = &a.value[word.range.clone()];
         let last = index + 1 == command.argv.len();
@@ -64,9 +66,11 @@ pub fn check_command(findings: &mut Findings<'_>, at: usize, a: &Assignment, com
 fn shell_syntax_hint(word: &str, last: bool, program: &str) -> Option<&'static str> {
     const SCRIPT: &str = "wrap the whole line in /bin/sh -c '...'";
     const COMMENT: &str = "put the comment on its own line";
+
     if word.contains(char::is_whitespace) {
         return None;
     }
+
     let colour = || word[1..].chars().all(|c| c.is_ascii_hexdigit());
     match word {
         "&&" | "||" => {

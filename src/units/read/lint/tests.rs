@@ -45,6 +45,7 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
     let all = |key: &str| format!("# all.target\n[Unit]\n{key}=p.service d.service\n");
     let timer = "# s.timer\n[Timer]\nOnCalendar=daily\n";
     let restarts = "StartLimitIntervalSec=99\nStartLimitBurst=9";
+
     // Each case has a release, units with the pitfall, the expected finding, and units without the pitfall.
     let cases: &[(u32, String, &str, String)] = &[
         (252, s("Restart=no\nExecStop=/bin/a 'b"), "s.service:5:17 unreadable", s("ExecStop=/bin/a 'b'")),
@@ -296,6 +297,7 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
             plain("[Service]\nType=oneshot\nExecStart=/bin/a") + timer,
         ),
     ];
+
     let mut named = BTreeSet::new();
     let mut wrong = Vec::new();
     for (release, with, expected, without) in cases {
@@ -303,6 +305,7 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
         if !got.contains(&(*expected).to_owned()) {
             wrong.push(format!("{with}\nexpected {expected}, found {got:#?}"));
         }
+
         let name = expected.split(' ').next_back().expect("a name");
         let got = lint_text(*release, without);
         if got.iter().any(|finding| finding.ends_with(&format!(" {name}"))) {
@@ -311,6 +314,7 @@ fn each_pitfall_is_found_and_its_remedy_helps() {
         named.insert(name);
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+
     // The verifier's pitfalls have their own test.
     named.extend(super::verifier::ALL.iter().map(|pitfall| pitfall.name));
     let all: BTreeSet<&str> = super::all().map(|pitfall| pitfall.name).collect();
@@ -323,6 +327,7 @@ fn shell_syntax_outside_a_shell_is_found() {
         let found = lint_text(252, &unit("s.service", "", &format!("ExecStop={line}")));
         found.iter().any(|finding| finding.ends_with(" shell-syntax"))
     };
+
     for line in [
         "/bin/a > /var/log/a.log 2>&1",
         "/bin/a 2>/dev/null",
@@ -341,6 +346,7 @@ fn shell_syntax_outside_a_shell_is_found() {
     ] {
         assert!(finds(line), "{line}");
     }
+
     for line in [
         "/bin/sh -c 'a > b && c | d &'",
         "/bin/a '>' \"&&\" '|'",

@@ -62,6 +62,7 @@ pub fn heard(
             unit.asked && (file || refers_to_unit(&unit.loaded.name.full, line.subject))
         });
         let Some(unit) = unit else { continue };
+
         let name = &unit.loaded.name.full;
         let installed = unit.loaded.files.first().and_then(|file| place(file)).is_some_and(|(_, read)| read);
         let missing = line.message.starts_with("Command ") && line.message.contains("is not executable");
@@ -72,6 +73,7 @@ pub fn heard(
             4 if line.message.contains("gnoring") => &REFUSES,
             _ => &WARNS,
         };
+
         let same = |finding: &Finding| {
             let at = finding.said.place.as_ref();
             finding.unit == *name
@@ -84,6 +86,7 @@ pub fn heard(
         if found.iter().chain(&heard).any(same) {
             continue;
         }
+
         let of_unit = unit.loaded.files.first().map(|file| (file.clone(), 1));
         let place = of_file.or(of_unit).map(|(file, line)| Place { file, line, column: 1 });
         let text = place.as_ref().and_then(|place| {
@@ -94,6 +97,7 @@ pub fn heard(
             let width = u32::try_from(text.chars().count()).unwrap_or(u32::MAX);
             (text, width)
         });
+
         let message = line.message.trim_end_matches('.').to_owned();
         let diagnostic = Diagnostic {
             severity: Severity::Warning,

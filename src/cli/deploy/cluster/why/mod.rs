@@ -85,6 +85,7 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
             );
         own || whole
     };
+
     let facts: Vec<FactLine> = all.iter().filter(concerned).cloned().collect();
     let is_move = |fact: &FactLine| fact.has_kind(EventKind::GroupGiven) && fact.path == part.group;
     let begin = facts.iter().position(|fact| is_move(fact) && fact.number("epoch") == Some(part.epoch));
@@ -92,10 +93,12 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
     let Some(begin) = begin.or_else(|| facts.iter().rposition(is_move)) else {
         return (Vec::new(), Vec::new());
     };
+
     let at = facts.get(begin).map_or(0, |fact| fact.at);
     let previous = facts[..begin].iter().rposition(is_move).map_or(0, |n| n + 1);
     let cause = (previous..begin).find(|n| facts[*n].at + CAUSE_WINDOW_MS >= at).unwrap_or(begin);
     let earlier: Vec<FactLine> = facts[..previous].iter().filter(|fact| is_move(fact)).cloned().collect();
+
     let mut shown = facts[cause..].to_vec();
     if shown.len() > MAX_EVENTS {
         let cut = shown.len() - MAX_EVENTS;
@@ -103,6 +106,7 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
         let keep = (begin - cause + 1).min(MAX_EVENTS / 2);
         shown.drain(keep..keep + cut);
     }
+
     let few = earlier.len().saturating_sub(5);
     (shown, earlier[few..].to_vec())
 }
@@ -126,6 +130,7 @@ pub fn page(
             out.push_str(&format!("{front}{line}\n"));
         }
     };
+
     let moment = |at| format!("{} {}", format::day(at, zone(at)), format::clock(at, zone(at)));
     let name = &part.group;
     say(
@@ -140,10 +145,12 @@ pub fn page(
         let when = moment(part.since);
         say("  ", &format!("epoch {}, since {when}{by}", part.epoch));
     }
+
     let known = facts.iter().any(|fact| fact.number("epoch") == Some(part.epoch));
     if !facts.is_empty() {
         say("", &format!("events recorded on {}", sheet.node));
     }
+
     let others = [part.by.as_deref(), part.node.as_deref()];
     let mut others: Vec<&str> = others.into_iter().flatten().filter(|node| *node != sheet.node).collect();
     others.dedup();
@@ -157,6 +164,7 @@ pub fn page(
             ),
         );
     }
+
     let first = facts.first().map_or(0, |fact| fact.at);
     for (n, fact) in facts.iter().enumerate() {
         let time = match n {
@@ -168,6 +176,7 @@ pub fn page(
         let front = format!("{time:>12}  {subject:<w$}  ", w = width(name));
         say(&front, &fact.text);
     }
+
     say("now   ", &describe_current_state(sheet, part));
     for candidate in part.candidates.iter().filter(|one| part.node.as_deref() != Some(&one.node)) {
         let mut why = candidate.why_not.join("; ");
@@ -181,12 +190,14 @@ pub fn page(
         };
         say(&format!("not on {}: ", candidate.node), if why.is_empty() { able } else { &why });
     }
+
     if !earlier.is_empty() {
         say("", "earlier moves");
         for fact in earlier {
             say(&format!("  {}  ", moment(fact.at)), &fact.text);
         }
     }
+
     style.for_locale(&out)
 }
 
@@ -206,6 +217,7 @@ fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
         (Some(node), None) => parts.push(format!("assigned to {node}, not started yet")),
         (None, _) => parts.push("down".to_owned()),
     }
+
     if let Some(node) = part.node.as_deref().and_then(|node| sheet.node(node)) {
         let term = node.term.map(|term| format!("term {term} of {}", node.name)).unwrap_or_default();
         match (node.name == sheet.node, sheet.term, node.silent) {
@@ -223,6 +235,7 @@ fn describe_current_state(sheet: &Sheet, part: &Part) -> String {
             (false, _, None) => {}
         }
     }
+
     if let Some(took) = part.start_took {
         parts.push(format!("its last start took {}", tenths(took)));
     }

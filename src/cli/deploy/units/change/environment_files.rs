@@ -77,11 +77,13 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
     if !files.iter().filter_map(|file| last_change(file)).any(|changed| changed > started) {
         return false;
     }
+
     // A package upgrade also rewrites the files that stay the same, so the process is asked. If it has exited, or has
     // overwritten its environment, it counts as outdated.
     let running = fs::read(format!("/proc/{}/environ", state.get("MainPID"))).unwrap_or_default();
     let running = String::from_utf8_lossy(&running);
     let running: BTreeMap<&str, &str> = running.split('\0').filter_map(|pair| pair.split_once('=')).collect();
+
     let wanted: BTreeMap<String, String> = files
         .iter()
         .filter_map(|file| environment_file::values_of(&fs::read(file).ok()?))
@@ -90,6 +92,7 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
     let words = ["Environment", "PassEnvironment"].into_iter().flat_map(|key| unit.words("Service", key));
     let of_unit: BTreeSet<String> =
         words.filter_map(|(_, word)| Some(word.text.split('=').next()?.to_owned())).collect();
+
     let is_missing = |(name, value): (&String, &String)| {
         !of_unit.contains(name) && running.get(&**name) != Some(&&**value)
     };

@@ -110,6 +110,7 @@ impl Change<'_> {
             Because::Gone => "no longer in the tree".to_owned(),
             Because::Wanted => "it is not running".to_owned(),
         };
+
         if self.rounds.len() > 1 && self.rounds.iter().any(|round| round.contains(&fate.unit)) {
             because += "; one at a time";
         }

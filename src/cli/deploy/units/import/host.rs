@@ -14,6 +14,7 @@ pub fn read(scope: Scope) -> Host {
     if let Some(program) = std::env::current_exe().ok().and_then(|path| path.to_str().map(str::to_owned)) {
         host.program = program;
     }
+
     let file = |path: &str| fs::read_to_string(path).ok().map(|text| text.trim().to_owned());
     let full = file("/proc/sys/kernel/hostname").filter(|name| name.contains('.'));
     let release = read_assignments("/etc/os-release", "/usr/lib/os-release");
@@ -27,6 +28,7 @@ pub fn read(scope: Scope) -> Host {
         ('s', shell()),
     ];
     host.specifiers.extend(known.into_iter().filter_map(|(c, value)| Some((c, value?))));
+
     let fields = [
         ('o', "ID"),
         ('w', "VERSION_ID"),
@@ -37,12 +39,14 @@ pub fn read(scope: Scope) -> Host {
     ];
     let fields = fields.into_iter().map(|(c, name)| (c, release.get(name).cloned().unwrap_or_default()));
     host.specifiers.extend(fields);
+
     let locale = read_assignments("/etc/locale.conf", "/etc/default/locale").into_iter();
     let locale: Vec<_> =
         locale.filter(|(name, _)| name.starts_with("LC_") || name.starts_with("LANG")).collect();
     if !locale.is_empty() {
         host.locale = locale;
     }
+
     if scope == Scope::User {
         host.specifiers.extend(user_specifiers());
     }

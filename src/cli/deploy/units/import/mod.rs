@@ -90,6 +90,7 @@ fn format_report(imported: &Imported) -> String {
         let exact = if found.exact { "" } else { " (approximately)" };
         out += &format!("{}{exact}: {units}\n  {}\n", found.strategy, found.text.replace('\n', "\n  "));
     }
+
     for finding in &imported.pitfalls {
         out += &format!("{finding}\n");
     }
@@ -101,10 +102,12 @@ fn format_report(imported: &Imported) -> String {
         let place = place.map_or(left.unit.clone(), |p| format!("{}:{}:{}", p.file, p.line, p.column));
         out += &format!("{place}: left: {}={}: {}\n", left.key, left.value, left.why);
     }
+
     let unwritten = imported.text.matches(&format!("command = {UNWRITTEN}")).count();
     if unwritten > 0 {
         out += &format!("{unwritten} command(s) must be written manually before the tree can start\n");
     }
+
     let left = match imported.left.len() {
         0 => "everything was carried over".to_owned(),
         1 => "1 line was not carried over".to_owned(),

@@ -52,11 +52,13 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
         report::print(&format_pitfalls());
         return Ok(Code::Done);
     }
+
     let graph = args.named.read()?;
     let mut found = lint::lint(&graph);
     found.extend(verify::verify(&graph, args.named.scope(), &found));
     lint::sort(&graph, &mut found);
     found.retain(|finding| !args.accept.contains(&finding.pitfall.name));
+
     if args.json {
         let text = serde_json::to_string_pretty(&found.iter().map(row).collect::<Vec<_>>())
             .map_err(|error| Failure::new(Code::Failed, format!("cannot write the findings: {error}")))?;
@@ -70,6 +72,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
             summary(&found)
         ));
     }
+
     let worst = found.iter().map(|finding| finding.pitfall.level).min();
     let bad = match worst {
         Some(Level::Error) => true,

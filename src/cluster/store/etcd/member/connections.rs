@@ -58,6 +58,7 @@ impl Member {
         if pool == Pool::OneShot || self.common.cluster().is_none() {
             return Ok(connection);
         }
+
         // The cluster ID is checked before anything is written, because another etcd may now be at this
         // address.
         self.common.count_request(Pool::General, STATUS);
@@ -72,6 +73,7 @@ impl Member {
                     connection = self.connect(until).await.map_err(|why| Fault::unreachable(false, why))?;
                     response = connection.post(&self.place, path, &headers, body).await;
                 }
+
                 let (head, incoming) =
                     response.map_err(|miss| Fault::unreachable(false, miss.why))?.into_parts();
                 let body = http::whole(incoming).await.map_err(|why| Fault::unreachable(false, why))?;
@@ -89,6 +91,7 @@ impl Member {
             // cluster ID.
             Ok(())
         };
+
         timeout_at(until, request)
             .await
             .unwrap_or_else(|_| Err(Fault::unreachable(false, "the request timed out")))?;
@@ -163,6 +166,7 @@ impl Member {
             }
             state.resolving = true;
         }
+
         let this = self.clone();
         spawn(async move {
             let found = lookup_host((this.place.host.as_str(), this.place.port)).await;
@@ -180,6 +184,7 @@ impl Member {
                     state.lookup_error = Some(format!("cannot resolve {}: {error}", this.place.host))
                 }
             }
+
             state.resolving = false;
             state.next_lookup = Some(Instant::now() + RETRY_DELAY);
             drop(state);

@@ -151,6 +151,7 @@ impl Member {
         if fault.is_some() {
             self.common.credentials.check_soon();
         }
+
         let mut state = self.state.locked();
         state.healthy = fault.is_none();
         let outlasts = |fault: &Fault| match path {
@@ -161,6 +162,7 @@ impl Member {
         if state.healthy && state.fault.as_ref().is_some_and(outlasts) {
             return;
         }
+
         let before = std::mem::replace(&mut state.fault, fault.cloned());
         // Once the revision offset has been read, such a client asks only for plain keys.
         let is_for_keys = self.common.key_root.get().is_some() && self.common.base().is_some();
@@ -298,6 +300,7 @@ impl Member {
                 return Err(RequestError::Fault(Fault::unreachable(true, "the response is incomplete")));
             }
         };
+
         // The last bytes may arrive before the connection is ready for reuse.
         let free = timeout_at(until, connection.ready()).await.is_ok_and(|ready| ready);
         let response = if status == StatusCode::OK {
@@ -313,6 +316,7 @@ impl Member {
         } else {
             Err(classify_error(status, &body))
         };
+
         // A connection to a member of another cluster has been dropped by the early return above.
         if free {
             self.return_to_pool(pool, connection);
@@ -334,6 +338,7 @@ impl Member {
         // Without this header, a watch on a member that is cut off from the others would stay silent forever.
         let mut headers = vec![("grpc-metadata-hasleader", "true")];
         headers.extend(token.map(|token| ("authorization", token)));
+
         loop {
             let idle = self.take_idle(pool);
             let fresh = idle.is_none();
@@ -341,6 +346,7 @@ impl Member {
                 Some(connection) => connection,
                 None => self.connect_verified(pool, times.connect).await.map_err(RequestError::Fault)?,
             };
+
             match timeout_at(until, connection.post(&self.place, path, &headers, body.clone())).await {
                 Ok(Ok(response)) => {
                     let (head, incoming) = response.into_parts();
@@ -365,6 +371,7 @@ impl Member {
         for again in [true, false] {
             let token = self.token(until).await?;
             let mut connection = self.connect_verified(Pool::General, until).await?;
+
             self.common.count_request(Pool::General, path);
             let mut headers = vec![("grpc-metadata-hasleader", "true")];
             headers.extend(token.as_deref().map(|token| ("authorization", token)));
@@ -374,10 +381,12 @@ impl Member {
                     Ok(Err(miss)) => return Err(Fault::unreachable(miss.sent, miss.why)),
                     Err(_) => return Err(Fault::unreachable(true, "the request timed out")),
                 };
+
             let (head, incoming) = response.into_parts();
             if head.status == StatusCode::OK {
                 return Ok((connection, incoming));
             }
+
             let body = timeout_at(until, http::whole(incoming)).await.ok().and_then(Result::ok);
             match classify_error(head.status, &body.unwrap_or_default()) {
                 RequestError::Etcd(problem) if again && self.may_log_in(&problem) => {
@@ -386,6 +395,7 @@ impl Member {
                 refusal => return Err(refusal.into_fault()),
             }
         }
+
         Err(Fault::refused(false, "it rejects the login token that it issued"))
     }
 

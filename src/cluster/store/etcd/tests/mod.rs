@@ -271,6 +271,7 @@ async fn garbage_responses_give_a_readable_error_and_never_a_panic() {
         b"HTTP/1.1 500 No\r\ncontent-length: 19\r\n\r\n{\"error\":\"\\u0007\xff\"} ",
         b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\nzzz\r\n",
     ];
+
     for answer in answers {
         let shown = String::from_utf8_lossy(answer);
         let fake = Fake::new(move |_, _, _| Reply::Raw(answer.to_vec())).await;
@@ -278,6 +279,7 @@ async fn garbage_responses_give_a_readable_error_and_never_a_panic() {
         let error = away.read().await.expect_err(&shown).to_string();
         assert!(error.starts_with("cannot ") && !error.contains(char::is_control), "{error:?}");
         assert_eq!(away.commit(beat(), false).await, Answer::Unknown, "{shown}");
+
         // Repeat this with a server whose status response is valid.
         let fake = Fake::new(move |path, _, _| match path {
             "/v3/maintenance/status" => healthy_reply(path),
@@ -382,6 +384,7 @@ async fn a_watch_delivers_whole_revisions_and_resumes_after_an_error() {
         batch(&[change(second, "4", 8)], ""),
         "{\"error\":{\"grpc_code\":14,\"message\":\"etcdserver: no leader\"}}\n".to_owned(),
     ];
+
     let again = [batch(&[change(first, "3", 8), change(first, "5", 9)], "")];
     let lost = batch(&[], ",\"canceled\":true,\"compact_revision\":\"12\"");
     let from = |body: &str| [6, 9, 10].map(|n| body.contains(&format!("\"start_revision\":\"{n}\"")));
@@ -397,6 +400,7 @@ async fn a_watch_delivers_whole_revisions_and_resumes_after_an_error() {
         _ => healthy_reply(path),
     })
     .await;
+
     let store = store(&[&fake]);
     let mut watch = store.watch(5);
     let (h1, h2) = (Key::Beat("h1".into()), Key::Beat("h2".into()));
@@ -412,6 +416,7 @@ async fn a_watch_delivers_whole_revisions_and_resumes_after_an_error() {
         let news = timeout(crate::wait::timeout(), watch.recv()).await.expect("it goes on");
         assert_eq!(news, Some(expected));
     }
+
     let mut asked: Vec<[bool; 3]> = fake.bodies(WATCH).iter().map(|body| from(body)).collect();
     asked.dedup();
     assert_eq!(asked, [[true, false, false], [false, true, false], [false, false, true]]);

@@ -19,6 +19,7 @@ async fn a_password_can_be_rotated_in_either_order() {
     const REFUSED: &str =
         r#"{"code":3,"message":"etcdserver: authentication failed, invalid user ID or password"}"#;
     const ENDED: &str = r#"{"code":16,"message":"etcdserver: invalid auth token"}"#;
+
     let password = Arc::new(Mutex::new("one".to_owned()));
     let logged_in = Arc::new(AtomicBool::new(false));
     let known = password.clone();
@@ -37,14 +38,17 @@ async fn a_password_can_be_rotated_in_either_order() {
         if valid.load(Ordering::SeqCst) { healthy_reply(path) } else { refuse(ENDED) }
     });
     let fake = fake.await;
+
     let change = |to: &str| {
         *password.locked() = to.to_owned();
         logged_in.store(false, Ordering::SeqCst);
     };
+
     let dir = tempfile::tempdir().expect("a directory can be made");
     let file = dir.path().join("password");
     let write = |text: &str| std::fs::write(&file, text).expect("a file can be written");
     write("one\n");
+
     let user = Some(User { name: "woodward".to_owned(), password: "one".to_owned() });
     let members = vec![fake.url.clone()];
     let beat = Timing::CALM.beat;
@@ -176,22 +180,26 @@ mod certificates {
         ] {
             certificate(dir, name, authority);
         }
+
         let put = |name: &str, kind: &str| {
             std::fs::copy(dir.join(format!("{name}.{kind}")), dir.join(format!("new.{kind}")))
                 .expect("copied");
             std::fs::rename(dir.join(format!("new.{kind}")), dir.join(format!("client.{kind}")))
                 .expect("renamed");
         };
+
         let member = Fake::new(|path, _, _| healthy_reply(path)).await;
         let front = TlsProxy::start(&member, trusting(dir, "one")).await;
         put("first", "pem");
         put("first", "key");
+
         let file = |name: &str| Some(dir.join(name));
         let tls = Files { ca: file("one.pem"), certificate: file("client.pem"), key: file("client.key") };
         let members = vec![front.url.clone()];
         let beat = Timing::CALM.beat;
         let settings = Settings { members, cluster: "c".into(), beat, user: None, tls: Some(tls) };
         let store = Etcd::open(settings).expect("it can be opened");
+
         // Reconnects until the client presents this certificate.
         let shown = async |name: &str| {
             let expected = CertificateDer::from_pem_file(dir.join(format!("{name}.pem"))).expect("one");
@@ -206,6 +214,7 @@ mod certificates {
             };
             timeout(crate::wait::timeout(), used).await.unwrap_or_else(|_| panic!("{name} is not used"));
         };
+
         shown("first").await;
 
         // etcd does not trust the new CA yet.

@@ -39,17 +39,21 @@ fn the_preview_of_a_node_failure_matches_the_outcome() {
         let groups = random_groups(&mut random, &nodes);
         let mut world = World::new(&nodes.join(" "), &groups);
         world.run(10_000);
+
         let drained = random.chance(30).then(|| random.pick(&nodes));
         if let Some(node) = drained {
             world.request("h1", Request::Drain { node: name(node), order: by_ana() }).expect("a word");
             world.run(5_000);
         }
+
         let dead = random.pick(&nodes);
         let witness = nodes.into_iter().find(|node| *node != dead).expect("another node");
         let foreseen = world.nodes[witness].cluster.view().foresee(&[name(dead)]);
         let before: Vec<_> = groups.iter().map(|g| world.runs_on(&g.name).map(str::to_owned)).collect();
+
         world.kill(dead);
         world.run(10_000);
+
         for (group, before) in groups.iter().zip(before) {
             let now = world.runs_on(&group.name);
             let found = foreseen.iter().find(|found| found.group == group.name);
@@ -69,5 +73,6 @@ fn the_preview_of_a_node_failure_matches_the_outcome() {
             }
         }
     }
+
     assert!(moved > 200, "{moved} groups were on a node that died");
 }

@@ -70,10 +70,12 @@ impl Generator {
             lost_links: to.as_ref().map(|_| vec![(group.clone(), name("eth1"))]),
             since: 0,
         };
+
         let owner = Owner { node: to.clone(), from: to.clone(), why: self.why(), by: node.clone(), since: 0 };
         let result = (self.below(2) == 0).then(|| self.result());
         let phase = self.pick(&[Phase::Starting, Phase::Active, Phase::Stopping, Phase::Stopped]);
         let state = State { epoch, phase, start_took: Some(7), stop_took: None, since: 0 };
+
         let (key, value) = match self.below(14) {
             0 => (Key::Epoch(node), Value::Epoch(Member { fenced: None, ..member })),
             1 => (Key::Epoch(node), Value::Epoch(member)),
@@ -117,6 +119,7 @@ impl Generator {
         let group = self.group();
         let epoch = Epoch(self.below(*revision + 2));
         let how = self.pick(&[Down::Asked, Down::Done, Down::Stopped, Down::GaveUp("?".into())]);
+
         if let Some(effect) = (!asked.is_empty() && self.below(3) > 0).then(|| self.pick(asked)) {
             match effect {
                 Effect::Read => {
@@ -161,6 +164,7 @@ impl Generator {
                 _ => {}
             }
         }
+
         match self.below(17) {
             16 => Event::ClockSet { ahead: self.below(9000) },
             0..6 => {
@@ -205,10 +209,12 @@ fn random_events_never_cause_a_panic_or_a_busy_loop() {
             versions: vec![(name("a"), name("1"))],
             lasting: true,
         };
+
         let mut now = Time(1_000_000);
         let mut cluster = Cluster::new(config.clone(), now);
         let mut asked = Vec::new();
         let mut revision = 1;
+
         for _ in 0..400 {
             let event = if dice.below(3) == 0 { Event::Tick } else { dice.event(&asked, &mut revision) };
             let mut effects = Vec::new();
@@ -216,6 +222,7 @@ fn random_events_never_cause_a_panic_or_a_busy_loop() {
             asked
                 .extend(effects.into_iter().filter(|e| !matches!(e, Effect::Fact(_) | Effect::Reply { .. })));
             asked.drain(..asked.len().saturating_sub(12));
+
             // Repeated ticks must settle: the next deadline has to move into the future.
             for turn in 0.. {
                 assert!(turn < 50, "seed {seed}: does not come to rest at {now:?}: {cluster:#?}");
@@ -224,6 +231,7 @@ fn random_events_never_cause_a_panic_or_a_busy_loop() {
                 }
                 cluster.handle(now, 0, Event::Tick, &mut Vec::new());
             }
+
             if dice.below(3) == 0 {
                 now = Time(now.0 + dice.below(700));
             }
@@ -233,6 +241,7 @@ fn random_events_never_cause_a_panic_or_a_busy_loop() {
                 cluster = Cluster::resume(config.clone(), saved, now);
             }
         }
+
         let _ = cluster.view().foresee(&[name("h2"), name("h1")]);
     }
 }

@@ -35,6 +35,7 @@ fn a_released_epoch_is_not_run_again_by_the_next_daemon() {
 fn late_duplicate_or_unrelated_events_change_nothing() {
     let mut world = World::new("h1 h2", &[group("db", "h1 h2")]);
     world.run(5000);
+
     let epoch = world.nodes["h1"].running[&name("db")];
     let db = name("db");
     let none = name("none");
@@ -56,6 +57,7 @@ fn late_duplicate_or_unrelated_events_change_nothing() {
         Event::Changed { revision: 1, changes: Vec::new() },
         Event::Tick,
     ];
+
     for event in events {
         world.send_event("h1", event.clone());
         world.run(700);

@@ -351,6 +351,7 @@ impl TimelineBuilder {
             return !std::mem::replace(&mut track.mentioned, true);
         }
         self.order.push(fact.path.clone());
+
         // A child that exits or is stopped was running before. Its start was in a history file that has been
         // deleted.
         let was_up = matches!(
@@ -358,6 +359,7 @@ impl TimelineBuilder {
             EventKind::Ended | EventKind::Asked | EventKind::Sick | EventKind::DraggedAlong
         );
         let condition = if was_up { Condition::Up } else { Condition::Absent };
+
         let track = Track {
             spans: Vec::new(),
             since: self.daemon_start,
@@ -383,11 +385,13 @@ impl TimelineBuilder {
         if !fact.path.contains('/') {
             self.ended_trees.remove(&fact.path);
         }
+
         let Some(track) = self.tracks.get_mut(&fact.path) else { return };
         track.resolve_normal_exit();
         track.is_removed = false;
         track.is_starting = true;
         track.is_following = false;
+
         // If it had survived the gap, it would have been adopted instead of started.
         let died_in = gap.filter(|_| fresh);
         track.generation = fact.generation;

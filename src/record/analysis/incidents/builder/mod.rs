@@ -209,6 +209,7 @@ impl Builder {
             actions: Vec::new(),
             lines: Vec::new(),
         };
+
         self.drafts.push(Draft {
             incident,
             affected: BTreeSet::new(),
@@ -330,6 +331,7 @@ impl Builder {
     /// Moves the last failure of a service, with its consequences, to the incident of the dependency that caused it.
     fn charge_to_dependency(&mut self, fact: &FactLine) {
         self.count_normal_exit(fact);
+
         let is_this_failure = |&from: &usize| {
             let Draft { incident, changed, .. } = &self.drafts[from];
             (incident.kind, &incident.path) == (Kind::Failure, &fact.path)
@@ -341,13 +343,16 @@ impl Builder {
             number => number.copied(),
         };
         let Some(into) = into else { return };
+
         self.affect(into, &fact.path);
         let Some(from) = from else { return };
+
         let draft = &mut self.drafts[from];
         self.by_number.extend([(fact.incident, into), (draft.last_number.0, into)]);
         // If the failure has continued an older incident of the service, that incident stays.
         draft.is_merged = fact.at.saturating_sub(draft.incident.began) <= BLAME_DELAY;
         draft.incident.failures = draft.incident.failures.saturating_sub(1);
+
         let mut moved = if draft.is_merged { std::mem::take(&mut draft.affected) } else { BTreeSet::new() };
         moved.insert(fact.path.clone());
         for path in moved {
@@ -487,11 +492,13 @@ impl Builder {
                 }
                 _ => true,
             });
+
             let may_lag = rows.get(path.as_str()).is_some_and(|row| row.state != State::Stopped);
             if !(is_down || may_lag && now.saturating_sub(draft.changed) < VIEW_LAG) {
                 self.release(&path, draft.changed, Outcome::NotRestarted);
             }
         }
+
         for row in children.iter().filter(|row| row.kind != view::Kind::Supervisor && has_failed(row)) {
             let since = from_rfc3339(&row.since).unwrap_or(now);
             if !self.down.contains_key(&row.path) && !self.last_failure.contains_key(&row.path) {
@@ -512,8 +519,10 @@ impl Builder {
                 down.push(path);
             }
         }
+
         let tops: HashSet<&str> = query.paths.iter().map(String::as_str).collect();
         let is_selected = |path: &String| with_ancestors(path).any(|path| tops.contains(path));
+
         // A command that only led to a failure, such as a signal, is listed with that failure instead of on its own.
         let failures =
             self.drafts.iter().filter(|draft| draft.incident.kind == Kind::Failure && !draft.is_merged);
@@ -521,6 +530,7 @@ impl Builder {
             .flat_map(|draft| &draft.incident.actions)
             .map(|action| (action.at, action.path.clone()))
             .collect();
+
         let is_wanted = |draft: &Draft| {
             let incident = &draft.incident;
             // A SIGHUP from log rotation is recorded as an apply that changes nothing.
@@ -530,6 +540,7 @@ impl Builder {
                 && (draft.down, draft.changed) == (0, incident.began)
                 && draft.affected.is_empty()
                 && listed.contains(&(incident.began, incident.path.clone()));
+
             !is_idle_apply
                 && !is_repeated
                 && !draft.is_merged
@@ -537,6 +548,7 @@ impl Builder {
                 && query.until.is_none_or(|until| incident.began <= until)
                 && (tops.is_empty() || is_selected(&incident.path) || draft.affected.iter().any(is_selected))
         };
+
         let complete = |Draft { mut incident, affected, down, changed, .. }| {
             incident.actions.sort_by_key(|action| action.at);
             let ended = (down == 0).then_some(changed);
@@ -549,6 +561,7 @@ impl Builder {
                 ..incident
             }
         };
+
         let mut incidents: Vec<Incident> = self.drafts.into_iter().filter(is_wanted).map(complete).collect();
         incidents.sort_by_key(|incident| incident.began);
         incidents

@@ -68,6 +68,7 @@ impl<'s> ServiceImporter<'s> {
             variables: Variables::default(),
         };
         let Some(service) = graph.units[at].service.as_ref() else { return reader };
+
         reader.import_description(service);
         reader.note_host_specifiers();
         reader.import_environment();
@@ -83,9 +84,11 @@ impl<'s> ServiceImporter<'s> {
         if generated {
             reader.import_generated_lines();
         }
+
         reader.note_disabled_features();
         relations::account(graph, at, members, &mut reader.ledger);
         reader.ledger.close(no_equivalent);
+
         let mut timers = super::timer::Timers::of(graph, at, members);
         timers.apply_to(&mut reader.lines, graph, at);
         accepted::remove_rejected(&mut reader.lines, &graph.units[at].loaded, &mut reader.ledger);
@@ -244,6 +247,7 @@ impl<'s> ServiceImporter<'s> {
         if let Some(line) = assignment.filter(|line| !RESTARTS.contains(&&*line.value)) {
             self.skip_line(line, INVALID);
         }
+
         let oneshot = service.kind == "oneshot";
         // A service that restarts only with its group becomes transient, with a limit of zero restarts. A
         // one-shot that does not remain active is left out of this.
@@ -266,16 +270,19 @@ impl<'s> ServiceImporter<'s> {
                 word
             }
         };
+
         // One-shots have a different default restart type.
         if word != if oneshot { "transient" } else { "permanent" } {
             self.set("restart", string(word));
         }
         self.import_exit_statuses(service, word);
+
         if follows {
             self.set("limit", table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]));
             let text = "after this service exits, it starts again when its restart group (the services that restart together) restarts; under systemd it stays down";
             self.ledger.remarks.push(text.to_owned());
         }
+
         self.note("RestartMode", "this line affects only which services restart together");
         if self.generated || service.restart == "no" {
             let why = "the service is not restarted by its own exit";
@@ -291,6 +298,7 @@ impl<'s> ServiceImporter<'s> {
             }
             return;
         }
+
         // `service` already has these values, and the defaults in place of invalid ones.
         let _ = self.take_duration("RestartSec");
         for (section, key) in START_LIMIT_KEYS {
@@ -300,6 +308,7 @@ impl<'s> ServiceImporter<'s> {
             };
             let _ = self.ledger.parse(section, key, |text| is_valid(text).then_some(()));
         }
+
         let backoff = self.backoff(service);
         self.set("backoff", backoff);
         let (intensity, period) = restart_limit(service);
@@ -326,6 +335,7 @@ impl<'s> ServiceImporter<'s> {
                 (1.0, service.delay)
             }
         };
+
         if service.delay.is_zero() {
             return "false".to_owned();
         }
@@ -348,6 +358,7 @@ impl<'s> ServiceImporter<'s> {
             let codes = (1..=255).map(Status::Code);
             prevent.extend(codes.filter(|code| !success.contains(code) && !force.contains(code)));
         }
+
         let clean: Vec<Status> = CLEAN_SIGNALS.iter().copied().map(Status::Signal).collect();
         if service.kind != "oneshot"
             && word == "transient"
@@ -355,6 +366,7 @@ impl<'s> ServiceImporter<'s> {
         {
             success.extend(clean.iter().filter(|status| !force.contains(status)));
         }
+
         // A signal in both lists is the stop signal, which counts as a crash if another process sends it.
         let asked = |status: &Status| success.contains(status) && matches!(status, Status::Signal(_));
         let both: Vec<Status> = force.iter().copied().filter(asked).collect();
@@ -363,6 +375,7 @@ impl<'s> ServiceImporter<'s> {
         let strange = |status: &Status| self.generated && *status == ours;
         success.retain(|status| !both.contains(status) && !strange(status));
         force.retain(|status| !both.contains(status) && !clean.contains(status));
+
         let lists = [
             ("success_exit_status", success),
             ("restart_prevent_exit_status", prevent),
@@ -397,6 +410,7 @@ impl<'s> ServiceImporter<'s> {
             Some(line) if line.value == "idle" => self.ledger.remark(line, "the start is not delayed"),
             _ => {}
         }
+
         let whole = self.take_duration("TimeoutSec");
         let start = self.take_duration("TimeoutStartSec").or(whole);
         let asked = self.lines.iter().any(|(key, _)| key.starts_with("ready."));
@@ -418,6 +432,7 @@ impl<'s> ServiceImporter<'s> {
             }
             _ => self.note("PIDFile", "woodward neither reads nor removes this file"),
         }
+
         if service.kind == "oneshot" {
             if let Some(time) = start.filter(|time| *time != INFINITY && !time.is_zero()) {
                 self.set("runtime_max", string(&show(time)));
@@ -436,6 +451,7 @@ impl<'s> ServiceImporter<'s> {
             let time = if time.is_zero() || time == INFINITY { "infinity".to_owned() } else { show(time) };
             self.set("ready.within", string(&time));
         }
+
         if let Some(time) = self.take_duration("WatchdogSec").filter(|time| !time.is_zero()) {
             self.set("health.watchdog", string(&show(time)));
         }
@@ -460,6 +476,7 @@ impl<'s> ServiceImporter<'s> {
             let _ =
                 self.take_parsed("IgnoreSIGPIPE", |text| values::boolean(text).filter(|ignores| !ignores));
         }
+
         match time {
             _ if signal == Some(9) => self.set("shutdown", "\"brutal_kill\""),
             _ if never_killed => self.set("shutdown", "\"infinity\""),
@@ -470,6 +487,7 @@ impl<'s> ServiceImporter<'s> {
         if let Some(signal) = signal.filter(|signal| !matches!(signal, 9 | 15)) {
             self.set("stop.signal", string(&signal_name(signal)));
         }
+
         let Some(mode) = self.take("KillMode") else { return };
         match &*mode.value {
             "mixed" | "process" => self.set("stop.kill", string(&mode.value)),

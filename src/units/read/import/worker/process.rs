@@ -26,6 +26,7 @@ impl ServiceImporter<'_> {
         if !groups.is_empty() {
             self.set("supplementary_groups", list(&groups));
         }
+
         if let Some(mask) = self.take_text("UMask") {
             self.set("umask", string(&mask));
         }
@@ -36,6 +37,7 @@ impl ServiceImporter<'_> {
         }
         self.import_cpu_affinity();
         self.import_scheduling();
+
         if let Some(directory) = self.take("WorkingDirectory") {
             if directory.value.starts_with('-') && !self.generated {
                 self.ledger.remark(directory, "in a tree, the start fails if the directory is missing");
@@ -54,15 +56,18 @@ impl ServiceImporter<'_> {
                 Err(why) => self.skip_line(directory, why),
             }
         }
+
         let limits: Vec<(String, String)> =
             RLIMITS.iter().filter_map(|name| self.import_rlimit(name)).collect();
         if !limits.is_empty() {
             self.set("limits", table(limits));
         }
+
         let hooks = ["ExecStartPre", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"];
         if hooks.iter().all(|key| self.unit().loaded.many("Service", key).is_empty()) {
             self.note("PermissionsStartOnly", "the service has no other command that this would apply to");
         }
+
         let mut directories = Vec::new();
         for (key, root, _) in DIRECTORIES {
             for line in self.unit().loaded.many("Service", key).into_iter().filter(|a| a.value.contains(':'))
@@ -112,6 +117,7 @@ impl ServiceImporter<'_> {
         if self.take_parsed("CPUSchedulingResetOnFork", values::boolean) == Some(true) {
             self.set("cpu_scheduling_reset_on_fork", "true");
         }
+
         let io = self.take_parsed("IOSchedulingClass", |name| match name {
             "1" => IoScheduling::new("realtime", None),
             // systemd treats the class `none` as best-effort.
@@ -247,6 +253,7 @@ impl ServiceImporter<'_> {
                 None => self.skip_line(a, "a percentage of the host's memory is not supported"),
             }
         }
+
         for (key, ours) in [("CPUWeight", "cpu_weight"), ("IOWeight", "io_weight")] {
             let Some(a) = self.take(key) else { continue };
             match a.value.parse::<u32>() {
@@ -257,6 +264,7 @@ impl ServiceImporter<'_> {
         if let Some(quota) = self.take_text("CPUQuota") {
             self.set("cpu_quota", string(&quota));
         }
+
         if let Some(a) = self.take("TasksMax") {
             match &*a.value {
                 "infinity" if self.generated => {}
@@ -268,6 +276,7 @@ impl ServiceImporter<'_> {
                 },
             }
         }
+
         for (key, ours) in [("NoNewPrivileges", "no_new_privileges"), ("PrivateTmp", "private_tmp")] {
             if self.take_parsed(key, values::boolean) == Some(true) {
                 self.set(ours, "true");
@@ -315,9 +324,11 @@ impl ServiceImporter<'_> {
                 self.skip_line(line, INVALID);
             }
         }
+
         // An empty line counts too: it clears the set.
         let mut lines = self.unit().loaded.all("Service", key).peekable();
         lines.peek()?;
+
         let initial: Vec<bool> = vec![all; CAPABILITIES.len()];
         let mut set = initial.clone();
         for line in lines {
@@ -335,6 +346,7 @@ impl ServiceImporter<'_> {
                 })
                 .collect();
         }
+
         let has = CAPABILITIES.iter().zip(&set).filter(|(_, has)| **has);
         Some(has.map(|(name, _)| (*name).to_owned()).collect())
     }

@@ -35,6 +35,7 @@ impl<'s> ServiceImporter<'s> {
         let files = self.environment_files();
         let passed = self.take_words("PassEnvironment");
         let mut unset = self.take_words("UnsetEnvironment");
+
         let mut pairs: Vec<(String, String)> = self.directory_variables();
         pairs.extend(self.pid_file().map(|file| ("PIDFILE".to_owned(), file)));
         for (name, value) in self.assigned_variables() {
@@ -45,11 +46,13 @@ impl<'s> ServiceImporter<'s> {
         if !self.generated {
             pairs.retain(|(name, value)| !unset.iter().any(|u| u == name || *u == format!("{name}={value}")));
         }
+
         let more = !files.is_empty() || !passed.is_empty();
         // A variable that the unit does not assign may still be set at the start, as `NOTIFY_SOCKET` is.
         let is_set_elsewhere =
             |name: &String| more || PRESET_VARIABLES.contains(&&**name) || !assigned.contains(name);
         unset.retain(|name| !self.generated && is_set_elsewhere(name));
+
         let loses = |(name, _): &(String, String)| {
             !files.is_empty()
                 && !self.generated
@@ -64,6 +67,7 @@ impl<'s> ServiceImporter<'s> {
             self.ledger.remarks
                 .push(format!("in the tree, {name} from `Environment=` overrides the environment files; under systemd the files override it"));
         }
+
         if !files.is_empty() {
             self.set("environment_file", list(&files));
         }
@@ -74,6 +78,7 @@ impl<'s> ServiceImporter<'s> {
         if !passed.is_empty() {
             self.set("pass_environment", list(&passed));
         }
+
         let given = self.duplicate_socket_names().map(|names| ("LISTEN_FDNAMES".to_owned(), names));
         self.variables = Variables {
             known: fixed.into_iter().collect(),
@@ -186,6 +191,7 @@ impl<'s> ServiceImporter<'s> {
         } else {
             lines.first().cloned()
         };
+
         if service.kind != "oneshot" && written > 1 {
             for line in self.unit().loaded.many("Service", "ExecStart") {
                 self.skip_line(line, "only a one-shot can have several commands; the tree runs the first");
@@ -196,6 +202,7 @@ impl<'s> ServiceImporter<'s> {
                 .remarks
                 .push("the tree does not ignore a failure of the command, despite the `-` prefix".to_owned());
         }
+
         match start.filter(|_| lines.len() == written) {
             // Do not substitute a dummy command: the service would appear to run but do nothing.
             None if written > 0 => self.set("command", UNWRITTEN),
@@ -219,6 +226,7 @@ impl<'s> ServiceImporter<'s> {
             }
             None => self.set("command", list(["/bin/true"])),
         }
+
         let mut before = self.take_path_conditions(service);
         before.extend(self.take_directory_modes());
         before.extend(self.take_commands("ExecStartPre"));
@@ -232,6 +240,7 @@ impl<'s> ServiceImporter<'s> {
             }
         }
         self.set_hooks("before_start", before);
+
         let mut posts = self.take_commands("ExecStartPost");
         for command in &posts {
             let found = command::ready_keys(&command.argv).unwrap_or_default();
@@ -243,6 +252,7 @@ impl<'s> ServiceImporter<'s> {
             posts.retain(|command| !command.argv.iter().any(|word| word == UP));
             self.ledger.left.retain(|left| !(left.key == "ExecStartPost" && left.value.contains("/up-$1")));
         }
+
         if self.generated
             && let Some([_, seconds]) =
                 posts.first().map(|command| &command.argv[..]).filter(|a| a[0].ends_with("sleep"))
@@ -252,6 +262,7 @@ impl<'s> ServiceImporter<'s> {
             posts.remove(0);
         }
         self.set_hooks("after_ready", posts);
+
         let mut ends = self.take_commands("ExecStopPost");
         if self.generated {
             // Drop woodward's own lines: the readiness proxy's cleanup, the "started" marker, and the stop of
@@ -265,6 +276,7 @@ impl<'s> ServiceImporter<'s> {
             ends.iter_mut().for_each(|command| command.may_fail = false);
         }
         self.set_hooks("after_stop", ends);
+
         if let Some(stop) = ImportedCommand::sequence(&self.take_commands("ExecStop")) {
             match split_stop_wait(&stop.argv) {
                 Some((command, wait)) => {
@@ -279,6 +291,7 @@ impl<'s> ServiceImporter<'s> {
                 }
             }
         }
+
         self.import_reload(service);
     }
 

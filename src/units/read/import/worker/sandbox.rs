@@ -52,6 +52,7 @@ impl ServiceImporter<'_> {
         if listed.iter().any(|path| path.starts_with('-')) && !self.generated {
             self.ledger.remarks.push("in a tree, the start fails if a read-only path is missing".to_owned());
         }
+
         let mut paths: Vec<String> = listed.iter().map(bare).collect();
         // In a generated unit, the other keys come from `harden`.
         if !self.generated {
@@ -67,6 +68,7 @@ impl ServiceImporter<'_> {
                     self.ledger.remark(line, "these paths are writable in the tree")
                 }
             }
+
             writable.extend(configuration);
             // This is the former name of `ReadWritePaths=`. The line is reported, but its paths stay writable.
             let former = self.unit().loaded.words("Service", "ReadWriteDirectories");
@@ -75,6 +77,7 @@ impl ServiceImporter<'_> {
                 paths.extend(self.take_protected_paths(key, &writable));
             }
         }
+
         if !paths.is_empty() {
             self.set("read_only_paths", list(&paths));
         }
