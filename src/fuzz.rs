@@ -1,8 +1,9 @@
 //! The entry points of the fuzz targets in `tests/fuzz`. They exist only in unit tests and under cargo-fuzz.
 //!
-//! Each takes arbitrary bytes and panics if a parser breaks one of its properties. The input stays in memory: it
-//! must never select a file to read or write, a command to run or an address to connect to. The checks that need
-//! private items are in the `fuzz` module of the parser's own module. The keeper's crate has its own entry points.
+//! Each takes arbitrary bytes and panics if a parser breaks one of its properties. The input stays in memory:
+//! it must never select a file to read or write, a command to run or an address to connect to. The checks
+//! that need private items are in the `fuzz` module of the parser's own module. The keeper's crate has its
+//! own entry points.
 
 use woodward_keeper::wire::{MESSAGE, Message, Records};
 
@@ -40,7 +41,8 @@ pub fn applied_copy(data: &[u8]) {
     runtime::applied::fuzz::applied_copy(data);
 }
 
-/// Reads the first line as the stored revisions, and the rest as changes, failures and restarts of the daemon.
+/// Reads the first line as the stored revisions, and the rest as changes, failures and restarts of the
+/// daemon.
 pub fn revisions(data: &[u8]) {
     runtime::changes::fuzz(data);
 }

@@ -15,7 +15,8 @@ pub(super) struct Address {
 }
 
 impl Address {
-    /// Parses a URL that has one of the `schemes`. An error never quotes the URL, which may contain a password.
+    /// Parses a URL that has one of the `schemes`. An error never quotes the URL, which may contain a
+    /// password.
     pub(super) fn parse(text: &str, schemes: [&str; 2]) -> Result<Address, String> {
         let [plain, secure] = schemes;
         let scheme = text.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());

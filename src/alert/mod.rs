@@ -210,8 +210,8 @@ impl Alerter {
         Ok(Alerter { settings: me, channels: Arc::new(channels.collect()) })
     }
 
-    /// Checks in the background that each channel has the files it needs, and calls `report` for each that does not. The channel
-    /// stays in use, because the file may be there by the time of the first alert.
+    /// Checks in the background that each channel has the files it needs, and calls `report` for each that
+    /// does not. The channel stays in use, because the file may be there by the time of the first alert.
     pub(crate) fn check_files(&self, report: impl Fn(String) + Send + 'static) {
         let transports = self.transports();
         spawn_blocking(move || {
@@ -228,7 +228,8 @@ impl Alerter {
         self.channels.iter().map(|channel| (channel.transport.clone(), channel.health.clone())).collect()
     }
 
-    /// Returns a tester for these channels and the dead man's switch, which also reports the `invalid` settings.
+    /// Returns a tester for these channels and the dead man's switch, which also reports the `invalid`
+    /// settings.
     pub(crate) fn tester(
         &self,
         dead_man: Option<&DeadMan>,

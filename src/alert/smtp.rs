@@ -1,6 +1,7 @@
 //! Sends alerts through a mail server.
 //!
-//! The setting `smtp` is a URL: `smtp[s]://[USER[:PASSWORD]@]HOST[:PORT][/HELO-NAME][?tls=POLICY&password_file=FILE]`.
+//! The setting `smtp` is a URL:
+//! `smtp[s]://[USER[:PASSWORD]@]HOST[:PORT][/HELO-NAME][?tls=POLICY&password_file=FILE]`.
 
 use std::path::PathBuf;
 
@@ -32,7 +33,8 @@ pub(super) struct Server {
 #[derive(Clone)]
 enum Password {
     Given(String),
-    /// The first line of this file. It is read for each delivery, so the password can change while the daemon runs.
+    /// The first line of this file. It is read for each delivery, so the password can change while the daemon
+    /// runs.
     File(PathBuf),
 }
 
@@ -182,7 +184,8 @@ fn default_sender(node: &str) -> String {
     if bare_address(&address).is_ok() { address } else { "woodward@localhost".to_owned() }
 }
 
-/// Returns the name for `EHLO`. Relays refuse a loopback address there, and strict ones also a name without a domain.
+/// Returns the name for `EHLO`. Relays refuse a loopback address there, and strict ones also a name without a
+/// domain.
 fn default_hello(node: &str) -> String {
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let is_better = !node.contains('.') && host.contains('.') && !host.starts_with("localhost");

@@ -183,8 +183,8 @@ async fn run_without_keeper(
     Ok(command::Completed { status: status.unwrap_or(ExitStatus::Unknown), output: String::new() })
 }
 
-/// Returns the environment variables of `alert_command`. Their names do not start with `WOODWARD_`, because a script
-/// may call woodward, which would take them for settings.
+/// Returns the environment variables of `alert_command`. Their names do not start with `WOODWARD_`, because a
+/// script may call woodward, which would take them for settings.
 fn variables(notification: &Notification) -> Vec<(&'static str, String)> {
     let field = |name: &str| notification.fields[name].as_str().map(one_line);
     vec![

@@ -1,5 +1,5 @@
-//! The command line. Each command has its own file in the folder of its help group, with an `Args` type and a `run` function that returns the
-//! exit code.
+//! The command line. Each command has its own file in the folder of its help group, with an `Args` type and a
+//! `run` function that returns the exit code.
 //!
 //! All commands use [`report`] for exit codes and errors. An error reads `cannot …: …`, with an optional
 //! `hint: …` on the next line. Commands that talk to a daemon use [`crate::control::client`], and format its
@@ -230,7 +230,8 @@ fn with_generator_command(args: impl Iterator<Item = OsString>) -> impl Iterator
     args.next().into_iter().chain(verb).chain(args)
 }
 
-/// Moves a `--socket` or `-H` that precedes the command to just after it, where the command's own option reads it.
+/// Moves a `--socket` or `-H` that precedes the command to just after it, where the command's own option
+/// reads it.
 fn move_socket(mut words: Vec<OsString>) -> Vec<OsString> {
     let length = match words.get(1).map(|word| word.as_encoded_bytes()) {
         Some(b"--socket" | b"-H" | b"--host") => 2,
@@ -260,8 +261,8 @@ fn parser() -> clap::Command {
     Cli::command().mut_subcommands(hosts::add_options)
 }
 
-/// Like [`parser`]. If `name` is a command, only that command is complete, because adding `-H` to all others takes longer
-/// than parsing.
+/// Like [`parser`]. If `name` is a command, only that command is complete, because adding `-H` to all others
+/// takes longer than parsing.
 fn parser_for(name: Option<&OsString>) -> clap::Command {
     let is_named = |command: &clap::Command| name.is_some_and(|name| name == command.get_name());
     let all = Cli::command();

@@ -38,7 +38,8 @@ pub(super) async fn publish(cluster: Handle, dispatcher: crate::runtime::Handle)
                 continue;
             }
 
-            // The requirements keep this write from undoing a newer state. If it fails, the next poll tries again.
+            // The requirements keep this write from undoing a newer state. If it fails, the next poll tries
+            // again.
             let transaction = Transaction {
                 conditions: vec![
                     Requires::At(Key::Owner(group.clone()), epoch.0),

@@ -1,4 +1,5 @@
-//! The virtual addresses and the gate of the groups that run here, in the order described in [`crate::os::net`].
+//! The virtual addresses and the gate of the groups that run here, in the order described in
+//! [`crate::os::net`].
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -126,7 +127,8 @@ impl Network {
         self.presence(directory, failover)?.check()
     }
 
-    /// Checks that a change of addresses or gate can be carried out. There is nothing to check for a group that runs elsewhere.
+    /// Checks that a change of addresses or gate can be carried out. There is nothing to check for a group
+    /// that runs elsewhere.
     pub(super) fn check_change(&self, failover: &Failover) -> Result<(), NetError> {
         let groups = self.lock();
         let Some(group) = groups.get(&failover.group.name) else { return Ok(()) };
@@ -170,7 +172,8 @@ impl Network {
         }
     }
 
-    /// Makes the addresses and the gate of the running groups match their configuration. Returns events to record.
+    /// Makes the addresses and the gate of the running groups match their configuration. Returns events to
+    /// record.
     pub(super) fn update<'f>(&self, failovers: impl Iterator<Item = &'f Failover>) -> Vec<(Name, String)> {
         let mut groups = self.lock();
         let mut events = Vec::new();
@@ -340,7 +343,8 @@ impl Network {
         }
     }
 
-    /// Puts a cgroup behind the closed gate, so that it reaches only this host until the returned presence is dismissed.
+    /// Puts a cgroup behind the closed gate, so that it reaches only this host until the returned presence is
+    /// dismissed.
     pub(super) fn confine(&self, directory: &TreeGroup) -> Result<Presence, NetError> {
         let presence = self.net()?.presence(directory.directory(), &[], true)?;
         self.with_gate(&self.lock(), || presence.admit())?;

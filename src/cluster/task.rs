@@ -121,8 +121,8 @@ enum Requester {
     Internal,
 }
 
-/// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use that daemon's
-/// timing, which is `recorded` if it saved that too.
+/// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use that
+/// daemon's timing, which is `recorded` if it saved that too.
 fn resume(config: Config, saved: Saved, recorded: Option<Timing>, lease: &Lease, now: Time) -> Cluster {
     let cautious = || cautious_timing(config.timing, saved.deadline.since(now));
     let timing = recorded.or_else(|| config.lasting.then(cautious)).unwrap_or(config.timing);
@@ -507,7 +507,8 @@ impl Task {
         self.handovers.insert(group.clone(), sender);
         let stop = self.cluster.view().register.wish(&group).map(|wish| wish.order.clone());
 
-        // The engine withdraws a cancelled move or stop, but it cannot tell a cancelled drain from a failed one.
+        // The engine withdraws a cancelled move or stop, but it cannot tell a cancelled drain from a failed
+        // one.
         let drained = matches!(why, Some(Why::Drained(_))).then(|| self.node.clone());
         let events = self.event_sender.clone();
         let undrain = move || {

@@ -1,7 +1,7 @@
 //! Records the commit from which the woodward program is built.
 //!
-//! A build script could do this too, but Cargo would then recompile the whole library after every commit. This
-//! macro is used only in `main.rs`, so a commit recompiles only that file.
+//! A build script could do this too, but Cargo would then recompile the whole library after every commit.
+//! This macro is used only in `main.rs`, so a commit recompiles only that file.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,8 @@ const DIGITS: usize = 10;
 
 /// Expands to an `Option<&'static str>` with the abbreviated commit of the package that is being compiled.
 ///
-/// The commit ends in `-dirty` if tracked files differ from it. It is `None` if the sources do not record one.
+/// The commit ends in `-dirty` if tracked files differ from it. It is `None` if the sources do not record
+/// one.
 #[proc_macro]
 pub fn commit(_: TokenStream) -> TokenStream {
     let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default());

@@ -57,8 +57,8 @@ pub(super) async fn list<H: DaemonApi>(
     Ok(json(StatusCode::OK, &offers(&rows, &planned, &top)))
 }
 
-/// Asks the daemon at `socket` for the offers at and below the full path `top`, which may be empty. For a daemon
-/// without this endpoint, the same rules are applied to its status.
+/// Asks the daemon at `socket` for the offers at and below the full path `top`, which may be empty. For a
+/// daemon without this endpoint, the same rules are applied to its status.
 #[cfg(any(feature = "web", feature = "top"))]
 pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Offer>, Problem> {
     use super::client::{MISSING, ask, encode};

@@ -1,4 +1,5 @@
-//! `POST /v1/apply` and `POST /v1/set`. They parse a request and submit it; [`super::revisions`] has the response.
+//! `POST /v1/apply` and `POST /v1/set`. They parse a request and submit it; [`super::revisions`] has the
+//! response.
 
 use std::path::PathBuf;
 
@@ -21,7 +22,8 @@ fn usage(why: &str) -> Problem {
     Problem::with_code(Code::Usage, format!("cannot apply: {why}"))
 }
 
-/// `POST /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&tree=&remove=&rollback=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
+/// `POST
+/// /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&tree=&remove=&rollback=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
 pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,

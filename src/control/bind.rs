@@ -1,5 +1,6 @@
 //! Binds the control socket. Only one daemon can listen on it, and a stale socket file is replaced. The mode
-//! is 0600, or 0660 if a group has access. A socket file that is removed while the daemon runs is created again.
+//! is 0600, or 0660 if a group has access. A socket file that is removed while the daemon runs is created
+//! again.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -170,7 +171,8 @@ impl Listener {
             Some(socket) => bind_for_supervisorctl(socket).ok()?,
             None => tokio::net::UnixListener::from_std(bind(&socket, self.group).ok()?).ok()?,
         };
-        // The new file can have the inode and the change time of the old one, so the old guard must not remove it.
+        // The new file can have the inode and the change time of the old one, so the old guard must not
+        // remove it.
         let mut previous = std::mem::replace(&mut self.file, SocketFileGuard::for_listener(&self.listener));
         previous.iter_mut().for_each(|guard| guard.socket.clear());
         if let Some(run) = self.run.as_ref().filter(|_| socket != old) {

@@ -50,7 +50,8 @@ pub(crate) fn act_for(operator: String) {
     let _ = REQUESTER.set(Some(operator));
 }
 
-/// Returns `uri` with the operator that this process acts for, or `None` if there is none or `uri` names one already.
+/// Returns `uri` with the operator that this process acts for, or `None` if there is none or `uri` names one
+/// already.
 pub(crate) fn with_requester(uri: &str) -> Option<String> {
     let by = REQUESTER.get_or_init(|| std::env::var(REQUESTER_VARIABLE).ok()).as_ref()?;
     let separator = if uri.contains('?') { '&' } else { '?' };
@@ -206,7 +207,8 @@ impl Client {
     pub(crate) fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, Problem> {
         let separator = if top.is_empty() { "" } else { "/" };
         match self.get(endpoint, &format!("/v1/status{separator}{}?compact", encode(top))) {
-            // An older daemon refuses the parameter. It may also report no conditions, which depend on the rest of the tree.
+            // An older daemon refuses the parameter. It may also report no conditions, which depend on the
+            // rest of the tree.
             Err(problem) if problem.code == MISSING => {
                 Ok(self.get::<Report>(endpoint, "/v1/status")?.subtree(top))
             }
@@ -224,13 +226,14 @@ impl Client {
         }
     }
 
-    /// Returns the open problems of a daemon. An older daemon, the small build and an embedded tree keep no list.
+    /// Returns the open problems of a daemon. An older daemon, the small build and an embedded tree keep no
+    /// list.
     pub(crate) fn problems(&self, endpoint: &Endpoint) -> Option<ProblemList> {
         self.get(endpoint, "/v1/problems").ok()
     }
 
-    /// Returns the open problems of a daemon, given the status of its subtree `top`. They are not requested while
-    /// all is well, because the daemon would survey all of its trees.
+    /// Returns the open problems of a daemon, given the status of its subtree `top`. They are not requested
+    /// while all is well, because the daemon would survey all of its trees.
     pub(crate) fn problems_beside(&self, endpoint: &Endpoint, top: &str, report: &Report) -> ProblemList {
         let is_well = report.roots().all(|root| root.verdict.condition == Condition::Healthy);
         let has_problems = self.details.get(&endpoint.socket).and_then(|details| details.has_problems);

@@ -38,7 +38,8 @@ pub(crate) struct RestartImpact {
     pub siblings: Vec<String>,
     /// The running services that are stopped and started again.
     pub restarts: Vec<String>,
-    /// The running services that are stopped and stay down, because they are temporary or below a temporary sibling.
+    /// The running services that are stopped and stay down, because they are temporary or below a temporary
+    /// sibling.
     pub stops: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! `GET /v1/incidents`: lists the incidents of a time range. They are computed from the history, on a separate thread.
+//! `GET /v1/incidents`: lists the incidents of a time range. They are computed from the history, on a
+//! separate thread.
 
 use axum::extract::State;
 use axum::http::StatusCode;

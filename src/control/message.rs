@@ -52,7 +52,8 @@ impl From<Problem> for Failure {
 pub struct Daemon {
     /// The version of woodward.
     pub woodward: String,
-    /// The commit that woodward was built from, if it is known. It ends in `-dirty` if the sources were modified.
+    /// The commit that woodward was built from, if it is known. It ends in `-dirty` if the sources were
+    /// modified.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
     /// The PID of the daemon.
@@ -168,8 +169,8 @@ pub enum Step {
 }
 
 impl Step {
-    /// Returns the line that replaces `count` events that the client was too slow for. It is an event, because older clients
-    /// refuse any other kind of line.
+    /// Returns the line that replaces `count` events that the client was too slow for. It is an event,
+    /// because older clients refuse any other kind of line.
     pub(crate) fn skipped(count: u64) -> Step {
         let text = format!("{count} events were skipped here; woodward events shows them");
         let note = FactLine::note(crate::os::clock::wall(), 0, "", 0, "events_skipped", text);

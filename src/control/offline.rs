@@ -90,8 +90,8 @@ pub(crate) fn histories(host: &Host, state: Option<&Path>) -> Vec<(String, Kept)
     found
 }
 
-/// Combines what several histories know about one tree, which happens after its daemon's first tree has changed. The latest
-/// run gives the rows. An earlier run that still has processes stays separate.
+/// Combines what several histories know about one tree, which happens after its daemon's first tree has
+/// changed. The latest run gives the rows. An earlier run that still has processes stays separate.
 fn one_per_tree(trees: impl Iterator<Item = LastKnown>) -> Vec<LastKnown> {
     let root = |last: &LastKnown| last.rows.first().map(|row| row.path.clone());
     // Subtrees that ran on their own have the same root, but no service in common.
@@ -150,8 +150,8 @@ pub(crate) fn with_leftovers_hint(failure: Failure, known: &[LastKnown]) -> Fail
     ))
 }
 
-/// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read, and
-/// the events before the last run of each tree may be missing.
+/// Returns the trees that ran lately and are not among `running`. Histories of running trees are not read,
+/// and the events before the last run of each tree may be missing.
 pub fn not_running(host: &Host, state: Option<&Path>, elsewhere: bool, running: &[String]) -> Vec<LastKnown> {
     if elsewhere && state.is_none() {
         return Vec::new();
@@ -195,8 +195,8 @@ pub fn read_events(kept: &Kept) -> Option<Vec<FactLine>> {
     history::read_with(kept.history.as_deref(), kept.run.as_deref()).ok().map(steady)
 }
 
-/// Like [`read_events`], but goes back only to the first daemon of the last boot in which a tree was started. If the
-/// last event is older than `oldest`, only that event is read.
+/// Like [`read_events`], but goes back only to the first daemon of the last boot in which a tree was started.
+/// If the last event is older than `oldest`, only that event is read.
 fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
     let mut is_last = true;
     let mut has_start = false;
@@ -368,7 +368,8 @@ impl LastKnown {
         }
     }
 
-    /// Returns the rows with their conditions. These are unknown if the daemon disappeared while the tree ran.
+    /// Returns the rows with their conditions. These are unknown if the daemon disappeared while the tree
+    /// ran.
     pub fn report(&self) -> Report {
         let mut report = Report::of(self.rows.clone(), self.last_seen);
         if self.end_event().is_some() {

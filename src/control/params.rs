@@ -64,8 +64,8 @@ impl Params {
         }
     }
 
-    /// Removes a comma-separated list, each of whose items must be valid. Unlike in [`Params::parsed`], an empty value is an
-    /// error, so that a precondition is not dropped because a script's variable was empty.
+    /// Removes a comma-separated list, each of whose items must be valid. Unlike in [`Params::parsed`], an
+    /// empty value is an error, so that a precondition is not dropped because a script's variable was empty.
     pub(super) fn take_list(
         &mut self,
         name: &str,

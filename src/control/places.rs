@@ -6,9 +6,10 @@
 //! | Run state | `/run/woodward/ID/` | `/tmp/woodward-UID/ID/` |
 //! | History | `/var/lib/woodward/ID/` | `$XDG_STATE_HOME/woodward/ID/`, by default in `~/.local/state` |
 //!
-//! * A user's run state holds the lock that keeps a tree from starting twice, so its place must not depend on a login
-//!   session. `$XDG_RUNTIME_DIR` is unset under `su` and cron, and logind removes it at the last logout. The socket then
-//!   moves to `/tmp/woodward-UID/`, and a link in the run state names its current place.
+//! * A user's run state holds the lock that keeps a tree from starting twice, so its place must not depend on
+//!   a login session. `$XDG_RUNTIME_DIR` is unset under `su` and cron, and logind removes it at the last
+//!   logout. The socket then moves to `/tmp/woodward-UID/`, and a link in the run state names its current
+//!   place.
 //! * If the runtime directory is missing or read-only, the socket and the run state go to
 //!   `/tmp/woodward-UID/`, `/dev/shm/woodward-UID/` or `/dev/woodward-UID/`, in that order. The last two are
 //!   for containers with a read-only root. Other users can write next to these directories, so their mode is
@@ -174,7 +175,8 @@ impl Host {
     fn run_state(&self, id: &str) -> Result<PathBuf, PlacesError> {
         let mut directories = self.own_dirs();
         if self.has_sessions() {
-            // Releases up to 0.2 kept the run state in the session's directory, where their services must still be found.
+            // Releases up to 0.2 kept the run state in the session's directory, where their services must
+            // still be found.
             let is_used = |run: &PathBuf| {
                 run.parent().is_some_and(|dir| self.owns(dir))
                     && !container::is_foreign_run_state(run)
@@ -239,7 +241,8 @@ impl Host {
             } else if self.owns(dir) {
                 let linked =
                     entries(dir).into_iter().filter_map(|run| fs::read_link(run.join(SOCKET_LINK)).ok());
-                // A link matters only if it leads to the directory of a session that this process knows nothing of.
+                // A link matters only if it leads to the directory of a session that this process knows
+                // nothing of.
                 let is_known = |socket: &PathBuf| directories.iter().any(|dir| is_in(socket, dir));
                 let all = sockets(dir).into_iter().chain(linked.filter(|socket| !is_known(socket)));
                 found.extend(all.filter(|socket| !container::is_foreign_socket(socket)));
@@ -408,8 +411,8 @@ fn is_in(file: &Path, dir: &Path) -> bool {
     file.parent().and_then(id).is_some_and(|parent| Some(parent) == id(dir))
 }
 
-/// Returns where a daemon can listen after `socket` was removed, and creates a default directory if it is missing. The
-/// socket moves only if it was in a default directory that cannot be created again.
+/// Returns where a daemon can listen after `socket` was removed, and creates a default directory if it is
+/// missing. The socket moves only if it was in a default directory that cannot be created again.
 pub(super) fn replacement_socket(socket: &Path) -> PathBuf {
     let host = Host::here(&Settings::default());
     let own = host.runtime.iter().find(|dir| socket.parent() == Some(dir.as_path()));
@@ -418,8 +421,8 @@ pub(super) fn replacement_socket(socket: &Path) -> PathBuf {
         .unwrap_or_else(|| socket.to_owned())
 }
 
-/// Returns the socket of a new daemon whose command line names `socket`. A socket that has moved stays in its new place,
-/// because clients wait there for the next daemon.
+/// Returns the socket of a new daemon whose command line names `socket`. A socket that has moved stays in its
+/// new place, because clients wait there for the next daemon.
 pub(crate) fn current_socket(socket: &Path, run: &Path) -> PathBuf {
     let host = Host::here(&Settings::default());
     let is_default = |socket: &Path| host.runtime.iter().any(|dir| socket.parent() == Some(dir.as_path()));

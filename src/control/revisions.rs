@@ -1,7 +1,8 @@
-//! `GET /v1/revisions` and `POST /v1/rollback`, and the response to every request that changes a configuration.
+//! `GET /v1/revisions` and `POST /v1/rollback`, and the response to every request that changes a
+//! configuration.
 //!
-//! That response is a forecast for each tree, then its events, then its outcome. `runtime::changes` does the work, which
-//! goes on when the client disconnects.
+//! That response is a forecast for each tree, then its events, then its outcome. `runtime::changes` does the
+//! work, which goes on when the client disconnects.
 
 use std::collections::HashMap;
 use std::sync::Arc;

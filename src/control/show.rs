@@ -30,7 +30,8 @@ const MAX_RUNS: usize = 5;
 /// The number of output lines shown.
 const MAX_LINES: usize = 10;
 
-/// `GET /v1/show/PATH?brief=`. A brief response has no rows and no siblings, which take long to collect in a large tree.
+/// `GET /v1/show/PATH?brief=`. A brief response has no rows and no siblings, which take long to collect in a
+/// large tree.
 pub(super) async fn show<H: DaemonApi>(
     State(server): State<ServerState<H>>,
     Path(asked): Path<String>,
@@ -136,7 +137,8 @@ pub(super) async fn show<H: DaemonApi>(
     Ok(json(StatusCode::OK, &response))
 }
 
-/// Replaces the planned command by the one that an outdated process is `running`, and adds what its restart will change.
+/// Replaces the planned command by the one that an outdated process is `running`, and adds what its restart
+/// will change.
 fn describe_outdated(shown: &mut Shown, running: Option<Vec<String>>) {
     let planned = std::mem::replace(&mut shown.command, running.unwrap_or_default());
     let text =
@@ -217,7 +219,8 @@ impl<'a> ChildPlan<'a> {
         }
 
         if let Some(child) = self.child {
-            // An external child has no process, so it has no restart type, restart limit or stop timeout to show.
+            // An external child has no process, so it has no restart type, restart limit or stop timeout to
+            // show.
             let external = self.worker.and_then(External::of);
             match &external {
                 Some(external) => external.condition().into_iter().for_each(|text| say("ready", text)),

@@ -1,5 +1,6 @@
-//! The control socket of the small build. It reads HTTP/1 requests without an HTTP server library, one per connection, and passes
-//! them to the same handlers as the full build. [`route`] lists the endpoints. All other requests are refused with a reason.
+//! The control socket of the small build. It reads HTTP/1 requests without an HTTP server library, one per
+//! connection, and passes them to the same handlers as the full build. [`route`] lists the endpoints. All
+//! other requests are refused with a reason.
 
 use std::io;
 use std::time::Duration;
@@ -111,7 +112,8 @@ async fn serve_connection(
                 Err((problem, stream)) => write_response(stream, problem_response(&problem), false).await,
             };
         }
-        // The handler has its own task, so that a panic produces a response instead of closing the connection.
+        // The handler has its own task, so that a panic produces a response instead of closing the
+        // connection.
         Ok(peer) => {
             spawn(route(server, peer, request)).await.unwrap_or_else(|error| Ok(internal_error(&error)))
         }

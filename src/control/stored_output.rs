@@ -1,5 +1,5 @@
-//! Finds the output of services whose daemon is not running. The `started` events name the log files, and crash
-//! events have their last lines.
+//! Finds the output of services whose daemon is not running. The `started` events name the log files, and
+//! crash events have their last lines.
 
 use std::collections::{BTreeMap, HashMap};
 use std::os::unix::fs::MetadataExt;
@@ -12,8 +12,8 @@ use crate::record::kinds::EventKind;
 use crate::record::stores::{Store, StoredFile};
 use crate::record::{JOURNAL, Line};
 
-/// Returns where the output at and below `paths` is stored, and the lines in the history, oldest first. No paths
-/// means everything.
+/// Returns where the output at and below `paths` is stored, and the lines in the history, oldest first. No
+/// paths means everything.
 pub(crate) fn find(
     host: &Host,
     state: Option<&Path>,

@@ -1,7 +1,7 @@
 //! Connects the dispatcher to the service directory in etcd. See [`crate::runtime::directory`].
 //!
-//! Each topic has a task that holds a watch open, and one task writes. While nothing changes, the only request is the
-//! renewal of a provider's offers, so a host that only depends causes no load at all.
+//! Each topic has a task that holds a watch open, and one task writes. While nothing changes, the only
+//! request is the renewal of a provider's offers, so a host that only depends causes no load at all.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -43,7 +43,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The connection to the directory, before the dispatcher has started.
 pub(super) struct Directory {
     etcd: Etcd,
-    /// The start of all keys. It lies outside the cluster state, where earlier releases warn about unknown keys.
+    /// The start of all keys. It lies outside the cluster state, where earlier releases warn about unknown
+    /// keys.
     root: String,
     pub(super) node: String,
     /// Whether it has been logged that etcd denies access, as a notice and as a warning.
@@ -51,8 +52,8 @@ pub(super) struct Directory {
 }
 
 impl Directory {
-    /// Logs once that etcd denies access to the directory. It is a warning only if a dependency `is_affected`, because
-    /// every daemon looks for dependents, even in an installation that has none.
+    /// Logs once that etcd denies access to the directory. It is a warning only if a dependency
+    /// `is_affected`, because every daemon looks for dependents, even in an installation that has none.
     fn log_denial(&self, error: &StoreError, is_affected: bool) {
         let root = &self.root;
         let is_denied = matches!(error, StoreError::Refused { why, .. } if why.contains(root.as_str()));
@@ -78,8 +79,8 @@ pub(super) struct Connected {
     task: JoinHandle<()>,
 }
 
-/// Prepares the connection if the settings name an etcd. It fails only if a tree needs etcd and `is_first_start`,
-/// because services that are already running must be supervised in any case.
+/// Prepares the connection if the settings name an etcd. It fails only if a tree needs etcd and
+/// `is_first_start`, because services that are already running must be supervised in any case.
 pub(super) fn prepare(
     plans: &[Plan],
     settings: &Settings,
@@ -146,7 +147,8 @@ struct Writer {
     dispatcher: Handle,
     cluster: Option<cluster::Handle>,
     watches: BTreeMap<Topic, AbortHandle>,
-    /// The keys of this host, each with its value as the dispatcher wanted it, or `None` if etcd may have another value.
+    /// The keys of this host, each with its value as the dispatcher wanted it, or `None` if etcd may have
+    /// another value.
     written: BTreeMap<String, Option<String>>,
     /// The expiry of the offers, and when to renew it.
     expiry: Option<(Expiry, Instant)>,
@@ -275,7 +277,8 @@ impl Writer {
         Ok(self.expiry.as_ref().map(|(expiry, _)| expiry.clone()))
     }
 
-    /// Adds the incident and the cause of a provider's last change, which `woodward why` shows on the other hosts.
+    /// Adds the incident and the cause of a provider's last change, which `woodward why` shows on the other
+    /// hosts.
     fn explain(&self, path: &str, offer: &Offer) -> Offer {
         if offer.cause.is_some() {
             return offer.clone();

@@ -17,7 +17,8 @@ pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failur
         .hint(format!("remove the copy with rm -r {at} (it does not contain the history of events)")))
 }
 
-/// Announces that a command will stop the services of trees other than those in `named`, because they share a run state.
+/// Announces that a command will stop the services of trees other than those in `named`, because they share a
+/// run state.
 pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
     let running = woodward_keeper::noted(state);
     let mut others: Vec<&str> = running.iter().filter_map(|process| process.name.split('/').next()).collect();
@@ -53,8 +54,8 @@ fn without_deleted_suffix(exe: &Path) -> PathBuf {
     OsStr::from_bytes(path.strip_suffix(b" (deleted)").unwrap_or(path)).into()
 }
 
-/// Makes a container start from scratch after it was killed with all its processes. In a shared PID namespace, its
-/// run state looks like that of a keeper that has crashed.
+/// Makes a container start from scratch after it was killed with all its processes. In a shared PID
+/// namespace, its run state looks like that of a keeper that has crashed.
 pub(crate) fn forget_killed_container(places: &crate::control::places::Places, is_init: bool) {
     use std::os::unix::fs::MetadataExt;
 

@@ -1,8 +1,8 @@
 //! Finds a woodward or its services again after their run state was deleted.
 //!
-//! A keeper restores its run state within a second. It cannot do that if it is dead, or if the directory belonged to a login
-//! session that has ended. Without the lock and the table of processes, the next `woodward run` would start every service
-//! a second time.
+//! A keeper restores its run state within a second. It cannot do that if it is dead, or if the directory
+//! belonged to a login session that has ended. Without the lock and the table of processes, the next
+//! `woodward run` would start every service a second time.
 
 use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
@@ -30,8 +30,9 @@ const RECORDING_DELAY: u64 = 2000;
 /// A killed keeper remains the parent of its daemon for a moment.
 const DYING: std::time::Duration = std::time::Duration::from_millis(300);
 
-/// Makes sure that the run state knows every service that is still running, so that they are adopted or swept. Fails if
-/// their woodward is still running too. With `in_any_session`, that includes one whose run state was in a session's directory.
+/// Makes sure that the run state knows every service that is still running, so that they are adopted or
+/// swept. Fails if their woodward is still running too. With `in_any_session`, that includes one whose run
+/// state was in a session's directory.
 pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Result<(), Failure> {
     let has_table = woodward_keeper::look(&places.run).is_ok();
     if has_table && !in_any_session || woodward_keeper::served(&places.run).is_some() {
@@ -83,7 +84,8 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     Ok(())
 }
 
-/// Returns the session leaders in this container. A keeper starts its daemon and every service in a new session.
+/// Returns the session leaders in this container. A keeper starts its daemon and every service in a new
+/// session.
 fn session_leaders() -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -134,8 +136,8 @@ impl Daemon {
     }
 }
 
-/// Returns the main processes that belong to the run state `run`, in start order. A process is recognized by the log pipe that
-/// it writes to, or by the event of its start.
+/// Returns the main processes that belong to the run state `run`, in start order. A process is recognized by
+/// the log pipe that it writes to, or by the event of its start.
 fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
     let last = last_events(history);
     let by_pid: HashMap<i64, &FactLine> = last
@@ -194,7 +196,8 @@ fn last_events(history: Option<&Path>) -> HashMap<String, FactLine> {
     facts.filter(matters).map(|fact| (fact.path.clone(), fact)).collect()
 }
 
-/// Returns the service whose log pipe, in the directory `pipes`, is the standard output or error of a process.
+/// Returns the service whose log pipe, in the directory `pipes`, is the standard output or error of a
+/// process.
 fn pipe_owner(pid: i32, pipes: &Path) -> Option<String> {
     ["fd/1", "fd/2"].into_iter().find_map(|fd| {
         let link = fs::read_link(proc(pid, fd)).ok()?;

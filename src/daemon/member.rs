@@ -93,8 +93,8 @@ pub(super) async fn prepare(
     Ok(Some(Member { prepared, store: Arc::new(store), mail }))
 }
 
-/// Creates the etcd client for the service directory, and returns it with this node's name. It shares no connection with the
-/// cluster's client, so it cannot delay a heartbeat.
+/// Creates the etcd client for the service directory, and returns it with this node's name. It shares no
+/// connection with the cluster's client, so it cannot delay a heartbeat.
 pub(super) fn open_directory(settings: &Settings, plans: &[Plan]) -> Result<(Etcd, String), Failure> {
     let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
     let node = node_name(settings, &host, plans);

@@ -16,8 +16,8 @@
 //! When woodward is not an init process, it handles only SIGTERM, SIGINT, SIGPWR and SIGHUP, and forwards
 //! none of them.
 //!
-//! When it was started as `supervisord`, SIGHUP restarts all programs from the file, and SIGUSR2 reopens the log files.
-//! Further stop signals are then ignored.
+//! When it was started as `supervisord`, SIGHUP restarts all programs from the file, and SIGUSR2 reopens the
+//! log files. Further stop signals are then ignored.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -131,8 +131,8 @@ pub(super) async fn handle_signals(
         log_request(first, "exit");
     }
 
-    // A `shutdown` command arrives as a signal too. It does not count, because Kubernetes sends its one SIGTERM
-    // after the `preStop` hook that has run the command.
+    // A `shutdown` command arrives as a signal too. It does not count, because Kubernetes sends its one
+    // SIGTERM after the `preStop` hook that has run the command.
     let is_drop_in = handle.drop_in_tree().is_some();
     let mut received = 1;
     let mut is_repeated = || {

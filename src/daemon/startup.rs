@@ -45,12 +45,13 @@ fn load_applied_trees(applied: &Applied) -> Result<(Vec<Plan>, Vec<Diagnostic>),
     trees::read(files, &applied.options_as_seen())
 }
 
-/// Loads the trees. A daemon that follows another uses the saved copy of the applied files, and so does one whose
-/// command line is that of the services that it finds running. Any other daemon reads the files on disk.
+/// Loads the trees. A daemon that follows another uses the saved copy of the applied files, and so does one
+/// whose command line is that of the services that it finds running. Any other daemon reads the files on
+/// disk.
 ///
-/// Services that are found running are then compared with the files as in an apply. The files are then read with
-/// the environment and host name that the run started with, so that a different login or systemd invocation
-/// restarts nothing.
+/// Services that are found running are then compared with the files as in an apply. The files are then read
+/// with the environment and host name that the run started with, so that a different login or systemd
+/// invocation restarts nothing.
 pub(super) fn load_initial_trees(
     args: &Args,
     settings: Option<&Settings>,
@@ -211,8 +212,8 @@ fn fall_back_to_applied(
     Ok(InitialTrees { plans, warnings: Vec::new(), applied, is_successor: true, saved })
 }
 
-/// Returns the settings to run with. If those that were `read` are invalid, a daemon that follows another uses the
-/// previous daemon's settings, and also returns a warning.
+/// Returns the settings to run with. If those that were `read` are invalid, a daemon that follows another
+/// uses the previous daemon's settings, and also returns a warning.
 pub(super) fn choose_settings(
     args: &Args,
     read: Result<Loaded, Refused>,

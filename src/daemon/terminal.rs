@@ -1,7 +1,8 @@
 //! Tells the hang-up of a terminal from a request to apply the tree files. Both arrive as SIGHUP.
 //!
-//! The sender does not tell them apart, because a shell passes its own hang-up on to its jobs. Linux detaches all processes
-//! from a terminal that is closed, so a SIGHUP is a hang-up if the keeper has lost its terminal at about the same time.
+//! The sender does not tell them apart, because a shell passes its own hang-up on to its jobs. Linux detaches
+//! all processes from a terminal that is closed, so a SIGHUP is a hang-up if the keeper has lost its terminal
+//! at about the same time.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -34,7 +35,8 @@ impl Terminal {
     /// Starts watching the terminal of the keeper. Returns `None` if the keeper has none.
     pub(super) fn watch(keeper: i32) -> Option<Terminal> {
         let terminal = has_terminal(keeper).then(|| Terminal { keeper, lost: Arc::default() })?;
-        // A background job gets no signal when its terminal is closed, and must not take a later one for a hang-up.
+        // A background job gets no signal when its terminal is closed, and must not take a later one for a
+        // hang-up.
         let watched = terminal.clone();
         tokio::spawn(async move {
             while watched.lost_at().is_none() {

@@ -92,7 +92,8 @@ pub(crate) fn read<'t>(
     Ok((plans, all))
 }
 
-/// Refuses a `strict` group on a host that does not offer what it asks for, and says which failure would split it.
+/// Refuses a `strict` group on a host that does not offer what it asks for, and says which failure would
+/// split it.
 pub(crate) fn check_strict_groups(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
     let splits: Vec<String> = plans.iter().flat_map(|plan| split_brain_risks(plan, settings)).collect();
     if splits.is_empty() {
@@ -135,9 +136,11 @@ pub(crate) fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }
 
-/// Returns the path of a tree file with the symbolic links kept through which the shell entered the current directory.
+/// Returns the path of a tree file with the symbolic links kept through which the shell entered the current
+/// directory.
 ///
-/// After `cd current`, `site.toml` means `current/site.toml`, also when the link later points to another release.
+/// After `cd current`, `site.toml` means `current/site.toml`, also when the link later points to another
+/// release.
 pub(crate) fn through_links(file: &Path) -> PathBuf {
     match linked_directory() {
         Some(directory) if !has_parent_component(file) => absolute(&directory.join(file)),

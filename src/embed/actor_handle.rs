@@ -14,7 +14,8 @@ use super::{Context, OwnCheck, check};
 /// The runs of the actor by path. An entry without a reference is an actor that is starting or stopping.
 type Runs<M> = BTreeMap<Box<str>, Option<ActorRef<M>>>;
 
-/// A typed handle to an actor that is [a child of a tree](super::Task::actor). `M` is the actor's message type.
+/// A typed handle to an actor that is [a child of a tree](super::Task::actor). `M` is the actor's message
+/// type.
 ///
 /// A ractor [`ActorRef`] is valid for one run of an actor. This handle always refers to the current run, so
 /// it can be stored for the life of the program. It is created before the tree, which lets actors hold
@@ -187,7 +188,8 @@ impl<M: Message> ActorHandle<M> {
         }
     }
 
-    /// Puts a message in the actor's mailbox. If the actor is starting or restarting, it waits for that first.
+    /// Puts a message in the actor's mailbox. If the actor is starting or restarting, it waits for that
+    /// first.
     ///
     /// # Errors
     /// Fails with [`ActorError::NotRunning`] if the actor does not start within `timeout`.
@@ -208,8 +210,8 @@ impl<M: Message> ActorHandle<M> {
         tokio::time::timeout(timeout, self.deliver(message)).await.unwrap_or(Err(ActorError::NotRunning))
     }
 
-    /// Sends a request and waits for the reply. `request` builds the message from the reply port. If the actor
-    /// is starting or restarting, the request waits for that first. `timeout` covers both waits.
+    /// Sends a request and waits for the reply. `request` builds the message from the reply port. If the
+    /// actor is starting or restarting, the request waits for that first. `timeout` covers both waits.
     ///
     /// # Errors
     /// Fails if the actor does not start or reply in time, or if it exits before it replies. Only
@@ -248,8 +250,8 @@ impl<M: Message> ActorHandle<M> {
         result.unwrap_or(Err(late))
     }
 
-    /// Creates a health or readiness check that sends a request to the actor, and passes if the actor replies.
-    /// It detects an actor that hangs in a handler or has too long a mailbox.
+    /// Creates a health or readiness check that sends a request to the actor, and passes if the actor
+    /// replies. It detects an actor that hangs in a handler or has too long a mailbox.
     ///
     /// The request queues behind the message that is being handled. Hand long work, such as an exposure, to a
     /// [thread](super::Task::thread) together with its reply port, as `examples/telescope.rs` does.
@@ -348,8 +350,8 @@ impl<M> Slot<M> {
         }
     }
 
-    /// Makes senders wait for the next run. ractor keeps the mailbox of a stopping actor open until the current
-    /// handler returns, and then drops the messages that it has accepted.
+    /// Makes senders wait for the next run. ractor keeps the mailbox of a stopping actor open until the
+    /// current handler returns, and then drops the messages that it has accepted.
     pub(super) fn withdraw(&self) {
         self.is_withdrawn.store(true, Ordering::Relaxed);
         self.handle.runs.send_modify(|runs| drop(runs.insert(self.path.clone(), None)));

@@ -249,8 +249,8 @@ impl Control {
     /// Stops a child and removes it from its supervisor.
     ///
     /// # Errors
-    /// Fails if there is no such child, or if `path` is the root of the tree. It also fails if the thread of a
-    /// task does not return, but the child is removed in that case.
+    /// Fails if there is no such child, or if `path` is the root of the tree. It also fails if the thread of
+    /// a task does not return, but the child is removed in that case.
     ///
     /// # Examples
     /// ```
@@ -517,7 +517,8 @@ impl Control {
 
         match self.verdict(judge, path, Duration::ZERO).await {
             Some(Err(unmet)) => Err(Refused { verb, path: path.to_owned(), why: unmet.describe(path) }),
-            // If the tree has terminated since, as it does when an essential child completes, the reply stands.
+            // If the tree has terminated since, as it does when an essential child completes, the reply
+            // stands.
             Some(Ok(())) | None => Ok(()),
         }
     }

@@ -1,8 +1,8 @@
 //! The directory of the run state, and the wait for the services of the program's previous run.
 //!
-//! Each directory names its [`Owner`]. A directory whose owner is gone while its keeper still runs has services
-//! that are being stopped. Only such a directory delays a start, so trees of live programs never wait for each
-//! other. If the keeper is gone too, the next run kills the services.
+//! Each directory names its [`Owner`]. A directory whose owner is gone while its keeper still runs has
+//! services that are being stopped. Only such a directory delays a start, so trees of live programs never
+//! wait for each other. If the keeper is gone too, the next run kills the services.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};

@@ -129,8 +129,8 @@ impl Control {
     /// # Errors
     /// Fails if the supervisor is not running or already has a child with this ID, if the child is invalid,
     /// or if its start fails or times out. The child is not added in that case, and nothing counts toward a
-    /// restart limit. A supervisor that starts although one of its children is parked or held is an error too,
-    /// but it stays in the tree.
+    /// restart limit. A supervisor that starts although one of its children is parked or held is an error
+    /// too, but it stays in the tree.
     ///
     /// # Examples
     /// ```

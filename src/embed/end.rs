@@ -29,8 +29,8 @@ pub enum TreeError {
     Lost(#[from] Lost),
 }
 
-/// The error of [`Running::finish`] and [`Running::finish_after`]. At least one of its fields is set, and it is
-/// displayed with all of them.
+/// The error of [`Running::finish`] and [`Running::finish_after`]. At least one of its fields is set, and it
+/// is displayed with all of them.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct FinishError {
@@ -80,11 +80,11 @@ impl Running {
         self.finish_after(std::future::pending()).await
     }
 
-    /// Runs `work`, and then stops the tree in order, even if `work` has failed. If the tree terminates first,
-    /// `work` is dropped.
+    /// Runs `work`, and then stops the tree in order, even if `work` has failed. If the tree terminates
+    /// first, `work` is dropped.
     ///
-    /// Put the part of `main` that uses `?` here. An early return from `main` shuts the runtime down, and async
-    /// tasks and actors cannot clean up without it.
+    /// Put the part of `main` that uses `?` here. An early return from `main` shuts the runtime down, and
+    /// async tasks and actors cannot clean up without it.
     ///
     /// # Errors
     /// Fails if `work` fails, and in the cases of [`Running::finish`].
@@ -146,11 +146,12 @@ impl Running {
         judge(&control, self.stop().await?)
     }
 
-    /// Like [`Running::wait`], but also stops the tree in order at SIGTERM or SIGINT, and returns `Ok` then. A
-    /// second signal kills whatever is still running.
+    /// Like [`Running::wait`], but also stops the tree in order at SIGTERM or SIGINT, and returns `Ok` then.
+    /// A second signal kills whatever is still running.
     ///
-    /// It installs signal handlers, as described for [`Builder::handle_signals`](super::Builder::handle_signals).
-    /// Use that method to cover the start of the tree too.
+    /// It installs signal handlers, as described for
+    /// [`Builder::handle_signals`](super::Builder::handle_signals). Use that method to cover the start of the
+    /// tree too.
     ///
     /// # Errors
     /// Fails with the cause if the tree gives up, or if its supervision is lost.

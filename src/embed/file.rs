@@ -46,7 +46,8 @@ fn is_named(path: &str, name: &str) -> bool {
     path == name || path.rsplit('/').next() == Some(name)
 }
 
-/// Makes the actors that have no readiness probe ready only when they have started, as they are in a tree built in code.
+/// Makes the actors that have no readiness probe ready only when they have started, as they are in a tree
+/// built in code.
 pub(super) fn wait_for_actors(
     supervisor: &mut spec::Supervisor,
     plans: &mut [WorkerPlan],

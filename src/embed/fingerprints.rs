@@ -57,8 +57,8 @@ fn fingerprint(worker: &WorkerPlan, own: &HashSet<(String, String)>) -> String {
     let given: Vec<_> = worker.environment.iter().filter(|variable| !own.contains(*variable)).collect();
     let WorkerPlan { command, identity, working_directory, directories, stdin, sandbox, listen, .. } = worker;
 
-    // The text of a released version must stay the same, or an upgrade would restart every service. Newer fields are
-    // appended, and only if they are set.
+    // The text of a released version must stay the same, or an upgrade would restart every service. Newer
+    // fields are appended, and only if they are set.
     let Identity {
         user,
         group,

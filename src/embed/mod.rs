@@ -3,8 +3,8 @@
 //! A tree has three kinds of children:
 //!
 //! * A [`Service`] is an operating system process.
-//! * A [`Task`] is an async function of your program, a [blocking function](Task::thread) on its own thread, or
-//!   a [ractor actor](Task::actor).
+//! * A [`Task`] is an async function of your program, a [blocking function](Task::thread) on its own thread,
+//!   or a [ractor actor](Task::actor).
 //! * A [`Supervisor`] starts its children in order and restarts them when they exit. If they crash too often,
 //!   it gives up and the failure escalates to its parent.
 //!
@@ -95,8 +95,9 @@
 //!
 //! Services stop when your program exits for any reason, including a panic or SIGKILL. Their parent is the
 //! *keeper*, a second copy of your executable that is diverted before `main` runs. When your program is gone,
-//! each service is stopped with its own stop signal and hooks, and the next run of the program waits for that.
-//! Use [`Builder::outlive`] to keep the services running instead, so that the next run can take them over.
+//! each service is stopped with its own stop signal and hooks, and the next run of the program waits for
+//! that. Use [`Builder::outlive`] to keep the services running instead, so that the next run can take them
+//! over.
 //!
 //! # Effects on your program
 //!
@@ -660,11 +661,13 @@ impl Builder {
     /// It returns when every child has been started, except those that are waiting for another child to
     /// become ready. Use [`Running::ready`] to wait for the whole tree.
     ///
-    /// If an earlier run of the program has died and its services are still stopping, it waits for them first.
+    /// If an earlier run of the program has died and its services are still stopping, it waits for them
+    /// first.
     ///
     /// # Errors
-    /// Fails if the tree is invalid or has a `[failover]` table, if its directory or socket cannot be used, or if a child's first start
-    /// fails and is not retried (see [`InitialStart`]). Nothing is left running in that case.
+    /// Fails if the tree is invalid or has a `[failover]` table, if its directory or socket cannot be used,
+    /// or if a child's first start fails and is not retried (see [`InitialStart`]). Nothing is left running
+    /// in that case.
     ///
     /// # Examples
     /// ```

@@ -114,8 +114,8 @@ pub struct Lost;
 ///
 /// Keep it for as long as the tree should run, usually by calling [`Running::finish`] at the end of `main`.
 ///
-/// Dropping it begins a shutdown but does not wait for it. If `main` then returns, services and threads get up
-/// to a minute to stop, but tokio drops async tasks and actors without their cleanup. If the tree
+/// Dropping it begins a shutdown but does not wait for it. If `main` then returns, services and threads get
+/// up to a minute to stop, but tokio drops async tasks and actors without their cleanup. If the tree
 /// [outlives the program](Builder::outlive), dropping it leaves the services running.
 pub struct Running {
     control: Control,
@@ -173,7 +173,8 @@ pub(super) async fn start(mut builder: Builder) -> Result<Running, StartError> {
     match running.wait_for_first_start(&root, last_old_event).await.and_then(save) {
         Ok(()) => Ok(running),
         Err(error) => {
-            // The caller gets no handle to stop the tree with, and `error` already explains why it terminates.
+            // The caller gets no handle to stop the tree with, and `error` already explains why it
+            // terminates.
             let _ = running.stop().await;
             Err(error)
         }

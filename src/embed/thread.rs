@@ -15,8 +15,8 @@ impl Child<Routine> {
     ///
     /// A thread cannot be killed. If it has not returned two seconds after its
     /// [shutdown timeout](Child::shutdown), it is abandoned with a `blocked` event. Two runs never overlap:
-    /// the next start waits five seconds for that thread, and from then on starts fail, which counts toward the
-    /// restart limit. An abandoned thread does not keep the program from exiting.
+    /// the next start waits five seconds for that thread, and from then on starts fail, which counts toward
+    /// the restart limit. An abandoned thread does not keep the program from exiting.
     ///
     /// # Examples
     /// ```

@@ -147,7 +147,8 @@ fn split_line(place: String, line: &str) -> Line<'_> {
     Line::Job(Entry { place, times: fields.join(" "), rest })
 }
 
-/// Returns how many fields of a line are its schedule. supercronic allows six or seven, and no command looks like such a field.
+/// Returns how many fields of a line are its schedule. supercronic allows six or seven, and no command looks
+/// like such a field.
 fn count_time_fields(line: &str) -> usize {
     let is_field = |word: &str| word.chars().all(|c| c.is_ascii_digit() || "*?/,-#L".contains(c));
     let is_weekday = |word: &str| {
@@ -267,7 +268,8 @@ fn convert(
     let shell = variables.get("SHELL").copied().unwrap_or("/bin/sh");
     let script = if input.is_some() { WITH_INPUT } else { WITHOUT_INPUT };
     let script = if command.contains(">(") && !starts_background_process(&command) {
-        // A shell does not wait for a process substitution. All processes inherit descriptor 9, and `$(...)` waits until it is closed.
+        // A shell does not wait for a process substitution. All processes inherit descriptor 9, and `$(...)`
+        // waits until it is closed.
         Some(format!("{{ unused=$({{ {script}; }} 9>&1 >&8 8>&-); }} 8>&1"))
     } else {
         input.is_some().then(|| script.to_owned())
@@ -328,7 +330,8 @@ fn starts_background_process(command: &str) -> bool {
     has_ampersand && !names.any(|name| name == "wait")
 }
 
-/// Rewrites the time fields of cronie and supercronic as the expressions of a tree. `seed` decides the value of each `~`.
+/// Rewrites the time fields of cronie and supercronic as the expressions of a tree. `seed` decides the value
+/// of each `~`.
 fn standard_times(times: &str, seed: &str) -> Result<Vec<String>, String> {
     let fields: Vec<&str> = times.split(' ').collect();
     if let Ok(seven) = <[&str; 7]>::try_from(fields.as_slice()) {

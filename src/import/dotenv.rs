@@ -17,8 +17,8 @@ pub struct Variable {
     pub same_in_woodward: bool,
 }
 
-/// Parses a file as Compose does, and returns its variables in order. `$NAME` refers to `environment`, or else
-/// to an earlier line, or else to the `earlier` files.
+/// Parses a file as Compose does, and returns its variables in order. `$NAME` refers to `environment`, or
+/// else to an earlier line, or else to the `earlier` files.
 pub fn read_after(
     text: &str,
     environment: &BTreeMap<String, String>,
@@ -106,8 +106,8 @@ pub fn read_raw(text: &str) -> Vec<Variable> {
     pairs.collect()
 }
 
-/// Marks the variables to which woodward's own parser gives another value, given the `bytes` of their file. One line
-/// does not show this, because the lines around it and the line endings matter too.
+/// Marks the variables to which woodward's own parser gives another value, given the `bytes` of their file.
+/// One line does not show this, because the lines around it and the line endings matter too.
 pub fn mark_differences(mut variables: Vec<Variable>, bytes: &[u8]) -> Vec<Variable> {
     if let Some(own) = values_of(bytes) {
         for variable in &mut variables {
@@ -191,7 +191,8 @@ fn unescape(text: &str) -> String {
     out
 }
 
-/// Returns whether woodward reads a file exactly as foreman does, and without a warning about quotes or escapes.
+/// Returns whether woodward reads a file exactly as foreman does, and without a warning about quotes or
+/// escapes.
 pub fn is_same_for_foreman(text: &str, bytes: &[u8]) -> bool {
     is_plain(text) && values_of(bytes) == Some(read_for_foreman(text).into_iter().collect())
 }

@@ -131,7 +131,8 @@ fn variable(name: &str) -> String {
 
 /// Returns the text of a tree file, with the placeholders replaced by variables.
 fn render_tree(root: &Node) -> String {
-    // `$${` is an escape, so a dollar sign in front of a variable is written as the default of a variable without a name.
+    // `$${` is an escape, so a dollar sign in front of a variable is written as the default of a variable
+    // without a name.
     let text = root.to_toml().replace(&format!("${VARIABLE_OPEN}"), "${env.:-$}${");
     text.replace(VARIABLE_OPEN, "${").replace(VARIABLE_CLOSE, "}")
 }

@@ -123,8 +123,8 @@ pub fn import(asked: &Asked, foreman: &Foreman) -> Result<Imported, Vec<String>>
     if wrong.is_empty() { Ok(Imported { text: super::render_tree(&root), ..out }) } else { Err(wrong) }
 }
 
-/// Returns the name and command of each process type, and adds the ignored lines to `out`. `shown` is the name
-/// of the file in messages.
+/// Returns the name and command of each process type, and adds the ignored lines to `out`. `shown` is the
+/// name of the file in messages.
 fn parse_types<'a>(
     text: &'a str,
     shown: &str,

@@ -200,8 +200,8 @@ impl Keeper {
             if self.table.get(slot).is_some_and(|entry| entry.is_alive()) { alive += 1 } else { ended += 1 }
         }
 
-        // Nothing waits for the adopted helpers other than hooks any more, so kill them now. Their children can
-        // only be found while they are alive.
+        // Nothing waits for the adopted helpers other than hooks any more, so kill them now. Their children
+        // can only be found while they are alive.
         let living =
             self.table.iter().filter(|(_, entry)| entry.is_alive() && !entry.is_main() && !entry.is_hook());
         sweep::kill_sessions(living.map(|(_, entry)| &entry.identity));

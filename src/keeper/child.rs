@@ -93,7 +93,8 @@ fn padded<const N: usize>(given: [usize; N]) -> [usize; 5] {
 /// A failed step with its errno.
 type Failed = (Step, isize);
 
-/// Makes a system call and evaluates to its result. If the call fails, the function returns `step` with the errno.
+/// Makes a system call and evaluates to its result. If the call fails, the function returns `step` with the
+/// errno.
 macro_rules! step {
     ($step:expr, $number:expr $(, $arg:expr)*) => {{
         let given = [$($arg as usize),*];

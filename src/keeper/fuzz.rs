@@ -1,4 +1,5 @@
-//! The entry points of the keeper's fuzz targets in `tests/fuzz`. They exist only in unit tests and under cargo-fuzz.
+//! The entry points of the keeper's fuzz targets in `tests/fuzz`. They exist only in unit tests and under
+//! cargo-fuzz.
 
 pub use crate::saved_table::fuzz::keeper_table;
 pub use crate::start::fuzz::exec_image;

@@ -174,7 +174,8 @@ impl Image {
     /// Like [`Image::encode`], with more environment variables. They are given as names and values, so that
     /// the caller need not allocate a string for each.
     pub fn encode_with<'a>(&self, more: impl Iterator<Item = (&'a [u8], &'a [u8])> + Clone) -> Vec<u8> {
-        // A generic function is compiled with its caller's optimization level, which is for size in the daemon.
+        // A generic function is compiled with its caller's optimization level, which is for size in the
+        // daemon.
         self.encode_with_slice(&more.collect::<Vec<_>>())
     }
 

@@ -392,8 +392,8 @@ impl Keeper {
         }
     }
 
-    /// Renumbers a descriptor that will be closed later. Below the starter's windows, a child that hangs in exec would keep
-    /// it open, and then the next descriptor that gets its number.
+    /// Renumbers a descriptor that will be closed later. Below the starter's windows, a child that hangs in
+    /// exec would keep it open, and then the next descriptor that gets its number.
     pub fn move_above_windows(&self, fd: &mut OwnedFd) {
         sys::move_above(fd, start::first_fd_above_windows(self.owners.len()));
     }
@@ -444,7 +444,8 @@ impl Keeper {
         }
     }
 
-    // ---- log pipes ------------------------------------------------------------------------------------------------
+    // ---- log pipes
+    // ------------------------------------------------------------------------------------------------
 
     pub fn watch_logs(&mut self) {
         self.log_monitor = LogMonitor::Watching;
@@ -501,7 +502,8 @@ impl Keeper {
         }
     }
 
-    // ---- reports --------------------------------------------------------------------------------------------------
+    // ---- reports
+    // --------------------------------------------------------------------------------------------------
 
     fn send_reports(&mut self) {
         while let Some(channel) = self.daemon.channel.as_mut().filter(|c| !c.blocked) {

@@ -235,8 +235,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Queues a start, or refuses it if the slot is busy, the generation is outdated or the services are being
-    /// terminated. Fails if the slot does not exist.
+    /// Queues a start, or refuses it if the slot is busy, the generation is outdated or the services are
+    /// being terminated. Fails if the slot does not exist.
     fn queue_start(&mut self, start: QueuedStart, now: u64) -> Result<(), ()> {
         let (slot, generation) = (start.slot, start.generation);
         let entry = self.table.get_mut(slot).ok_or(())?;

@@ -31,8 +31,8 @@ pub(crate) fn daemon_image(config: &Config) -> Vec<u8> {
     .encode()
 }
 
-/// Returns the file to execute for the daemon. If `named` is the keeper's own program, that is the image which the keeper
-/// runs, because the path may be deleted or come to name a file that has had no trial run.
+/// Returns the file to execute for the daemon. If `named` is the keeper's own program, that is the image
+/// which the keeper runs, because the path may be deleted or come to name a file that has had no trial run.
 fn daemon_program(named: &[u8]) -> &[u8] {
     const DELETED: &[u8] = b" (deleted)";
     let own = std::env::current_exe().unwrap_or_default().into_os_string().into_vec();

@@ -165,8 +165,8 @@ impl Starter {
         Ok(starter)
     }
 
-    /// Adds slots until there are `slots`. Their windows take the lowest free descriptor numbers, and a child that
-    /// hangs in exec keeps every descriptor below its window open.
+    /// Adds slots until there are `slots`. Their windows take the lowest free descriptor numbers, and a child
+    /// that hangs in exec keeps every descriptor below its window open.
     pub fn grow_to(&mut self, slots: usize) -> io::Result<()> {
         while self.slots.len() < slots.min(MAX_SLOTS) {
             let window =

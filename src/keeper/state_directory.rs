@@ -113,8 +113,8 @@ impl Keeper {
     }
 }
 
-/// Writes the saved table again after it was deleted while no keeper ran, so that the next keeper adopts `processes`. They
-/// are in start order. Does nothing if the directory is locked or its table has entries.
+/// Writes the saved table again after it was deleted while no keeper ran, so that the next keeper adopts
+/// `processes`. They are in start order. Does nothing if the directory is locked or its table has entries.
 pub fn restore_table(state: &Path, processes: &[Noted]) -> std::io::Result<()> {
     let Ok(_lock) = lock::lock(state)? else { return Ok(()) };
     let (mut table, past) = TableFile::open(state)?;
@@ -138,8 +138,8 @@ pub fn restore_table(state: &Path, processes: &[Noted]) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Removes the saved table if neither its keeper nor any of its services is alive. The next keeper then starts
-/// from scratch, instead of reporting that the services have crashed.
+/// Removes the saved table if neither its keeper nor any of its services is alive. The next keeper then
+/// starts from scratch, instead of reporting that the services have crashed.
 pub fn forget_dead_run(state: &Path) {
     if TableFile::path(state).exists()
         && let Ok(Ok(_lock)) = lock::lock(state)

@@ -173,8 +173,8 @@ impl Connection {
         self.sender.ready().await.is_ok()
     }
 
-    /// Sends a POST request, and returns when the response head has arrived. The content type is JSON unless `headers`
-    /// has a `content-type`.
+    /// Sends a POST request, and returns when the response head has arrived. The content type is JSON unless
+    /// `headers` has a `content-type`.
     pub async fn post(
         &mut self,
         place: &Place,
@@ -246,8 +246,8 @@ pub(crate) async fn request_once(
     sender.send_request(request).await
 }
 
-/// Opens a tunnel to `place` through the proxy at the other end of `stream`. `authorization` is the value of the
-/// `Proxy-Authorization` header.
+/// Opens a tunnel to `place` through the proxy at the other end of `stream`. `authorization` is the value of
+/// the `Proxy-Authorization` header.
 pub(crate) async fn tunnel(
     stream: TcpStream,
     place: &Place,

@@ -1,4 +1,5 @@
-//! An HTTP client with TLS and renewable credentials, shared by the etcd client, webhooks, probes and the web console.
+//! An HTTP client with TLS and renewable credentials, shared by the etcd client, webhooks, probes and the web
+//! console.
 
 pub mod http;
 pub mod renewed;

@@ -222,8 +222,8 @@ pub(crate) mod real {
         }
     }
 
-    /// Accepts any server. Signatures are not checked either, because they prove nothing about a certificate that
-    /// anyone could have made. The field lists the signature schemes to offer.
+    /// Accepts any server. Signatures are not checked either, because they prove nothing about a certificate
+    /// that anyone could have made. The field lists the signature schemes to offer.
     #[derive(Debug)]
     struct AcceptAny(Vec<SignatureScheme>);
 

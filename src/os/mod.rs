@@ -135,7 +135,8 @@ impl Os {
         self.client.adopt(path, generation, kill, sink)
     }
 
-    /// Returns the latest hook of each service that an earlier daemon started. The caller must adopt or discard each one.
+    /// Returns the latest hook of each service that an earlier daemon started. The caller must adopt or
+    /// discard each one.
     pub(crate) fn found_hooks(&self) -> impl Iterator<Item = &Found> {
         self.client.found_hooks.values()
     }
@@ -150,19 +151,20 @@ impl Os {
         self.client.discard_hook(path);
     }
 
-    /// Lets the keeper forget the latest hook of this generation, because the state log shows that it is over.
+    /// Lets the keeper forget the latest hook of this generation, because the state log shows that it is
+    /// over.
     pub(crate) fn release_hook(&self, path: &str, generation: u64) {
         self.client.release_hook(path, generation);
     }
 
-    /// Declares that an earlier daemon has sent the stop signal to this adopted generation. All processes that got the
-    /// signal keep their stop timeout.
+    /// Declares that an earlier daemon has sent the stop signal to this adopted generation. All processes
+    /// that got the signal keep their stop timeout.
     pub(crate) fn resume_stop(&self, path: &str, generation: u64) {
         self.client.resume_stop(path, generation, false);
     }
 
-    /// Declares an orderly stop. The processes that the main process leaves then get `signal` and are awaited,
-    /// instead of being killed. `on_sent` is called if there were any.
+    /// Declares an orderly stop. The processes that the main process leaves then get `signal` and are
+    /// awaited, instead of being killed. `on_sent` is called if there were any.
     pub(crate) fn stop_leftovers_with(
         &self,
         path: &str,
@@ -219,8 +221,8 @@ impl Os {
         self.client.launch(launch);
     }
 
-    /// Withdraws the start of a main process that still waits for a file system; its sink is never called. Returns
-    /// whether there was such a start.
+    /// Withdraws the start of a main process that still waits for a file system; its sink is never called.
+    /// Returns whether there was such a start.
     pub(crate) fn withdraw_start(&self, path: &str, generation: u64) -> bool {
         self.client.withdraw_start(path, generation)
     }
@@ -296,7 +298,8 @@ impl Os {
         Ok(())
     }
 
-    /// Reads the limits with these keys back from a service's cgroups. The error describes the first one that differs.
+    /// Reads the limits with these keys back from a service's cgroups. The error describes the first one that
+    /// differs.
     pub(crate) fn check_limits(
         &self,
         path: &str,
@@ -478,8 +481,8 @@ pub fn original_of(state: &Path) -> Option<i32> {
     cgroup::Cgroups::previous(state)?.owning_keeper(state)
 }
 
-/// Notes in a new state directory where the cgroups of an earlier run are, given a process of its service `path`. Returns
-/// the generation for which the cgroup of that process was created.
+/// Notes in a new state directory where the cgroups of an earlier run are, given a process of its service
+/// `path`. Returns the generation for which the cgroup of that process was created.
 pub(crate) fn restore_cgroup_location(state: &Path, path: &str, pid: i32) -> Option<u64> {
     cgroup::Cgroups::restore_location(state, path, pid)
 }
@@ -590,8 +593,8 @@ pub struct Launch {
     /// The descriptor for stdout and stderr, or `None` for `/dev/null`.
     pub output: Option<Arc<OwnedFd>>,
     /// Up to 14 extra descriptors, each with its number in the child. A number must be at least 3, or else 2
-    /// to give stderr a different destination than stdout, or 0 to replace stdin. If that stdin is a terminal, it
-    /// becomes the controlling terminal.
+    /// to give stderr a different destination than stdout, or 0 to replace stdin. If that stdin is a
+    /// terminal, it becomes the controlling terminal.
     pub descriptors: Vec<(RawFd, Arc<OwnedFd>)>,
     /// The processes that a stop kills. With `process`, leftover processes are spared. Ignored for helpers.
     pub kill: KillMode,

@@ -193,7 +193,8 @@ async fn an_exit_is_reported_with_its_status() {
 #[tokio::test]
 async fn a_replaced_sink_may_own_a_log_pipe() {
     let bed = bed().await;
-    // Dropping the pipe calls the client, so the client must not hold its lock when it replaces or releases the sink.
+    // Dropping the pipe calls the client, so the client must not hold its lock when it replaces or releases
+    // the sink.
     for generation in [1, 2] {
         let pipe =
             pipe::LogPipe::open(bed.dir.path(), &format!("t/{generation}"), Some(&bed.os)).expect("a pipe");

@@ -31,8 +31,8 @@ pub fn split(command: &str) -> Result<Vec<Argument>, NeedsShell> {
     Ok(splitter.words)
 }
 
-/// Splits a text in which only whitespace, quotes and backslashes are special, as Python's `shlex.split` does. Returns `None` if
-/// the text ends within quotes or after a backslash.
+/// Splits a text in which only whitespace, quotes and backslashes are special, as Python's `shlex.split`
+/// does. Returns `None` if the text ends within quotes or after a backslash.
 pub(crate) fn split_plain(text: &str) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word = None::<String>;

@@ -28,8 +28,8 @@ pub const SPEAKS: &str = "--speaks";
 /// The minimum time allowed for removing a container from its runtime, however short `shutdown` is. An
 /// interrupted removal would leave a dead container behind.
 pub const TIDYING: Duration = Duration::from_secs(10);
-/// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0 as one process, and podman 4
-/// turns -1 into 0.
+/// The highest limit on processes that Linux accepts. It stands for "unlimited": runc 1.4 reads 0 as one
+/// process, and podman 4 turns -1 into 0.
 pub(crate) const MAX_PIDS: u32 = if cfg!(target_pointer_width = "64") { 1 << 22 } else { 1 << 15 };
 /// The beginning of the status that the wrapper sends while it pulls an image.
 pub(crate) const PULLING: &str = "pulling the image ";
@@ -37,7 +37,8 @@ pub(crate) const PULLING: &str = "pulling the image ";
 pub(crate) const PULL_NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 /// The `BUSERROR` with which the wrapper reports that the OOM killer has killed a process of the container.
 pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
-/// The processes and threads that a service may have in addition to `tasks_max`, for the wrapper and the container runtime.
+/// The processes and threads that a service may have in addition to `tasks_max`, for the wrapper and the
+/// container runtime.
 const RUNTIME_TASKS: u64 = 512;
 
 /// A container runtime.
@@ -150,7 +151,8 @@ pub fn is_engines(name: &str) -> bool {
 }
 
 impl Engine {
-    /// Returns whether this runtime is given the limits of a controller. The service's cgroup enforces the others.
+    /// Returns whether this runtime is given the limits of a controller. The service's cgroup enforces the
+    /// others.
     pub(crate) fn enforces(self, controller: Controller) -> bool {
         match controller.home() {
             _ if self == Engine::Docker => true,
@@ -163,7 +165,8 @@ impl Engine {
 }
 
 impl WorkerPlan {
-    /// Returns the limits for the service's own cgroup. With docker, it contains only the client and needs none.
+    /// Returns the limits for the service's own cgroup. With docker, it contains only the client and needs
+    /// none.
     pub(crate) fn cgroup_limits(&self) -> Resources {
         match &self.container {
             None => self.resources.clone(),
@@ -177,7 +180,8 @@ impl WorkerPlan {
 }
 
 impl Container {
-    /// Returns the TCP port in the container to which `ports` forwards the port of `address`, which has the form `host:port`.
+    /// Returns the TCP port in the container to which `ports` forwards the port of `address`, which has the
+    /// form `host:port`.
     pub(crate) fn port_behind(&self, address: &str) -> Option<u16> {
         let port: u16 = address.rsplit(':').next()?.parse().ok()?;
         let range = |text: &str| {
@@ -245,7 +249,8 @@ impl Container {
         plan.container = Some(Arc::new(self.clone()));
     }
 
-    /// Returns the command that runs an operator's `command` inside the container, connected to standard input.
+    /// Returns the command that runs an operator's `command` inside the container, connected to standard
+    /// input.
     pub(crate) fn exec_command(&self, has_terminal: bool, command: Vec<String>) -> Vec<String> {
         self.wrapper_command(&["--exec", if has_terminal { "--tty" } else { "--interactive" }], command)
     }

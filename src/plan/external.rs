@@ -1,4 +1,5 @@
-//! External children (`kind = "external"`): services that run elsewhere, or devices. They are only waited for and watched here.
+//! External children (`kind = "external"`): services that run elsewhere, or devices. They are only waited for
+//! and watched here.
 
 use std::time::Duration;
 
@@ -10,10 +11,12 @@ const MARKER: &str = "external";
 
 /// The settings of an external child, apart from its `ready` probe and its health check.
 ///
-/// [`WorkerPlan`] is public and cannot gain fields, so they are stored in place of its command, which is never run.
+/// [`WorkerPlan`] is public and cannot gain fields, so they are stored in place of its command, which is
+/// never run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct External {
-    /// The path of the service on its own host (`ready.service`), or `None` if a probe is used instead of etcd.
+    /// The path of the service on its own host (`ready.service`), or `None` if a probe is used instead of
+    /// etcd.
     pub provider: Option<String>,
     /// How long the provider's state may be unknown before it counts as down. `None` means for ever.
     pub lost_timeout: Option<Duration>,
@@ -42,7 +45,8 @@ impl External {
         fixed.into_iter().chain(self.device.clone()).collect()
     }
 
-    /// Describes what the child waits for if it has no probe, such as `service acs/manager` or `device /dev/ttyS0`.
+    /// Describes what the child waits for if it has no probe, such as `service acs/manager` or
+    /// `device /dev/ttyS0`.
     pub(crate) fn condition(&self) -> Option<String> {
         let service = self.provider.as_ref().map(|path| format!("service {path}"));
         service.or_else(|| self.device.as_ref().map(|path| format!("device {path}")))

@@ -183,7 +183,8 @@ pub struct WorkerPlan {
     pub raw_output: bool,
     /// The destination of standard error, if it differs from that of standard output.
     pub error_output: Option<Box<ErrorOutput>>,
-    /// The files that the service receives in `$CREDENTIALS_DIRECTORY`, each as its name there and its source.
+    /// The files that the service receives in `$CREDENTIALS_DIRECTORY`, each as its name there and its
+    /// source.
     pub credentials: Vec<(String, PathBuf)>,
     /// The rate limit for output. Excess lines are dropped and counted.
     pub log_rate_limit: Option<RateLimit>,
@@ -256,7 +257,8 @@ impl WorkerPlan {
         std::iter::once(&self.output).chain(self.error_output.as_ref().map(|errors| &errors.output))
     }
 
-    /// If standard error has its own destination, returns a copy of the plan whose output keys describe that destination.
+    /// If standard error has its own destination, returns a copy of the plan whose output keys describe that
+    /// destination.
     pub(crate) fn with_error_output(&self) -> Option<WorkerPlan> {
         let ErrorOutput { output, log_file, raw } = self.error_output.as_deref()?.clone();
         Some(WorkerPlan { output, log_file, raw_output: raw, ..self.clone() })
@@ -405,7 +407,8 @@ pub enum Output {
     },
 }
 
-/// The destination of a service's standard error. [`Output::Inherit`] means the standard error of woodward here.
+/// The destination of a service's standard error. [`Output::Inherit`] means the standard error of woodward
+/// here.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ErrorOutput {
     /// Where the lines go.
@@ -484,7 +487,8 @@ pub enum Probe {
     Unix(PathBuf),
     /// An HTTP GET returns `status`, or any 2xx or 3xx status if none is given.
     Http {
-        /// The URL, of the form `http://host:port/path`. With the features `full` and `tls`, it can begin with `https://`.
+        /// The URL, of the form `http://host:port/path`. With the features `full` and `tls`, it can begin
+        /// with `https://`.
         url: String,
         /// The required status code.
         status: Option<u16>,

@@ -82,7 +82,8 @@ impl ProbeOptions {
         (self != ProbeOptions::default()).then(|| Box::new(self))
     }
 
-    /// Describes the memory mark and what a failed check leads to. Returns `None` if both are at their defaults.
+    /// Describes the memory mark and what a failed check leads to. Returns `None` if both are at their
+    /// defaults.
     pub(crate) fn describe_action(&self) -> Option<String> {
         let mark = self.memory.map(|mark| crate::util::values::quantities::show_size(mark.bytes));
         match (mark, self.reports_only) {
@@ -150,8 +151,8 @@ impl ConfiguredProbe<'_> {
     }
 }
 
-/// Checks that a probe can send a header as it is. The error quotes neither the value nor an invalid name, because
-/// either may contain a secret.
+/// Checks that a probe can send a header as it is. The error quotes neither the value nor an invalid name,
+/// because either may contain a secret.
 pub(crate) fn check_header(name: &str, value: &str) -> Result<(), String> {
     let is = |other: &str| name.eq_ignore_ascii_case(other);
     let is_in_name = |c: char| c.is_ascii_alphanumeric() || "!#$%&'*+-.^_`|~".contains(c);

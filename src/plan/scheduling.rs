@@ -40,7 +40,8 @@ fn name_of(table: &[(&'static str, u8)], number: u8) -> &'static str {
 }
 
 impl CpuScheduling {
-    /// Returns `None` for an unknown policy. Only a real-time policy uses `priority`, whose default is the lowest one.
+    /// Returns `None` for an unknown policy. Only a real-time policy uses `priority`, whose default is the
+    /// lowest one.
     pub(crate) fn new(policy: &str, priority: Option<u8>, reset_on_fork: bool) -> Option<CpuScheduling> {
         let priority = if matches!(policy, "fifo" | "rr") { priority.unwrap_or(1) } else { 0 };
         Some(CpuScheduling { policy: number_of(&CPU_POLICIES, policy)?, priority, reset_on_fork })
@@ -68,7 +69,8 @@ impl IoScheduling {
 }
 
 impl super::Identity {
-    /// Describes the scheduling keys, as in `CPUs 2-3, fifo priority 50, I/O idle`. Returns `None` if none is set.
+    /// Describes the scheduling keys, as in `CPUs 2-3, fifo priority 50, I/O idle`. Returns `None` if none is
+    /// set.
     pub(crate) fn describe_scheduling(&self) -> Option<String> {
         let mut parts = Vec::new();
         if !self.cpu_affinity.is_empty() {

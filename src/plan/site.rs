@@ -1,4 +1,5 @@
-//! Checks the dependencies between the trees of a site: every `ready.service` needs a provider that can become ready.
+//! Checks the dependencies between the trees of a site: every `ready.service` needs a provider that can
+//! become ready.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -7,7 +8,8 @@ use woodward_engine::spec::{self, Children, Kind, Order};
 use super::{Plan, external};
 use crate::util::values::nearest;
 
-/// Returns a message for each provider that does not exist and for each cycle. A hint may follow on a second line.
+/// Returns a message for each provider that does not exist and for each cycle. A hint may follow on a second
+/// line.
 ///
 /// Unless `is_whole_site`, a provider in a tree that is not among `plans` is assumed to exist.
 pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
@@ -56,7 +58,8 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
 
 struct TreeContext<'p> {
     plan: &'p Plan,
-    /// The readiness of the root, if the tree's services are offered only once it has its virtual IP addresses.
+    /// The readiness of the root, if the tree's services are offered only once it has its virtual IP
+    /// addresses.
     offered_with: Option<usize>,
 }
 
@@ -65,7 +68,8 @@ struct TreeContext<'p> {
 struct Graph {
     /// The steps that each step waits for.
     needs: Vec<Vec<usize>>,
-    /// For each path, the step "some host offers it". It waits for only one of its needs, since several files may have the path.
+    /// For each path, the step "some host offers it". It waits for only one of its needs, since several files
+    /// may have the path.
     providers: HashMap<String, usize>,
     /// The path and the provider of each external child, by the step in which it is ready.
     externals: HashMap<usize, (String, String)>,
@@ -150,7 +154,8 @@ impl Graph {
         missing.into_iter().map(|count| count > 0).collect()
     }
 
-    /// Describes the cycles. Every blocked step needs another blocked step, so following them always leads into one.
+    /// Describes the cycles. Every blocked step needs another blocked step, so following them always leads
+    /// into one.
     fn cycles(&self) -> Vec<String> {
         let blocked = self.blocked();
         let mut seen = vec![false; blocked.len()];

@@ -72,7 +72,8 @@ pub(crate) struct Subscription {
     pub server: String,
 }
 
-/// What happens to a listener's results. supervisord calls a Python function, so the common ones are built in.
+/// What happens to a listener's results. supervisord calls a Python function, so the common ones are built
+/// in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) enum ResultHandler {
     /// Any result but `OK` rejects the event.

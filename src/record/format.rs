@@ -109,8 +109,8 @@ pub fn is_within(path: &str, above: &str) -> bool {
     above.is_empty() || path.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Returns a range of sorted keys that includes `path`, everything below it, and few others. Callers filter the keys with
-/// [`is_within`], because `a/b#1` sorts between `a/b` and `a/b/c`.
+/// Returns a range of sorted keys that includes `path`, everything below it, and few others. Callers filter
+/// the keys with [`is_within`], because `a/b#1` sorts between `a/b` and `a/b/c`.
 pub(crate) fn range_within<'m, K: std::borrow::Borrow<str> + Ord, V>(
     map: &'m BTreeMap<K, V>,
     path: &str,

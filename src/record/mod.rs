@@ -11,8 +11,8 @@
 //! ```
 //!
 //! Nothing in this module makes the daemon wait. Each slow destination (disk, journal, console) has its own
-//! thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is reported in the
-//! stream that lacks it. Only a service with `log_overflow = "wait"` is slowed down instead.
+//! thread behind a bounded queue. Data that does not fit is dropped and counted, and the loss is reported in
+//! the stream that lacks it. Only a service with `log_overflow = "wait"` is slowed down instead.
 
 mod analysis;
 mod destinations;

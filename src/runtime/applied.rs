@@ -6,9 +6,9 @@
 //! generations that still run an earlier plan. If a daemon dies during an apply, the next one restarts those
 //! generations and so completes the apply.
 //!
-//! A new `woodward run` that finds services of an earlier run continues with the copy if it has the same command
-//! line. Otherwise it reads the files on disk with that run's environment and host name, and restarts the
-//! services whose configuration differs.
+//! A new `woodward run` that finds services of an earlier run continues with the copy if it has the same
+//! command line. Otherwise it reads the files on disk with that run's environment and host name, and restarts
+//! the services whose configuration differs.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -212,7 +212,8 @@ impl Applied {
                     && (own.files == command.files
                         || own.directory.is_some() && own.directory == command.directory)
             }
-            // The command line of an earlier version is unknown, but one that asks for nothing new is no deploy.
+            // The command line of an earlier version is unknown, but one that asks for nothing new is no
+            // deploy.
             None => {
                 command.vars.is_empty()
                     && command.files.iter().all(|file| self.sources.iter().any(|source| source.file == *file))
@@ -432,8 +433,8 @@ impl Applied {
     }
 }
 
-/// Removes the values of environment files and variables from the run state of trees that have stopped. Without
-/// root, the run state may be on a disk.
+/// Removes the values of environment files and variables from the run state of trees that have stopped.
+/// Without root, the run state may be on a disk.
 pub(crate) fn erase_secrets(run: &Path) {
     let erase_applied = || {
         let Some(Applied { mut sources, at, run: directory, .. }) = Applied::kept(run) else { return Ok(()) };

@@ -1,4 +1,5 @@
-//! One-shots with `apply_first = true`. They run before an apply changes anything, so the old release serves meanwhile.
+//! One-shots with `apply_first = true`. They run before an apply changes anything, so the old release serves
+//! meanwhile.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -24,7 +25,8 @@ pub(crate) const KEY: &str = "apply_first";
 
 /// How often a change checks whether an earlier run of a one-shot has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a change waits for a one-shot that has been told to exit. Only a process that hangs in the kernel takes longer.
+/// How long a change waits for a one-shot that has been told to exit. Only a process that hangs in the kernel
+/// takes longer.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the paths of the one-shots that have the key.
@@ -61,10 +63,11 @@ fn is_changed(path: &PathForecast) -> bool {
 
 /// Returns the marked one-shots that this apply changes or adds, in the order in which they run.
 ///
-/// The engine has not seen the runs for an earlier change that it is still carrying out. For those one-shots, `differs`
-/// says whether this apply changes them again.
+/// The engine has not seen the runs for an earlier change that it is still carrying out. For those one-shots,
+/// `differs` says whether this apply changes them again.
 ///
-/// A one-shot is left to its usual place in the start order if it needs something that only this apply provides.
+/// A one-shot is left to its usual place in the start order if it needs something that only this apply
+/// provides.
 fn due(
     marked: &HashSet<&str>,
     plan: &Plan,
@@ -119,9 +122,9 @@ impl Attempt<'_> {
 }
 
 impl Handle {
-    /// Runs the one-shots with `apply_first` for the change `id`, and notes in the proposal which of them the engine is to
-    /// skip. Going back skips them all: an old migration must not run against a newer schema, and its failure must not keep
-    /// the old release down.
+    /// Runs the one-shots with `apply_first` for the change `id`, and notes in the proposal which of them the
+    /// engine is to skip. Going back skips them all: an old migration must not run against a newer schema,
+    /// and its failure must not keep the old release down.
     pub(super) async fn run_one_shots_first(
         &self,
         id: u64,
@@ -145,8 +148,8 @@ impl Handle {
         Ok(())
     }
 
-    /// Returns the one-shots that have run for an earlier change and that the engine has not skipped yet, each with whether
-    /// the proposal changes it.
+    /// Returns the one-shots that have run for an earlier change and that the engine has not skipped yet,
+    /// each with whether the proposal changes it.
     async fn changed_since_their_run(&self, proposal: &Proposal) -> Result<HashMap<String, bool>, Refused> {
         let is_oneshot =
             |child: &spec::Child| matches!(&child.kind, spec::Kind::Worker(worker) if worker.oneshot);
@@ -165,8 +168,8 @@ impl Handle {
         Ok(paths.into_iter().map(differs).collect())
     }
 
-    /// Previews a proposal once no earlier run of its one-shots is left. Such a run belongs to the start of the tree, or to
-    /// a daemon that has exited.
+    /// Previews a proposal once no earlier run of its one-shots is left. Such a run belongs to the start of
+    /// the tree, or to a daemon that has exited.
     async fn preview_after_earlier_runs(
         &self,
         attempt: Attempt<'_>,
@@ -198,7 +201,8 @@ impl Handle {
         }
     }
 
-    /// Runs the one-shot `path` of the new plan once, alongside the running tree. It has exited when this returns.
+    /// Runs the one-shot `path` of the new plan once, alongside the running tree. It has exited when this
+    /// returns.
     async fn run_first(&self, attempt: Attempt<'_>, path: &str) -> Result<(), Refused> {
         let Attempt { id, proposal: Proposal { plan, revision, .. }, who } = attempt;
         let worker = plan.workers.iter().find(|worker| worker.path == path);
@@ -251,7 +255,8 @@ impl Handle {
     }
 }
 
-/// Returns the path, PID and start time of each one-shot that the previous daemon was running first. This daemon stops them.
+/// Returns the path, PID and start time of each one-shot that the previous daemon was running first. This
+/// daemon stops them.
 pub(super) fn left_over(os: &crate::os::Os) -> Arc<[(String, i32, u64)]> {
     let found = os.found().into_iter().filter(|found| found.ended.is_none());
     let first = found.filter_map(|found| {

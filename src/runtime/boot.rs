@@ -78,7 +78,8 @@ impl StartCommand {
         installed.unwrap_or_else(|| self.files.clone())
     }
 
-    /// Returns whether this command would start the tree in `file` if it ran again. It blocks on the file system.
+    /// Returns whether this command would start the tree in `file` if it ran again. It blocks on the file
+    /// system.
     pub(super) fn reads(&self, file: &Path) -> bool {
         let given = self.files_now();
         given.iter().any(|given| given == file) || given.iter().any(|it| head::follow_pointer(it) == file)
@@ -193,8 +194,8 @@ impl Handle {
             return;
         }
 
-        // A history counts a start as a new run of the daemon if all earlier trees have ended, so the ends come
-        // after all starts.
+        // A history counts a start as a new run of the daemon if all earlier trees have ended, so the ends
+        // come after all starts.
         self.inbox.request_turn();
         self.wait_for_new_view(0).await;
         let event =

@@ -139,7 +139,8 @@ impl CompactView {
         children
     }
 
-    /// Returns the positions of the rows at and below `top`, and of all rows that their conditions depend on, in order.
+    /// Returns the positions of the rows at and below `top`, and of all rows that their conditions depend on,
+    /// in order.
     pub(super) fn around(&self, top: &str) -> Vec<usize> {
         let paths = self.paths();
         let mut found = paths.within(top);
@@ -192,7 +193,8 @@ impl CompactView {
         Paths { index: &self.index, count, path_at: |at| self.at(at).path() }
     }
 
-    /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or stopping.
+    /// Returns how many services are up, how many are supposed to run, and whether nothing is starting or
+    /// stopping.
     pub(super) fn count(&self) -> (usize, usize, bool) {
         let mut count = Count::default();
         let mut settled = true;

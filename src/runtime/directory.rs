@@ -5,8 +5,9 @@
 //! | `dependents/PATH//NODE/CHILD` | the host of the external child `CHILD` | a [`Claim`] |
 //! | `providers/PATH//NODE` | each host that runs `PATH`, while it has a claim | an [`Offer`], which expires |
 //!
-//! The dispatcher states what this host wants to watch and to write ([`Wanted`]), and receives what the other hosts have
-//! written ([`Update`]). It never waits for etcd; `daemon/directory.rs` does the reading and writing.
+//! The dispatcher states what this host wants to watch and to write ([`Wanted`]), and receives what the other
+//! hosts have written ([`Update`]). It never waits for etcd; `daemon/directory.rs` does the reading and
+//! writing.
 //!
 //! `dispatcher/external.rs` and `dispatcher/providing.rs` turn the updates into inputs of the engine.
 //! `stop_order` decides the order of stops across hosts, and `dispatcher/busy/peers.rs` connects it with the
@@ -199,8 +200,9 @@ impl Handle {
         self.inbox.post(Input::Directory(Box::new(update)));
     }
 
-    /// Notifies the dependents on other hosts that a failover group is about to stop here. The receiver resolves when
-    /// they have stopped or have run out of time. Returns `None` if no host depends on the group.
+    /// Notifies the dependents on other hosts that a failover group is about to stop here. The receiver
+    /// resolves when they have stopped or have run out of time. Returns `None` if no host depends on the
+    /// group.
     pub(crate) fn stop_dependents_of(&self, group: &str) -> Option<oneshot::Receiver<()>> {
         let is_provider = self.directory.borrow().offers.keys().any(|path| is_within(path, group));
         is_provider.then(|| {

@@ -1,7 +1,8 @@
 //! Adds children at run time, and lets the requester follow each of them to its end.
 //!
 //! The view cannot report the result of a dynamic child, because its row disappears with it and its path may
-//! be reused at once. The dispatcher therefore sends the result through a channel that belongs to the request.
+//! be reused at once. The dispatcher therefore sends the result through a channel that belongs to the
+//! request.
 //!
 //! The engine reports when it adds and removes a child (`engine/requests/dynamic.rs`). In between,
 //! `dispatcher/dynamic.rs` keeps the child's functions installed. `record/output/finished.rs` keeps its last

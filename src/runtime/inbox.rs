@@ -95,7 +95,8 @@ pub(super) enum ApplyStep {
     Forget { tree: String, answer: oneshot::Sender<bool> },
     /// Lists the paths of a tree that an apply has started and that have not come up.
     Unfinished { tree: String, answer: oneshot::Sender<Vec<String>> },
-    /// Lists those of these one-shots whose next start will be skipped, because they have run for an earlier change.
+    /// Lists those of these one-shots whose next start will be skipped, because they have run for an earlier
+    /// change.
     AlreadyRun { paths: Vec<String>, answer: oneshot::Sender<Vec<String>> },
 }
 

@@ -1,5 +1,5 @@
-//! Answers queries about one path from the parts of the view and the plans that concern it. The cost depends on the size
-//! of the answer, not on the size of the tree.
+//! Answers queries about one path from the parts of the view and the plans that concern it. The cost depends
+//! on the size of the answer, not on the size of the tree.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ impl Handle {
         self.corrected(view.select(view.around(top)).view())
     }
 
-    /// Returns the typed records of all children. Their wall-clock times can lag briefly when the clock is set.
+    /// Returns the typed records of all children. Their wall-clock times can lag briefly when the clock is
+    /// set.
     pub(crate) fn states(&self) -> Arc<CompactView> {
         self.view.load_full()
     }

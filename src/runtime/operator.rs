@@ -1,5 +1,5 @@
-//! An operator's direct access to one service, through its console or by running a command in its environment.
-//! The engine is not involved. Everything that the operator does is recorded as an event.
+//! An operator's direct access to one service, through its console or by running a command in its
+//! environment. The engine is not involved. Everything that the operator does is recorded as an event.
 
 use std::sync::Arc;
 

@@ -1,9 +1,10 @@
-//! Finds paths in a long list by binary search, so that a query about one child does not visit all the others.
+//! Finds paths in a long list by binary search, so that a query about one child does not visit all the
+//! others.
 
 use std::sync::OnceLock;
 
-/// The positions of a list of paths, sorted in two ways. Each order is computed when it is first needed, so a daemon
-/// that is never queried pays nothing. It must always be used with the same paths.
+/// The positions of a list of paths, sorted in two ways. Each order is computed when it is first needed, so a
+/// daemon that is never queried pays nothing. It must always be used with the same paths.
 #[derive(Default)]
 pub(super) struct PathIndex {
     by_start: OnceLock<Box<[u32]>>,

@@ -1,4 +1,5 @@
-//! Lists, adds and removes the groups of a `supervisord.conf` that runs without an import. Each change is an ordinary apply.
+//! Lists, adds and removes the groups of a `supervisord.conf` that runs without an import. Each change is an
+//! ordinary apply.
 
 use std::path::PathBuf;
 
@@ -20,7 +21,8 @@ pub(crate) struct Listing {
     pub groups: Vec<Group>,
 }
 
-/// A change to the groups of a tree. It leaves the other groups as they are, even if the file has changed them.
+/// A change to the groups of a tree. It leaves the other groups as they are, even if the file has changed
+/// them.
 #[derive(Clone)]
 pub(crate) enum GroupChange {
     Add(String),
@@ -69,7 +71,8 @@ fn terms(who: Who) -> Terms {
 }
 
 impl Handle {
-    /// Returns the groups that are in use or, with `from_file`, those that the files have now. It blocks on the file system.
+    /// Returns the groups that are in use or, with `from_file`, those that the files have now. It blocks on
+    /// the file system.
     pub(crate) fn programs(&self, only: Option<&str>, from_file: bool) -> Result<Vec<Listing>, Refused> {
         let applied = self.applied.load_full();
         let mut listings = Vec::new();

@@ -51,8 +51,8 @@ impl RunningPlan {
         tree
     }
 
-    /// Rebuilds only the child at `path`, without its children, and the supervisors above it. For an instance, that
-    /// child is its template.
+    /// Rebuilds only the child at `path`, without its children, and the supervisors above it. For an
+    /// instance, that child is its template.
     pub(super) fn excerpt(&self, path: &str) -> Plan {
         let mut tree = self.plan.tree.clone();
         let mut workers = Vec::new();

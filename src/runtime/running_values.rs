@@ -1,5 +1,5 @@
-//! Checks and reports what is really in effect: the limits of a running service, the variables of a tree, and the command
-//! of a process that is older than its configuration.
+//! Checks and reports what is really in effect: the limits of a running service, the variables of a tree, and
+//! the command of a process that is older than its configuration.
 
 use std::sync::Arc;
 
@@ -11,8 +11,8 @@ use crate::plan::Plan;
 use crate::tree::{self, Options};
 use crate::util::secrets::hide_value;
 
-/// Limits that have been written ahead of their plan. Dropping this writes the limits of the service's current plan, which
-/// restores the old ones if the change was refused.
+/// Limits that have been written ahead of their plan. Dropping this writes the limits of the service's
+/// current plan, which restores the old ones if the change was refused.
 pub(super) struct TrialLimits(Arc<WorkerState>);
 
 impl Drop for TrialLimits {
@@ -22,8 +22,8 @@ impl Drop for TrialLimits {
 }
 
 impl Handle {
-    /// Gives a running service its limits from `plan` and reads them back, so that a limit which Linux does not enforce is
-    /// neither applied nor saved. Returns `None` if the service is not running.
+    /// Gives a running service its limits from `plan` and reads them back, so that a limit which Linux does
+    /// not enforce is neither applied nor saved. Returns `None` if the service is not running.
     pub(super) async fn try_limits(&self, set: &Set, plan: &Plan) -> Result<Option<TrialLimits>, Refused> {
         let found = self.find_service(&set.path).await.map_err(|_| Refused::Closed)?;
         let worker = found.and_then(|found| found.worker).filter(|worker| worker.pid().is_some());
@@ -46,13 +46,14 @@ impl Handle {
         }
     }
 
-    /// Returns the command that an outdated generation was started with, if it is known. Its secrets are masked.
+    /// Returns the command that an outdated generation was started with, if it is known. Its secrets are
+    /// masked.
     pub(crate) fn outdated_command(&self, generation: u64) -> Option<Vec<String>> {
         self.applied.load().command_of(generation).map(<[String]>::to_vec)
     }
 
-    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked. This parses the tree again, which is slow for
-    /// a large one.
+    /// Returns each variable of a tree as `NAME = VALUE`, with secrets masked. This parses the tree again,
+    /// which is slow for a large one.
     pub(crate) fn running_variables(&self, tree: &str) -> Vec<String> {
         let applied = self.applied.load_full();
         let Some(source) = applied.sources().iter().find(|source| source.id == tree) else {

@@ -110,7 +110,8 @@ fn child_of(layer: &str, path: &str) -> Table {
 pub fn reaches(old: &Plan, new: &Plan, path: &str) -> bool {
     old.workers.len() == new.workers.len()
         && old.workers.iter().zip(&new.workers).all(|(old, new)| {
-            // Any key of the child may differ, because a limit becomes an rlimit where its controller is missing.
+            // Any key of the child may differ, because a limit becomes an rlimit where its controller is
+            // missing.
             old.path == new.path && (old.path == path || diff::worker(old, new).is_empty())
         })
 }

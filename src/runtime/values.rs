@@ -53,7 +53,8 @@ fn by_name(written: &[WrittenKey]) -> Keys<'_> {
     written.iter().map(|written| (written.key.as_str(), written)).collect()
 }
 
-/// Returns each key that differs between two trees, with its path. A child that only one tree has is listed by its `id`.
+/// Returns each key that differs between two trees, with its path. A child that only one tree has is listed
+/// by its `id`.
 pub(super) fn between(old: &[WrittenKey], new: &[WrittenKey]) -> Vec<(String, ChangedValue)> {
     let (old, new) = (by_path(old), by_path(new));
     let paths: BTreeMap<_, _> = old.iter().chain(&new).collect();

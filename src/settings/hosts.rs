@@ -67,8 +67,8 @@ impl Groups {
     }
 }
 
-/// Checks that ssh cannot take `name` for an option, and that it means nothing to a shell. ssh substitutes host names into
-/// the shell commands of its configuration.
+/// Checks that ssh cannot take `name` for an option, and that it means nothing to a shell. ssh substitutes
+/// host names into the shell commands of its configuration.
 pub(crate) fn check_host_name(name: &str) -> Result<(), &'static str> {
     let is_valid = |part: &str| {
         part.starts_with(|c: char| c.is_ascii_alphanumeric() || "_:".contains(c))

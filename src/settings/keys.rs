@@ -462,7 +462,8 @@ fn split_urls(text: &str) -> Vec<String> {
     parts.map(normalize).collect()
 }
 
-/// Returns what is wrong with a URL. A webhook may have a user and password, and its scheme may be in capitals.
+/// Returns what is wrong with a URL. A webhook may have a user and password, and its scheme may be in
+/// capitals.
 fn url_error(url: &str, is_webhook: bool) -> Option<String> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let scheme = if is_webhook { scheme.to_ascii_lowercase() } else { scheme.to_owned() };

@@ -57,8 +57,9 @@ pub struct Sources {
     pub environment: BTreeMap<String, String>,
 }
 
-/// Returns the home directory of this process's user. `su -p` and `sudo -E` keep the `HOME` of the previous user, so the
-/// user database decides if `HOME` is unset, or is a directory of another user that this one cannot write to.
+/// Returns the home directory of this process's user. `su -p` and `sudo -E` keep the `HOME` of the previous
+/// user, so the user database decides if `HOME` is unset, or is a directory of another user that this one
+/// cannot write to.
 pub(crate) fn home() -> Option<PathBuf> {
     use nix::unistd::{AccessFlags, access, geteuid};
     use std::os::unix::fs::MetadataExt;

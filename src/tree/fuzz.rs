@@ -10,7 +10,8 @@ use super::syntax::layers;
 use super::{Files, Options, environment_file};
 use crate::util::values::encoding;
 
-/// Checks that positions are within the text, and that an expression means the same with every parenthesis written.
+/// Checks that positions are within the text, and that an expression means the same with every parenthesis
+/// written.
 pub(crate) fn expression(text: &str) {
     match expression::parse(text) {
         Ok(parsed) => {
@@ -40,7 +41,8 @@ fn parenthesized(expression: &Expression, text: &str) -> String {
     }
 }
 
-/// Evaluates a `[vars]` table. Each value must be shown as valid TOML, and each diagnostic must have a real position.
+/// Evaluates a `[vars]` table. Each value must be shown as valid TOML, and each diagnostic must have a real
+/// position.
 ///
 /// The rest of the tree is not planned, because that looks up programs, directories and users on the host.
 pub(crate) fn variables(table: &str) {

@@ -169,7 +169,8 @@ pub(crate) fn read_embedded(path: &Path, options: &Options) -> Reading {
     read_with(vars, path, options, Record::Nothing).0
 }
 
-/// Reads a tree that may contain tasks, for a command that runs nothing. `record_keys` fills [`Reading::said`].
+/// Reads a tree that may contain tasks, for a command that runs nothing. `record_keys` fills
+/// [`Reading::said`].
 #[cfg(feature = "full")]
 pub(crate) fn read_with_tasks(path: &Path, options: &Options, record_keys: bool) -> Reading {
     let mut vars = Variables::default();

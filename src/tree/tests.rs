@@ -1,4 +1,5 @@
-//! Tests of plans that are read from tree files: subtrees, predictions of crashes, unusual paths, and what services share.
+//! Tests of plans that are read from tree files: subtrees, predictions of crashes, unusual paths, and what
+//! services share.
 
 mod cut {
     use woodward_engine::spec::{self, AutoShutdown, Children, Kind, Restart, Supervisor};

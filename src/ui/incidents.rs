@@ -93,7 +93,8 @@ fn write_incident(out: &mut String, incident: &Incident, style: Style) {
     out.push('\n');
 }
 
-/// Returns how an incident ended, such as `3 failures; recovered after 4.1s`. A single event has no such line.
+/// Returns how an incident ended, such as `3 failures; recovered after 4.1s`. A single event has no such
+/// line.
 fn describe_outcome(incident: &Incident) -> Option<String> {
     let time = match incident.duration_ms {
         short @ 0..1000 => format!("{short}ms"),

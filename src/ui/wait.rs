@@ -1,6 +1,7 @@
 //! `--timeout`, and the messages that say what a command is waiting for.
 //!
-//! Both run on threads of their own, so that they also work while the command is blocked on a daemon or on `systemctl`.
+//! Both run on threads of their own, so that they also work while the command is blocked on a daemon or on
+//! `systemctl`.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -35,7 +36,8 @@ const MAX_SILENCE: Duration = Duration::from_secs(10);
 const UNEXPLAINED_QUERIES: u32 = 3;
 const NO_ANSWER: &str = "the daemon to answer";
 
-/// The unfinished last line of standard output. The lock also keeps the threads from printing at the same time.
+/// The unfinished last line of standard output. The lock also keeps the threads from printing at the same
+/// time.
 static OPEN_LINE: Mutex<String> = Mutex::new(String::new());
 
 /// The `--timeout` option.
@@ -51,8 +53,8 @@ pub(crate) struct Timeout {
 #[derive(Clone)]
 enum Subject {
     Text(String),
-    /// A text that applies unless a busy service of the daemon at this socket delays an operation. The last field
-    /// is the service that is known to delay this command, or is empty.
+    /// A text that applies unless a busy service of the daemon at this socket delays an operation. The last
+    /// field is the service that is known to delay this command, or is empty.
     TextOrBusy(String, PathBuf, String),
     /// The last field is what the daemon has reported. Without it, the cause is looked up in its status.
     Paths(PathBuf, Vec<String>, Option<String>),
@@ -119,8 +121,9 @@ impl WaitMonitor {
         });
     }
 
-    /// Makes a busy service of this daemon that delays an operation take precedence over [`WaitMonitor::waiting_for`].
-    /// Other services may delay other operations, so the service `known` is named first.
+    /// Makes a busy service of this daemon that delays an operation take precedence over
+    /// [`WaitMonitor::waiting_for`]. Other services may delay other operations, so the service `known` is
+    /// named first.
     pub(crate) fn look_for_busy_services(&self, socket: &Path, known: &str) {
         let mut subject = self.subject.locked();
         if let Some(Subject::Text(text) | Subject::TextOrBusy(text, ..)) = &*subject {
@@ -135,7 +138,8 @@ impl Drop for WaitMonitor {
     }
 }
 
-/// Prints progress on standard output. A message about waiting does not break into a line that this function has left open.
+/// Prints progress on standard output. A message about waiting does not break into a line that this function
+/// has left open.
 pub(crate) fn print(text: &str) {
     let mut open = OPEN_LINE.locked();
     match text.rsplit_once('\n') {
@@ -318,7 +322,8 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Option<T> {
     Some(tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?.block_on(future))
 }
 
-/// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line on a terminal.
+/// Prints a message on a line of its own on standard error. `resume`: repeat the interrupted line on a
+/// terminal.
 pub(super) fn say(text: &str, resume: bool) {
     let open = OPEN_LINE.locked();
     report::print_stderr(format_args!("{}{text}", if open.is_empty() { "" } else { "\n" }));

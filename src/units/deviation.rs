@@ -32,7 +32,8 @@ pub enum Deviation {
     TimePerCommand,
     /// A service that is allowed to send `WATCHDOG=1` can also send `READY=1`.
     ReadyByItsOwnWord,
-    /// `ExecStop=` is not executed for a service that hangs, and `woodward ready` cannot always take its place.
+    /// `ExecStop=` is not executed for a service that hangs, and `woodward ready` cannot always take its
+    /// place.
     NoStopCommandWhenSick,
     /// A unit has no woodward process from which to inherit standard input and output.
     Inherit,
@@ -71,7 +72,8 @@ pub enum Deviation {
     TimerRules,
     /// A timer cannot stop the previous run.
     TimerCannotReplace,
-    /// The journal's socket cannot be opened again as `/dev/stdout`, and a configuration file may ask for that.
+    /// The journal's socket cannot be opened again as `/dev/stdout`, and a configuration file may ask for
+    /// that.
     NoDevStdout,
     /// systemd judges the exit status of a service even if it stopped the service itself.
     FailedAfterStop,

@@ -121,7 +121,8 @@ pub fn generate(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     generate_keeping(plan, options, BTreeMap::new())
 }
 
-/// Like [`generate`], but in auto mode the subtrees in `supervised` stay supervised. Each is given by its path, with the reason.
+/// Like [`generate`], but in auto mode the subtrees in `supervised` stay supervised. Each is given by its
+/// path, with the reason.
 pub(crate) fn generate_keeping(
     plan: &Plan,
     options: &Options,

@@ -1,8 +1,8 @@
 //! Passes the options of a probe to `woodward ready` in a unit.
 //!
-//! Every user can read a command line, so each header is in an environment variable, as `NAME: VALUE`. The name of
-//! the variable ends in `_SECRET` unless the header is known to be public. That makes the unit file private and masks
-//! the value wherever woodward shows the unit.
+//! Every user can read a command line, so each header is in an environment variable, as `NAME: VALUE`. The
+//! name of the variable ends in `_SECRET` unless the header is known to be public. That makes the unit file
+//! private and masks the value wherever woodward shows the unit.
 
 use super::{Deviates, Deviation, Section, Unit, escape};
 use crate::plan::WorkerPlan;
@@ -60,7 +60,8 @@ pub(super) fn add_headers(unit: &mut Unit, plan: &WorkerPlan, deviates: &mut Vec
     }
 }
 
-/// Removes the variables with headers from a unit's environment, and returns the tree keys that they stand for.
+/// Removes the variables with headers from a unit's environment, and returns the tree keys that they stand
+/// for.
 pub(super) fn take_headers(environment: &mut Vec<(String, String)>) -> Vec<(&'static str, String)> {
     let mut keys = Vec::new();
     for (key, prefix) in [("ready.headers", READY_PREFIX), ("health.headers", HEALTH_PREFIX)] {

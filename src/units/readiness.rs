@@ -144,7 +144,8 @@ pub(super) fn needs_daemon(plan: &WorkerPlan) -> Option<&'static str> {
 /// The environment variable that tells the health check which units the worker relies on.
 pub const RELIES_ON: &str = "WOODWARD_RELIES_ON";
 
-/// The environment variable with the shell script that stops an unhealthy service: its stop command, and then its stop signal.
+/// The environment variable with the shell script that stops an unhealthy service: its stop command, and then
+/// its stop signal.
 pub(crate) const STOP_SCRIPT: &str = "WOODWARD_STOP_SCRIPT";
 
 /// The option of `woodward ready` that marks the unit of an external child.
@@ -201,7 +202,8 @@ enum Detection {
 impl Detection {
     fn of(plan: &WorkerPlan, worker: &spec::Worker) -> Detection {
         match plan.ready {
-            // An external child may wait for ever, and stopping a unit during `ExecStartPost=` would mark it as failed.
+            // An external child may wait for ever, and stopping a unit during `ExecStartPost=` would mark it
+            // as failed.
             _ if worker.is_external() && plan.ready != Some(Probe::Notify) => Detection::Wrapped,
             None | Some(Probe::Notify) => Detection::BySystemd,
             Some(Probe::Fd(_) | Probe::Log(_) | Probe::File { .. }) => Detection::Wrapped,

@@ -284,7 +284,8 @@ impl RunCommand {
         })
     }
 
-    /// Returns whether the running daemon can take the place of `new`. A revision can set a variable, but cannot remove one.
+    /// Returns whether the running daemon can take the place of `new`. A revision can set a variable, but
+    /// cannot remove one.
     pub(super) fn can_become(&self, new: &RunCommand) -> bool {
         self.words == new.words && self.variables.keys().all(|name| new.variables.contains_key(name))
     }

@@ -242,8 +242,8 @@ fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> 
     rendering.units.iter().map(convert).collect()
 }
 
-/// Returns whether a line has the user's own text, in which unit names are not rewritten. `ExecStart=` has the
-/// service's command even if another key made it a shell script.
+/// Returns whether a line has the user's own text, in which unit names are not rewritten. `ExecStart=` has
+/// the service's command even if another key made it a shell script.
 fn is_user_text(line: &Line) -> bool {
     let kind = keys::find_of_service(line.why.key).map(|found| found.key.kind);
     line.key == "ExecStart"

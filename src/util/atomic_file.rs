@@ -1,9 +1,9 @@
-//! Replaces a file by writing a temporary file and renaming it, so that a reader, a crash or a full disk never
-//! meets a partial file.
+//! Replaces a file by writing a temporary file and renaming it, so that a reader, a crash or a full disk
+//! never meets a partial file.
 //!
-//! [`replace`] is the write path for everything that woodward is asked to keep: it writes, syncs, renames and syncs
-//! the directory, so the change survives a power failure. It waits for the disk. The `unsynced` functions are for the
-//! run state, which is valid for one boot, and for data that can be rebuilt.
+//! [`replace`] is the write path for everything that woodward is asked to keep: it writes, syncs, renames and
+//! syncs the directory, so the change survives a power failure. It waits for the disk. The `unsynced`
+//! functions are for the run state, which is valid for one boot, and for data that can be rebuilt.
 
 use std::fs::{self, DirBuilder, File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Write};
@@ -20,7 +20,8 @@ pub(crate) fn replace(file: &Path, contents: impl AsRef<[u8]>, mode: u32) -> io:
     replace_via(&file.with_extension("new"), file, contents.as_ref(), mode).map(drop)
 }
 
-/// Replaces `file` durably through `temporary`, which is removed after a failure. Returns the file, open for writing.
+/// Replaces `file` durably through `temporary`, which is removed after a failure. Returns the file, open for
+/// writing.
 pub(crate) fn replace_via(temporary: &Path, file: &Path, contents: &[u8], mode: u32) -> io::Result<File> {
     let (staged, new) = Staged::create(temporary, file, contents, &Access::Masked(mode))?;
     new.sync_all()?;

@@ -94,7 +94,8 @@ impl Failure {
         self.code.into()
     }
 
-    /// Returns the text for standard error. With `--json` that is one line, with the fields of an error of the API.
+    /// Returns the text for standard error. With `--json` that is one line, with the fields of an error of
+    /// the API.
     pub(crate) fn render(&self) -> String {
         if JSON.load(Ordering::Relaxed) {
             serde_json::json!({"error": self.message, "hint": self.hint, "code": self.code.number()})
@@ -125,8 +126,8 @@ pub fn end(outcome: Result<Code, Failure>) -> ExitCode {
     }
 }
 
-/// Writes to standard output. If the reader has gone away, as with `| head`, the text is discarded, so that the command
-/// finishes its work and exits with its real result.
+/// Writes to standard output. If the reader has gone away, as with `| head`, the text is discarded, so that
+/// the command finishes its work and exits with its real result.
 pub fn print(text: &str) {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -144,8 +145,8 @@ pub(crate) fn is_output_closed() -> bool {
     OUTPUT_CLOSED.load(Ordering::Relaxed)
 }
 
-/// Exits successfully if the reader of standard output has gone away. This is only for a command that has nothing left to
-/// do but print, such as `logs -f`.
+/// Exits successfully if the reader of standard output has gone away. This is only for a command that has
+/// nothing left to do but print, such as `logs -f`.
 pub(crate) fn exit_if_output_closed() {
     if is_output_closed() {
         std::process::exit(Code::Done.number().into());

@@ -1,7 +1,7 @@
 //! Masks secrets in text that is about to be shown.
 //!
-//! A secret is either *known*, because it came from an environment file or from a variable with a secret name, or it is
-//! recognised by its form:
+//! A secret is either *known*, because it came from an environment file or from a variable with a secret
+//! name, or it is recognised by its form:
 //!
 //! | form | example |
 //! |---|---|
@@ -11,8 +11,8 @@
 //! | the value of an option with a secret name | `--password SECRET`, `--token=SECRET` |
 //! | a header | `Authorization: SECRET`, `X-Api-Key: SECRET` |
 //!
-//! Secrets of a recognised form are masked where they are, not wherever the same letters occur. Otherwise the mask of
-//! `postgres://postgres:postgres@db` would give the password away.
+//! Secrets of a recognised form are masked where they are, not wherever the same letters occur. Otherwise the
+//! mask of `postgres://postgres:postgres@db` would give the password away.
 
 use std::ops::Range;
 
@@ -33,7 +33,8 @@ pub(crate) fn hide(known: &[String], text: &str) -> String {
     replace(text, [occurrences(known, text), find(text)].concat(), |_| HIDDEN.to_owned())
 }
 
-/// Masks only the `known` secrets, for values that are still to be compared. They pass through [`hide`] before they are shown.
+/// Masks only the `known` secrets, for values that are still to be compared. They pass through [`hide`]
+/// before they are shown.
 pub(crate) fn hide_known(known: &[String], text: &str) -> String {
     replace(text, occurrences(known, text), |_| HIDDEN.to_owned())
 }
@@ -58,8 +59,8 @@ pub(crate) fn hide_key(key: &str, value: &str) -> String {
     }
 }
 
-/// Returns whether the value of a request header is a secret. A server can expect its key in a header of any name, so
-/// only a few common headers are public.
+/// Returns whether the value of a request header is a secret. A server can expect its key in a header of any
+/// name, so only a few common headers are public.
 pub(crate) fn is_secret_header(name: &str) -> bool {
     const PUBLIC: &[&str] = &[
         "accept",
@@ -77,8 +78,8 @@ pub(crate) fn is_secret_header(name: &str) -> bool {
     !PUBLIC.iter().any(|public| name.eq_ignore_ascii_case(public))
 }
 
-/// Returns whether a line of a tree file may contain the value of a request header. `before` is the text of the file up
-/// to a position in that line.
+/// Returns whether a line of a tree file may contain the value of a request header. `before` is the text of
+/// the file up to a position in that line.
 pub(crate) fn may_show_headers(before: &str, line: &str) -> bool {
     let has_key = line.match_indices("headers").any(|(at, key)| {
         (at == 0 || line[..at].ends_with([' ', '\t', '.', ',', '{']))
@@ -89,7 +90,8 @@ pub(crate) fn may_show_headers(before: &str, line: &str) -> bool {
     has_key || lines.find(|line| line.starts_with(['[', '}']) || opens(line)).is_some_and(opens)
 }
 
-/// Masks all secrets of a recognised form, and does not allocate if there are none. Every event passes through here.
+/// Masks all secrets of a recognised form, and does not allocate if there are none. Every event passes
+/// through here.
 pub(crate) fn hide_string(text: &mut String) {
     let found = find(text);
     if !found.is_empty() {
@@ -150,8 +152,8 @@ pub(crate) fn are_in(text: &str) -> bool {
     !find(text).is_empty()
 }
 
-/// Returns whether the value of a variable or option of this name is a secret. Only the end of the name counts, so
-/// `--password-file` and `--max-tokens` are not secrets.
+/// Returns whether the value of a variable or option of this name is a secret. Only the end of the name
+/// counts, so `--password-file` and `--max-tokens` are not secrets.
 pub(crate) fn names_a_secret(name: &str) -> bool {
     const ENDINGS: &[&str] = &[
         "_pass",
@@ -272,7 +274,8 @@ fn until(text: &str, start: usize, ends: impl FnMut(char) -> bool) -> usize {
     text[start..].find(ends).map_or(text.len(), |offset| start + offset)
 }
 
-/// No user name and password together are longer. The bound keeps a text full of URLs from taking quadratic time.
+/// No user name and password together are longer. The bound keeps a text full of URLs from taking quadratic
+/// time.
 const MAX_USER_INFO: usize = 4096;
 
 /// Finds the password of a URL. `start` is the position after `://`.
@@ -285,7 +288,8 @@ fn url_password(text: &str, start: usize) -> Option<Range<usize>> {
     let authority = &url[..until(url, 0, |c| matches!(c, '/' | '?' | '#'))];
     let colon = authority.find(':').filter(|_| !authority.starts_with('['))?;
     let end = authority.rfind('@').filter(|at| *at > colon).or_else(|| {
-        // People forget to escape `/`, `?` and `#` in a password. A port or a list of hosts would start with a digit.
+        // People forget to escape `/`, `?` and `#` in a password. A port or a list of hosts would start with
+        // a digit.
         let port = authority[colon + 1..].split([',', ';', ':', '\'']).next().unwrap_or_default();
         let is_port = port.starts_with('$') || port.parse::<u16>().is_ok();
         url[colon..].find('@').map(|offset| colon + offset).filter(|_| !is_port)
@@ -358,7 +362,8 @@ fn named_value(text: &str, name: Range<usize>) -> Option<Range<usize>> {
     }
 
     let position = |rest: &str| text.len() - rest.len();
-    // If a quoted string starts with the name, the value extends to its end, unless the string is a script for a shell.
+    // If a quoted string starts with the name, the value extends to its end, unless the string is a script
+    // for a shell.
     let enclosing = before.chars().next_back().filter(|c| QUOTES.contains(c)).filter(|_| {
         !before.trim_end_matches(|c: char| QUOTES.contains(&c) || c == ',' || c == ' ').ends_with("-c")
     });
@@ -410,7 +415,8 @@ fn quoted(text: &str, start: usize) -> Option<Range<usize>> {
     opens.then(|| start + 1..closing(text, start + 1, quote))
 }
 
-/// Returns the position of the `quote` that closes a string. A string also ends with its argument, and with its line.
+/// Returns the position of the `quote` that closes a string. A string also ends with its argument, and with
+/// its line.
 fn closing(text: &str, start: usize, quote: char) -> usize {
     let mut escaped = false;
     until(text, start, |c| {

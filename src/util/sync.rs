@@ -4,8 +4,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Locks a mutex even if it is poisoned.
 ///
-/// woodward keeps supervising after a panic in a task or an actor. No lock in this crate protects a multi-step
-/// update that such a panic could leave unusable.
+/// woodward keeps supervising after a panic in a task or an actor. No lock in this crate protects a
+/// multi-step update that such a panic could leave unusable.
 pub(crate) trait Locked<T> {
     /// Blocks until the lock is acquired.
     fn locked(&self) -> MutexGuard<'_, T>;

@@ -157,8 +157,9 @@ impl Access {
         matches!(self.login_mode, Entry::Accounts(_))
     }
 
-    /// Returns the `WWW-Authenticate` value for a 401 response to this request. A browser is not offered basic
-    /// authentication, because it would cover the login form with its own prompt and could never log out.
+    /// Returns the `WWW-Authenticate` value for a 401 response to this request. A browser is not offered
+    /// basic authentication, because it would cover the login form with its own prompt and could never log
+    /// out.
     pub(super) fn challenge(&self, headers: &HeaderMap) -> &'static str {
         match &self.login_mode {
             Entry::Link { .. } => "Bearer realm=\"woodward\"",
@@ -390,8 +391,8 @@ pub fn new_key() -> String {
 }
 
 /// Returns a cookie name that no other console uses. Browsers share cookies between all ports of a host, so
-/// consoles behind SSH tunnels or one proxy would otherwise overwrite each other's. The name survives a restart
-/// of the console, so that old cookies do not pile up.
+/// consoles behind SSH tunnels or one proxy would otherwise overwrite each other's. The name survives a
+/// restart of the console, so that old cookies do not pile up.
 fn cookie_name(listen: SocketAddr) -> String {
     let mut hasher = DefaultHasher::new();
     let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();

@@ -58,7 +58,8 @@ impl Histories {
         offline::not_running(&self.host, self.state.as_deref(), false, running)
     }
 
-    /// Returns the command that starts `tree` as it was started last. A reboot may have removed that information.
+    /// Returns the command that starts `tree` as it was started last. A reboot may have removed that
+    /// information.
     fn start_command(&self, tree: &str) -> Option<String> {
         let runs = self.host.kept(self.state.as_deref()).into_values().filter_map(|kept| kept.run);
         let read = |run: PathBuf| std::fs::read(run.join("applied.json")).ok();

@@ -94,14 +94,14 @@ impl Live {
         })
     }
 
-    /// Returns the rows of trees that failed and that none of the `endpoints` runs. If `is_in_doubt`, trees whose condition
-    /// is unknown or that were stopped are included.
+    /// Returns the rows of trees that failed and that none of the `endpoints` runs. If `is_in_doubt`, trees
+    /// whose condition is unknown or that were stopped are included.
     pub(super) async fn absent_trees(&self, endpoints: &[Endpoint], is_in_doubt: bool) -> Report {
         self.absent.report(&tree_ids(endpoints), is_in_doubt).await
     }
 
-    /// Returns those of the full `paths` that only a history knows, or `None` if there are none. Without paths, it
-    /// returns the trees that the overview shows although they are not running.
+    /// Returns those of the full `paths` that only a history knows, or `None` if there are none. Without
+    /// paths, it returns the trees that the overview shows although they are not running.
     pub(super) async fn stored(&self, answers: &Result<Answers, Problem>, paths: &[&str]) -> Option<Stored> {
         let histories = self.absent.history.clone()?;
         let (running, may_be_running) = match answers {
@@ -494,8 +494,8 @@ fn daemon_exited(socket: &Path) -> Problem {
     .hint("start it with `woodward run` or `systemctl start woodward`")
 }
 
-/// Returns the row with its health check counts limited to 1. They change constantly, and only the first check
-/// should trigger an update.
+/// Returns the row with its health check counts limited to 1. They change constantly, and only the first
+/// check should trigger an update.
 fn without_check_counts(row: &Row) -> Row {
     let limited = |health: Health| Health { good: health.good.min(1), asked: health.asked.min(1), ..health };
     let health = row.health.as_ref().map(|health| limited(health.now()).into());

@@ -242,7 +242,8 @@ impl LogQuery {
         let (sender, mut received) = mpsc::channel(1024);
         let mut followers = JoinSet::new();
         for (endpoint, paths) in sources {
-            // The stream begins with the lines in memory, so nothing that arrived during the search is missed.
+            // The stream begins with the lines in memory, so nothing that arrived during the search is
+            // missed.
             let uri = format!("/v1/logs?path={paths}&n={ALL_LINES}&follow=true");
             let socket = endpoint.socket.clone();
             let sender = sender.clone();

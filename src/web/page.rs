@@ -1,8 +1,8 @@
 //! The static files of the web page. They are built into the program, and nothing is loaded from disk or from
 //! other hosts.
 //!
-//! `page/vendor` has unchanged files of the npm package `uplot`, in the version that `tests/beds/web/package.json`
-//! names.
+//! `page/vendor` has unchanged files of the npm package `uplot`, in the version that
+//! `tests/beds/web/package.json` names.
 
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};

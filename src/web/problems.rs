@@ -29,7 +29,8 @@ pub(super) struct InTree<T> {
 }
 
 impl AllProblems {
-    /// Reads a daemon's response to `/v1/problems`. `report` is its status, which serves if the daemon keeps no list.
+    /// Reads a daemon's response to `/v1/problems`. `report` is its status, which serves if the daemon keeps
+    /// no list.
     pub(super) fn of_daemon(
         endpoint: &Endpoint,
         response: Result<ProblemList, Problem>,

@@ -1,7 +1,8 @@
 //! Login sessions. Each has a cookie for the browser, and a CSRF token that only the page itself can read.
 //!
-//! A session ends when the user logs out, or after twelve hours without a request. Sessions can be stored in a file, so
-//! that they survive a restart of the console. The file has only hashes of the cookies, which cannot be used to log in.
+//! A session ends when the user logs out, or after twelve hours without a request. Sessions can be stored in
+//! a file, so that they survive a restart of the console. The file has only hashes of the cookies, which
+//! cannot be used to log in.
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
@@ -18,7 +19,8 @@ use crate::util::sync::Locked;
 
 /// A session expires when it has not been used for this many milliseconds.
 const SESSION_LIFETIME: u64 = 12 * 3_600_000;
-/// The time of a session's last use is only updated when it is this many milliseconds old, which limits the writes.
+/// The time of a session's last use is only updated when it is this many milliseconds old, which limits the
+/// writes.
 const USE_PRECISION: u64 = 60_000;
 /// The maximum number of sessions. Beyond it, the least recently used one is dropped.
 const MAX_SESSIONS: usize = 1000;
@@ -51,7 +53,8 @@ pub struct Sessions {
 }
 
 impl Sessions {
-    /// Reads the sessions from `file`, where changes are stored too. If it is unreadable, users have to log in again.
+    /// Reads the sessions from `file`, where changes are stored too. If it is unreadable, users have to log
+    /// in again.
     pub fn stored_in(file: PathBuf) -> Sessions {
         let read = std::fs::read(&file).and_then(|text| Ok(serde_json::from_slice::<HashMap<_, _>>(&text)?));
         let all = read.unwrap_or_else(|error| {

@@ -1,7 +1,8 @@
 //! Builds the request that each kind of receiver expects.
 //!
-//! An alert can quote the output of a service. In a chat, that text must not become a link, markup or a mention, so it
-//! goes into a code block or into an element that has no markup. Each message is cut to its receiver's size limit.
+//! An alert can quote the output of a service. In a chat, that text must not become a link, markup or a
+//! mention, so it goes into a code block or into an element that has no markup. Each message is cut to its
+//! receiver's size limit.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +34,8 @@ pub(super) fn complete_path(format: WebhookFormat, path: String) -> String {
     }
 }
 
-/// Returns the request for a notification, or `None` if the receiver has no use for it. `now` is in milliseconds since 1970.
+/// Returns the request for a notification, or `None` if the receiver has no use for it. `now` is in
+/// milliseconds since 1970.
 pub(super) fn request(format: WebhookFormat, notification: &Notification, now: u64) -> Option<Request> {
     let body = match format {
         WebhookFormat::Json => notification.to_json(),
@@ -42,7 +44,8 @@ pub(super) fn request(format: WebhookFormat, notification: &Notification, now: u
             let escape = |text: &str| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
             json!({ "text": as_code(notification, 3900, escape) })
         }
-        // Mattermost would show Slack's entities literally in a code block. Its oldest limit is 4000 characters.
+        // Mattermost would show Slack's entities literally in a code block. Its oldest limit is 4000
+        // characters.
         WebhookFormat::Mattermost => json!({ "text": as_code(notification, 3900, disarm_mentions) }),
         WebhookFormat::Discord => {
             json!({ "content": as_code(notification, 2000, str::to_owned), "allowed_mentions": { "parse": [] } })
@@ -66,7 +69,8 @@ fn as_code(notification: &Notification, limit: usize, escape: impl Fn(&str) -> S
     format!("{head}{}{tail}", clip(&plain(&notification.text()), limit - head.len() - tail.len()))
 }
 
-/// Puts a zero-width space after each `<`, because the server replaces `<users/all>` or `<!channel>` wherever it is.
+/// Puts a zero-width space after each `<`, because the server replaces `<users/all>` or `<!channel>` wherever
+/// it is.
 fn disarm_mentions(text: &str) -> String {
     text.replace('<', "<\u{200b}")
 }
@@ -121,7 +125,8 @@ fn ntfy(notification: &Notification) -> Request {
     Request { headers, body: clip(&notification.text(), 4000).into_owned() }
 }
 
-/// Returns one alert for each problem. Alertmanager identifies an alert by its labels, and resolves it at `endsAt`.
+/// Returns one alert for each problem. Alertmanager identifies an alert by its labels, and resolves it at
+/// `endsAt`.
 fn alertmanager(notification: &Notification, now: u64) -> Value {
     // The end of an alert is repeated for a while, and must not end the alert if it has fired again.
     let mut alerts: Vec<&Alert> = notification.alerts.iter().collect();

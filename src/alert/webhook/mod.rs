@@ -1,4 +1,5 @@
-//! Posts alerts to a webhook. `formats` builds the request for each kind of receiver, and `proxy` finds the way to it.
+//! Posts alerts to a webhook. `formats` builds the request for each kind of receiver, and `proxy` finds the
+//! way to it.
 
 mod formats;
 mod proxy;
@@ -95,8 +96,8 @@ impl Webhook {
         self.format == WebhookFormat::Alertmanager
     }
 
-    /// Reads the system's CA certificates and the secret, so it may block. They are read for each delivery, because
-    /// they can change.
+    /// Reads the system's CA certificates and the secret, so it may block. They are read for each delivery,
+    /// because they can change.
     pub(super) fn read_files(&self) -> Result<(Option<Tls>, Option<String>), String> {
         let tls = self.endpoint.secure.then(|| Tls::open(&Files::default())).transpose();
         let tls = tls.map_err(|error| error.to_string())?;
@@ -128,7 +129,8 @@ impl Webhook {
     /// Calls a dead man's switch. Older versions of Uptime Kuma accept only GET.
     pub(super) async fn ping(self: &Arc<Self>) -> Result<Receipt, DeliveryError> {
         match self.send(Method::GET, formats::Request { headers: Vec::new(), body: String::new() }).await? {
-            // Healthchecks answers 200 with `OK (not found)` or `OK (rate limited)` to a call that it ignores.
+            // Healthchecks answers 200 with `OK (not found)` or `OK (rate limited)` to a call that it
+            // ignores.
             Receipt::Accepted(answer) if answer.contains(": OK (") => {
                 Err(DeliveryError::Refused(format!("the server ignored the call with {answer}")))
             }

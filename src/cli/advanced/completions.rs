@@ -1,4 +1,5 @@
-//! `woodward completions SHELL`, and the internal command through which its scripts get the names of services.
+//! `woodward completions SHELL`, and the internal command through which its scripts get the names of
+//! services.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -76,7 +77,8 @@ pub fn run(args: Args) -> ExitCode {
     Code::Done.into()
 }
 
-/// Copies a command without its hidden subcommands and options. `clap_complete` would offer them, and clap cannot remove them.
+/// Copies a command without its hidden subcommands and options. `clap_complete` would offer them, and clap
+/// cannot remove them.
 fn without_hidden(command: &Command) -> Command {
     // clap needs `'static` names. Leaking them is harmless, because the program is about to exit.
     let leak = |name: &str| -> &'static str { name.to_owned().leak() };

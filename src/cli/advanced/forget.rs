@@ -1,4 +1,5 @@
-//! `woodward forget`: deletes the history, revisions and run state, or saved variables, of trees that are not running.
+//! `woodward forget`: deletes the history, revisions and run state, or saved variables, of trees that are not
+//! running.
 
 use std::collections::BTreeSet;
 use std::io;

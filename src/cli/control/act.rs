@@ -52,7 +52,8 @@ pub struct ChildRequest<'a> {
     pub query: Vec<(String, String)>,
 }
 
-/// Returns the query parameters for the flags that are set. An earlier daemon would refuse a flag that it does not know.
+/// Returns the query parameters for the flags that are set. An earlier daemon would refuse a flag that it
+/// does not know.
 pub fn flags<const N: usize>(flags: [(&str, bool); N]) -> Vec<(String, String)> {
     flags
         .into_iter()

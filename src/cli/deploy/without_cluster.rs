@@ -1,4 +1,5 @@
-//! Replaces the cluster lookups of the shared commands in the small build, where every tree runs on this host.
+//! Replaces the cluster lookups of the shared commands in the small build, where every tree runs on this
+//! host.
 
 use crate::control::client::{Client, Endpoint};
 use crate::control::message::Problem;

@@ -82,8 +82,8 @@ fn check_all(args: Args) -> Result<Code, Failure> {
     Ok(if ok { Code::Done } else { Code::Config })
 }
 
-/// Returns the plans of trees that are being started, and their warnings. Returns nothing if a file has errors, because the
-/// daemon reports those.
+/// Returns the plans of trees that are being started, and their warnings. Returns nothing if a file has
+/// errors, because the daemon reports those.
 pub(in crate::cli) fn plans_and_warnings(trees: &Trees) -> (Vec<Plan>, Vec<String>) {
     let options = Options { vars: trees.vars.clone(), ..crate::daemon::trees::options(trees) };
     let mut plans = Vec::new();

@@ -1,5 +1,5 @@
-//! The parts of the help that belong to no single command: the groups, the examples, and the sections that the manual pages
-//! share. Summaries and option help are the doc comments of each command's `Args`.
+//! The parts of the help that belong to no single command: the groups, the examples, and the sections that
+//! the manual pages share. Summaries and option help are the doc comments of each command's `Args`.
 
 use clap::Command;
 
@@ -25,8 +25,8 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Advanced", &["settings", "trees", "sweep", "forget", "ready", "guard", "completions", "help"]),
 ];
 
-/// Examples as (command, purpose, arguments). A command that has subcommands also shows their first examples, unless it has
-/// examples of its own.
+/// Examples as (command, purpose, arguments). A command that has subcommands also shows their first examples,
+/// unless it has examples of its own.
 #[rustfmt::skip]
 const EXAMPLES: &[(&str, &str, &str)] = &[
     ("", "Start a tree in the background", "run -d shop.toml"),
@@ -189,7 +189,8 @@ pub(in crate::cli) struct Example {
     pub(in crate::cli) line: String,
 }
 
-/// Returns the examples of the command at `path`, such as `units lint`. The path of the program itself is empty.
+/// Returns the examples of the command at `path`, such as `units lint`. The path of the program itself is
+/// empty.
 pub(in crate::cli) fn examples(path: &str) -> Vec<Example> {
     let mut found: Vec<_> = EXAMPLES.iter().filter(|(command, ..)| *command == path).collect();
     if found.is_empty() {

@@ -1,4 +1,5 @@
-//! `woodward bridge`: the hidden command that ssh runs on a host. It serves the requests of `-H` on standard input and output.
+//! `woodward bridge`: the hidden command that ssh runs on a host. It serves the requests of `-H` on standard
+//! input and output.
 //!
 //! It can do nothing that its user could not do in a shell.
 #![allow(
@@ -177,7 +178,8 @@ async fn forward_lines(pipe: pipe::Receiver, wrap: fn(String) -> Output, outputs
     }
 }
 
-/// Recognizes the errors among the lines on standard error. A command prints them as JSON when it has a requester.
+/// Recognizes the errors among the lines on standard error. A command prints them as JSON when it has a
+/// requester.
 fn parse_stderr(line: String) -> Output {
     #[derive(Deserialize)]
     struct Error {
@@ -270,7 +272,8 @@ fn take_timeout(command: &mut Command) -> Option<Duration> {
     duration(command.args.remove(at).split_once('=')?.1).ok()
 }
 
-/// Starts a deploy and waits for its exit code. The deploy goes on if this future is dropped or the timeout expires.
+/// Starts a deploy and waits for its exit code. The deploy goes on if this future is dropped or the timeout
+/// expires.
 async fn detached(
     work: impl Future<Output = Result<u8, Problem>> + Send + 'static,
     timeout: Option<Duration>,
@@ -289,7 +292,8 @@ async fn detached(
     result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
-/// Runs the command that puts stored files into effect, and restores the previous files unless the new ones are to stay.
+/// Runs the command that puts stored files into effect, and restores the previous files unless the new ones
+/// are to stay.
 async fn deploy(
     deploy: Deploy,
     lock: std::fs::File,

@@ -1,4 +1,5 @@
-//! Carries out a change on several hosts: prints the plan, runs its stages, and prints a result for each host.
+//! Carries out a change on several hosts: prints the plan, runs its stages, and prints a result for each
+//! host.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +91,8 @@ impl<'a> Change<'a> {
         self.conclude(outcome)
     }
 
-    /// Prints the plan and carries it out. Returns why any steps were skipped, or the signal that has interrupted it.
+    /// Prints the plan and carries it out. Returns why any steps were skipped, or the signal that has
+    /// interrupted it.
     pub(super) async fn execute(&mut self, parallel: usize, keep_going: bool) -> Result<String, Signal> {
         let signals = SignalPipe::new(&[Signal::SIGINT, Signal::SIGTERM]).ok();
         self.print_plan(parallel);
@@ -222,7 +224,8 @@ impl<'a> Change<'a> {
         self.hosts.iter().map(|host| host.name.len()).max().unwrap_or(0)
     }
 
-    /// Prints a line for each host, and returns the exit code. `why_skipped` is for hosts whose steps did not run.
+    /// Prints a line for each host, and returns the exit code. `why_skipped` is for hosts whose steps did not
+    /// run.
     pub(super) fn finish(self, why_skipped: &str) -> Code {
         let style = Style::for_stdout();
         let width = self.name_width();

@@ -47,7 +47,8 @@ async fn run_once(site: &Site, hosts: &[Surveyed], print: &mut dyn FnMut(&str)) 
     running.finish().await.1.map_or(Ok(()), |problem| Err(failure_of(&host.name, &problem)))
 }
 
-/// Returns the node to run the command on. Without any, it is a host that may use Pacemaker, or that can explain the problem.
+/// Returns the node to run the command on. Without any, it is a host that may use Pacemaker, or that can
+/// explain the problem.
 fn choose<'h>(site: &Site, hosts: &'h [Surveyed]) -> Result<&'h Surveyed, Failure> {
     let mut nodes: Vec<(&Surveyed, &Survey)> = hosts
         .iter()

@@ -1,4 +1,5 @@
-//! Finds the hosts that differ from their peers, or that would start something else after a reboot or a failover.
+//! Finds the hosts that differ from their peers, or that would start something else after a reboot or a
+//! failover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +25,8 @@ struct Instance<'h> {
 }
 
 impl Instance<'_> {
-    /// Returns whether both should run the same. Hosts with files of their own share only the tree's ID, so peers are the
-    /// nodes of a failover group, and hosts that have had the same revision.
+    /// Returns whether both should run the same. Hosts with files of their own share only the tree's ID, so
+    /// peers are the nodes of a failover group, and hosts that have had the same revision.
     fn is_peer(&self, other: &Instance<'_>) -> bool {
         let is_shared =
             |own: &Revision| own.took_effect() && other.ledger.iter().any(|it| it.digest == own.digest);

@@ -1,8 +1,8 @@
 //! The ID of a rollout, which is `TIME-SOURCE-GOAL` or `TIME-GOAL`.
 //!
-//! The *source* is a hash of the files and variables that the operator gave, whichever hosts were selected. It
-//! is missing if those do not determine the release. The *goal* is a hash of the hosts that answered and of
-//! the trees that they were to get.
+//! The *source* is a hash of the files and variables that the operator gave, whichever hosts were selected.
+//! It is missing if those do not determine the release. The *goal* is a hash of the hosts that answered and
+//! of the trees that they were to get.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -76,7 +76,8 @@ impl Invocation {
         invocation
     }
 
-    /// Returns the command line with these arguments. It has `--` before them, so that no value is taken for an option.
+    /// Returns the command line with these arguments. It has `--` before them, so that no value is taken for
+    /// an option.
     pub(super) fn words(&self, arguments: &[String]) -> Vec<String> {
         let options = self.options.iter().map(|(name, value)| match value {
             Some(value) => format!("--{name}={value}"),

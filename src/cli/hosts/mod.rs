@@ -1,7 +1,7 @@
 //! `-H`: runs a command on other hosts.
 //!
-//! Every command first surveys the selected hosts, and decides from that which host gets which request. The commands
-//! themselves know nothing about `-H`: their arguments are passed to the woodward on each host.
+//! Every command first surveys the selected hosts, and decides from that which host gets which request. The
+//! commands themselves know nothing about `-H`: their arguments are passed to the woodward on each host.
 
 mod apply;
 pub(super) mod bridge;

@@ -28,7 +28,8 @@ const MAX_BATCH: usize = 10_000;
 /// The output of a command on a host, and why the command failed.
 pub(super) type Response = (String, Option<Problem>);
 
-/// Starts `invocation` on each host that has some of its paths. A host that is unreachable has a problem instead.
+/// Starts `invocation` on each host that has some of its paths. A host that is unreachable has a problem
+/// instead.
 async fn start(
     site: &Site,
     hosts: &[Surveyed],

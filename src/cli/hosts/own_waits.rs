@@ -1,6 +1,7 @@
 //! Makes Ctrl-C and `--timeout` cancel a wait for busy services under `-H`, as they do on the host itself.
 //!
-//! The bridge cannot leave that to the command, because a deploy must outlive its client to restore the files.
+//! The bridge cannot leave that to the command, because a deploy must outlive its client to restore the
+//! files.
 
 use http::Method;
 use tokio::sync::mpsc;
@@ -54,7 +55,8 @@ impl OwnWaits {
         Some(output)
     }
 
-    /// If the client has left before the result, cancels the waits, including those that a deploy begins later.
+    /// If the client has left before the result, cancels the waits, including those that a deploy begins
+    /// later.
     pub(super) async fn cancel_if_abandoned(mut self, mut outputs: mpsc::Receiver<Output>) {
         if self.has_exited {
             return;

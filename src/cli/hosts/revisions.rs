@@ -50,7 +50,8 @@ pub(super) async fn list(site: &Site) -> Result<Code, Failure> {
     Ok(code)
 }
 
-/// Surveys the selected hosts with their revisions. If the command names a tree, fails unless it may run on one of them.
+/// Surveys the selected hosts with their revisions. If the command names a tree, fails unless it may run on
+/// one of them.
 pub(super) async fn survey(site: &Site) -> Result<Vec<Surveyed>, Failure> {
     let hosts = site.survey(&Query { with_revisions: true, ..site.query(&[]) }).await?;
     match tree(site).filter(|_| hosts.iter().all(|host| lacks_tree(site, host))) {

@@ -1,4 +1,5 @@
-//! `rollback -H`: undoes the last rollout on the hosts that it has reached, or takes all hosts to a named revision.
+//! `rollback -H`: undoes the last rollout on the hosts that it has reached, or takes all hosts to a named
+//! revision.
 
 use nix::sys::signal::Signal;
 
@@ -228,7 +229,8 @@ async fn prepare<'a>(site: &'a Site, hosts: &'a [Surveyed], ways: Ways, planned:
         }
     }
 
-    // Dependents go back first, unless they would then wait for a provider that only the rollback brings back.
+    // Dependents go back first, unless they would then wait for a provider that only the rollback brings
+    // back.
     let runs = |provider: &str| {
         let mut rows = surveys(hosts).flat_map(|survey| &survey.rows);
         rows.any(|row| row["path"] == provider && row["external"] != true && row["state"] == "up")

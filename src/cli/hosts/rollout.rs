@@ -27,7 +27,8 @@ pub(super) struct Planned {
     pub step: Step,
 }
 
-/// Returns the revisions of a host by tree, newest first. If the command names a tree, the others are left out.
+/// Returns the revisions of a host by tree, newest first. If the command names a tree, the others are left
+/// out.
 pub(super) fn ledgers<'s>(site: &Site, survey: &'s Survey) -> Vec<&'s [Revision]> {
     let all = survey.revisions.as_deref().unwrap_or_default().chunk_by(|one, next| one.tree == next.tree);
     all.filter(|ledger| tree(site).is_none_or(|tree| ledger[0].tree == *tree)).collect()

@@ -115,8 +115,8 @@ impl Site {
         }
     }
 
-    /// Surveys the selected hosts, and also the nodes that run a failover group in which one of the paths is. Fails if all
-    /// hosts answer and none has one of the paths.
+    /// Surveys the selected hosts, and also the nodes that run a failover group in which one of the paths is.
+    /// Fails if all hosts answer and none has one of the paths.
     pub(super) async fn survey(&self, query: &Query) -> Result<Vec<Surveyed>, Failure> {
         let mut hosts = self.survey_each(&self.hosts, query).await;
 
@@ -127,7 +127,8 @@ impl Site {
                 .any(|survey| survey.matches.get(number).is_some_and(|one| !one.paths.is_empty()));
             for survey in surveys(&hosts) {
                 let elsewhere = survey.matches.get(number).map_or(&[][..], |one| &one.elsewhere);
-                // A standby node may not know the paths in a group, so an unknown path is looked for on every owner.
+                // A standby node may not know the paths in a group, so an unknown path is looked for on every
+                // owner.
                 let groups =
                     survey.groups.iter().filter(|group| !is_found || elsewhere.contains(&group.name));
                 for node in groups.filter_map(|group| group.owner.as_deref()) {
@@ -144,7 +145,8 @@ impl Site {
                         continue;
                     }
 
-                    // An excluded host may be known here by another name than its node's, so no change takes that risk.
+                    // An excluded host may be known here by another name than its node's, so no change takes
+                    // that risk.
                     if !self.excluded.iter().any(|host| !is_query || is_node(host, node)) {
                         owners.push(name);
                     } else if !elsewhere.is_empty() && !self.reads_history() {
@@ -205,13 +207,15 @@ impl Site {
         Ok(hosts)
     }
 
-    /// Returns whether the command shows the past, which a node also has of a failover group that it no longer runs.
+    /// Returns whether the command shows the past, which a node also has of a failover group that it no
+    /// longer runs.
     pub(super) fn reads_history(&self) -> bool {
         matches!(self.invocation.command.as_str(), "logs" | "events" | "incidents" | "why")
             && !self.invocation.has("svg")
     }
 
-    /// Drops the external children from the matches of a path that also names a real service. They follow it by themselves.
+    /// Drops the external children from the matches of a path that also names a real service. They follow it
+    /// by themselves.
     fn prefer_providers(&self, hosts: &mut [Surveyed], paths: &[String]) {
         for (number, asked) in paths.iter().enumerate() {
             let is_real = surveys(hosts)
@@ -233,7 +237,8 @@ impl Site {
         self.ask(names.iter().map(|name| (name.clone(), None, query.clone())).collect()).await
     }
 
-    /// Surveys the hosts once more, each with the query for its index. Hosts that did not answer keep their problem.
+    /// Surveys the hosts once more, each with the query for its index. Hosts that did not answer keep their
+    /// problem.
     pub(super) async fn survey_again(
         &self,
         hosts: &[Surveyed],
@@ -302,8 +307,9 @@ impl Surveyed {
         self.survey().map(Survey::paths).unwrap_or_default()
     }
 
-    /// Returns the connection and the arguments for a command that reads about `asked`. Returns `None` if the host has none
-    /// of those paths. With `with_earlier`, the paths of failover groups that run elsewhere count too.
+    /// Returns the connection and the arguments for a command that reads about `asked`. Returns `None` if the
+    /// host has none of those paths. With `with_earlier`, the paths of failover groups that run elsewhere
+    /// count too.
     pub(super) fn for_query(
         &self,
         asked: &[String],
@@ -344,7 +350,8 @@ impl Running {
         Running { host: host.to_owned(), link: link.clone(), channel, problem: None, has_ended: false }
     }
 
-    /// Returns the next line of standard output, or `None` at the end. Warnings and progress messages are printed.
+    /// Returns the next line of standard output, or `None` at the end. Warnings and progress messages are
+    /// printed.
     pub(super) async fn line(&mut self) -> Option<String> {
         while !self.has_ended {
             match protocol::read(&mut self.channel).await {

@@ -38,7 +38,8 @@ pub(super) async fn run(site: &Site) -> Result<Code, Failure> {
     Ok(exit_code(hosts.iter().filter_map(Surveyed::problem)))
 }
 
-/// Redraws the table until the program is interrupted. Each host is polled on its own, so a silent one delays no other.
+/// Redraws the table until the program is interrupted. Each host is polled on its own, so a silent one delays
+/// no other.
 async fn watch(site: &Site, hosts: Vec<Surveyed>, query: Query) -> Result<Code, Failure> {
     let count = hosts.len();
     let hosts = Arc::new(Mutex::new(hosts));

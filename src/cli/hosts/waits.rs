@@ -51,7 +51,8 @@ fn waits_of(host: &Surveyed) -> &[OpenWait] {
     host.survey().map_or(&[], |survey| &survey.waits)
 }
 
-/// Returns the host on which an operation was requested. The hosts of its dependents list it under the same ID.
+/// Returns the host on which an operation was requested. The hosts of its dependents list it under the same
+/// ID.
 fn origin<'h>(hosts: &'h [Surveyed], id: &str) -> Option<&'h Surveyed> {
     hosts.iter().find(|host| waits_of(host).iter().any(|wait| wait.id == id && wait.can_cancel))
 }

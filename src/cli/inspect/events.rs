@@ -84,7 +84,8 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    /// Without options, only the events of the current run are shown. With any option, the history is searched.
+    /// Without options, only the events of the current run are shown. With any option, the history is
+    /// searched.
     fn searches_history(&self) -> bool {
         self.filter.is_set() || self.args.lines.is_some_and(|lines| lines > 0)
     }
@@ -149,7 +150,8 @@ impl Output<'_> {
         ))
     }
 
-    /// Reads the history back to `--since`, or until it has the last `-n` events. The older events in `recent` are removed.
+    /// Reads the history back to `--since`, or until it has the last `-n` events. The older events in
+    /// `recent` are removed.
     fn read_needed(
         &self,
         directory: &Path,
@@ -231,8 +233,8 @@ fn merged(mut all: Vec<FactLine>, recent: Vec<FactLine>, paths: &[String]) -> Ve
     all
 }
 
-/// Reads a daemon's history, which reaches further back than its memory. The result is empty if the caller may not read it,
-/// as is the case for a member of `socket_group`.
+/// Reads a daemon's history, which reaches further back than its memory. The result is empty if the caller
+/// may not read it, as is the case for a member of `socket_group`.
 pub(in crate::cli) fn read_history(client: &Client, endpoint: &Endpoint) -> Vec<FactLine> {
     history_directory(client, endpoint)
         .and_then(|directory| history::read(&directory).ok())

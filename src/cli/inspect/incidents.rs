@@ -92,7 +92,8 @@ fn list(args: &Args) -> Result<Code, Failure> {
     print(args, found).map(|()| Code::Done)
 }
 
-/// Prints the incidents of the histories on disk. Returns `failure` either way, because no daemon was reached.
+/// Prints the incidents of the histories on disk. Returns `failure` either way, because no daemon was
+/// reached.
 fn list_stored(args: &Args, query: &Query, failure: Failure) -> Result<Code, Failure> {
     let state = args.state.as_deref();
     let has_socket = args.target.has_explicit_socket();

@@ -1,4 +1,5 @@
-//! `woodward revisions`: lists the configurations that a tree has had, and shows how one differs from the one before it.
+//! `woodward revisions`: lists the configurations that a tree has had, and shows how one differs from the one
+//! before it.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -221,8 +222,8 @@ fn notices<'r>(revisions: impl Iterator<Item = &'r Listed>) -> String {
         .collect()
 }
 
-/// Returns lines that name the revision in effect of the tree that contains `path`, or of every tree of a daemon. They
-/// are empty for a tree that has never been changed, and for a daemon that has no revisions.
+/// Returns lines that name the revision in effect of the tree that contains `path`, or of every tree of a
+/// daemon. They are empty for a tree that has never been changed, and for a daemon that has no revisions.
 pub(in crate::cli) fn in_effect(client: &Client, endpoint: &Endpoint, path: Option<&str>) -> String {
     let mut all: Vec<Listed> = client.get(endpoint, "/v1/revisions").unwrap_or_default();
     all.retain(|it| it.in_effect && path.is_none_or(|path| format::is_within(path, &it.tree)));

@@ -29,7 +29,8 @@ use crate::util::values::durations::compact;
 /// Show the condition of all services, or the named ones in detail
 #[cfg_attr(feature = "full", derive(clap::Args))]
 pub struct Args {
-    /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*' [default: all]
+    /// Services or supervisors: paths, unique endings of paths, or patterns such as 'site/web*' [default:
+    /// all]
     #[cfg_attr(feature = "full", arg(value_name = "PATH"))]
     pub(in crate::cli) paths: Vec<String>,
     /// List every service, even in large groups
@@ -93,7 +94,8 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
     let mut seen = HashSet::new();
     let mut failure = None;
 
-    // Each argument is resolved separately, because one may name a running tree and the next a tree that has exited.
+    // Each argument is resolved separately, because one may name a running tree and the next a tree that has
+    // exited.
     for asked in arguments {
         let scope = Scope {
             paths: std::slice::from_ref(asked),
@@ -232,8 +234,8 @@ fn running_trees(client: &Client) -> Vec<String> {
     client.endpoints().iter().flat_map(|one| one.daemon.trees.clone()).collect()
 }
 
-/// Returns the trees that ran lately and that no daemon reports now. While a daemon is `silent`, trees that were stopped in
-/// an orderly way are left out, so that the trees it may be running stand out.
+/// Returns the trees that ran lately and that no daemon reports now. While a daemon is `silent`, trees that
+/// were stopped in an orderly way are left out, so that the trees it may be running stand out.
 fn absent_trees(args: &Args, running: &[String], silent: bool) -> Vec<LastKnown> {
     // With an explicit socket, only the histories in `--state` count, so the settings need not be read.
     let is_elsewhere = args.target.has_explicit_socket();
@@ -323,7 +325,8 @@ fn waits_around(client: &Client, endpoint: &Endpoint, report: &Report) -> Vec<St
     own.iter().copied().chain(others).map(|wait| waits::describe(wait, "")).collect()
 }
 
-/// Returns a line for each runbook of the failed and degraded services. A link that several of them share is shown once.
+/// Returns a line for each runbook of the failed and degraded services. A link that several of them share is
+/// shown once.
 fn runbooks(report: &Report) -> Option<String> {
     let mut seen = HashSet::new();
     let mut text = String::new();
@@ -339,7 +342,8 @@ fn runbooks(report: &Report) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-/// Returns a line for everything that a daemon cannot read, keep or deliver. The lines are not wrapped, because they may contain a command.
+/// Returns a line for everything that a daemon cannot read, keep or deliver. The lines are not wrapped,
+/// because they may contain a command.
 fn storage_warnings(client: &Client, endpoint: &Endpoint) -> Option<String> {
     let line = |text: &String| format!("warning: {}\n", printable(text));
     Some(client.storage_warnings(endpoint).iter().map(line).collect::<String>())

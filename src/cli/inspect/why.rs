@@ -51,8 +51,8 @@ pub fn run(args: Args) -> ExitCode {
 /// Prints an explanation or collects it.
 type Output<'a> = &'a mut dyn FnMut(&Why) -> Result<(), Failure>;
 
-/// Explains each path in turn. A path that cannot be explained does not stop the others, and the first failure determines
-/// the exit code.
+/// Explains each path in turn. A path that cannot be explained does not stop the others, and the first
+/// failure determines the exit code.
 fn explain_several(args: &Args) -> Result<Code, Failure> {
     if args.svg {
         return Err(Failure::usage("cannot draw several incidents in one picture")

@@ -69,8 +69,8 @@ impl Selected {
 }
 
 impl Division {
-    /// Returns `None` if the command concerns only daemons. A socket, a state directory or another host selects
-    /// a daemon, and so does a path that a daemon knows.
+    /// Returns `None` if the command concerns only daemons. A socket, a state directory or another host
+    /// selects a daemon, and so does a path that a daemon knows.
     pub(super) fn of(
         asked: &[String],
         target: &Target,

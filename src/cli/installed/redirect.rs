@@ -126,8 +126,8 @@ fn hint(command: &str, given: &ArgMatches, tree: &Selected) -> String {
     }
 }
 
-/// Fails if systemd already runs one of the trees or subtrees at `paths`. A copy that `is_deliberate`, because
-/// it has a socket of its own, only gets a warning.
+/// Fails if systemd already runs one of the trees or subtrees at `paths`. A copy that `is_deliberate`,
+/// because it has a socket of its own, only gets a warning.
 pub(in crate::cli) fn refuse_second_copy(paths: &[String], is_deliberate: bool) -> Result<(), Failure> {
     let cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     // systemd puts an underscore before a name that could clash with a file of the cgroup.

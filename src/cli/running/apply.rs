@@ -174,7 +174,8 @@ fn ambiguous_daemon_error(file: &Path, id: &str, all: &[&Endpoint]) -> Failure {
         ))
 }
 
-/// Returns the only daemon that has an apply to undo. If there is none, returns the error of the first daemon.
+/// Returns the only daemon that has an apply to undo. If there is none, returns the error of the first
+/// daemon.
 fn daemon_with_undo<'c>(
     client: &Client,
     args: &Args,

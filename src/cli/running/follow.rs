@@ -212,7 +212,8 @@ impl<'a> Follower<'a> {
             }
             printer => printer.map_or(Ok(()), ProgressPrinter::finish),
         });
-        // Only the daemon that was lost could report whether the variables were saved, or what became of other trees.
+        // Only the daemon that was lost could report whether the variables were saved, or what became of
+        // other trees.
         let is_known =
             !revisions.is_empty() && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
         let can_follow = is_known && !has_outcome && output.wait && !uri.contains("&save=true");
@@ -220,8 +221,8 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// Waits for the stored outcome of a revision, after the connection that was to report it has been lost. Returns `None` if
-/// no daemon can tell.
+/// Waits for the stored outcome of a revision, after the connection that was to report it has been lost.
+/// Returns `None` if no daemon can tell.
 fn stored_outcome(
     client: &Client,
     endpoint: &Endpoint,
@@ -263,7 +264,8 @@ fn stored_outcome(
     }
 }
 
-/// Follows the revisions of a request through the next daemon. Returns `None` unless the outcome of each is known.
+/// Follows the revisions of a request through the next daemon. Returns `None` unless the outcome of each is
+/// known.
 fn follow_again(
     client: &Client,
     endpoint: &Endpoint,
@@ -299,7 +301,8 @@ fn follow_again(
     Some(result)
 }
 
-/// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not up.
+/// Returns the last lines for a running tree: which changes are not in effect yet, and which services are not
+/// up.
 fn final_summary(client: &Client, endpoint: &Endpoint, tree: &str, forecast: Option<&Forecast>) -> String {
     let Ok(rows) = client.get::<Vec<Row>>(endpoint, &format!("/v1/status/{}", encode(tree))) else {
         return String::new();

@@ -129,7 +129,8 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
         if init { failure.hint("give the container a writable directory with --tmpfs /run") } else { failure }
     })?;
     if places.history.is_none() && !settings.state_directory.as_os_str().is_empty() {
-        // The operator expects this directory to be used, so the daemon must report that it cannot write there.
+        // The operator expects this directory to be used, so the daemon must report that it cannot write
+        // there.
         places.history = Some(settings.state_directory.join(&id));
     }
 
@@ -169,8 +170,8 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     Ok((woodward_keeper::Config { daemon, state, notify, init, members: os::members }, places))
 }
 
-/// Returns the socket in `WOODWARD_SOCKET`, where the other commands will look for the daemon. A service inherits the variable from
-/// the woodward that runs it, so a socket that is already in use is not an error.
+/// Returns the socket in `WOODWARD_SOCKET`, where the other commands will look for the daemon. A service
+/// inherits the variable from the woodward that runs it, so a socket that is already in use is not an error.
 fn socket_from_environment() -> Option<PathBuf> {
     let socket = PathBuf::from(std::env::var_os("WOODWARD_SOCKET").filter(|value| !value.is_empty())?);
     if ensure_socket_is_free(&socket).is_err_and(|failure| failure.code == Code::TryAgain) {
@@ -183,8 +184,8 @@ fn socket_from_environment() -> Option<PathBuf> {
     Some(socket)
 }
 
-/// Returns the results of [`first_id`] and [`tree_ids`], and usually reads each file only once. If no files were given,
-/// fills in those installed on this host.
+/// Returns the results of [`first_id`] and [`tree_ids`], and usually reads each file only once. If no files
+/// were given, fills in those installed on this host.
 fn identify(trees: &mut Trees, settings: &Settings) -> Result<(String, Option<Vec<String>>), Failure> {
     if trees.files.is_empty() {
         trees.files = installed_tree_files(&settings.trees)?;
@@ -241,8 +242,8 @@ pub(in crate::cli) fn state_name(trees: &mut Trees) -> Result<String, Failure> {
     identify(trees, &settings::load(&[]).map_err(cannot_read_settings)?.settings).map(|(id, _)| id)
 }
 
-/// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory of another session, or
-/// be named after another tree.
+/// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory of
+/// another session, or be named after another tree.
 fn ensure_trees_are_not_running(ids: &[String], host: &Host) -> Result<(), Failure> {
     for socket in host.own_sockets() {
         let Ok(client) = Client::find(Some(&socket), host) else { continue };

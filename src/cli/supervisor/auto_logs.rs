@@ -27,7 +27,8 @@ impl AutoLogs {
         Some(AutoLogs { directory, mark: format!("_{:08x}_", fnv1a(tree.bytes()) >> 32) })
     }
 
-    /// Returns the variables for the conversion. The names are random, because other users may share the directory.
+    /// Returns the variables for the conversion. The names are random, because other users may share the
+    /// directory.
     pub fn variables(&self) -> [(String, String); 2] {
         let suffix = format!("{}{:08x}", self.mark, RandomState::new().hash_one(0) >> 32);
         [

@@ -35,7 +35,8 @@ impl Configuration {
         self.get(key)?.map(parse).transpose()
     }
 
-    /// Returns the level of the activity log, and woodward's own `log_level` if that differs from its default.
+    /// Returns the level of the activity log, and woodward's own `log_level` if that differs from its
+    /// default.
     fn log_levels(&self) -> Result<(Level, Option<&'static str>), String> {
         Ok(match self.get("loglevel")?.map(|level| level.to_lowercase()).as_deref() {
             Some("critical") => (Level::Critical, Some("error")),

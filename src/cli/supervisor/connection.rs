@@ -87,8 +87,8 @@ fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
 }
 
 impl Connection {
-    /// Connects to `socket`, or to the socket that `file` names, or to the daemon that runs `file`. Unless the file
-    /// `is_given`, the only daemon that runs any supervisord configuration will do.
+    /// Connects to `socket`, or to the socket that `file` names, or to the daemon that runs `file`. Unless
+    /// the file `is_given`, the only daemon that runs any supervisord configuration will do.
     pub fn open(socket: Option<&Path>, file: Option<&Path>, is_given: bool) -> Result<Connection, Problem> {
         let settings = file.map(|file| OwnSettings::read(asked_here(file)));
         let get = |section: &str, key: &str| settings.as_ref()?.get(section, key).ok().flatten();
@@ -145,7 +145,8 @@ impl Connection {
         Ok(all)
     }
 
-    /// Sends a command, such as `stop?`, for all of these processes at once. Returns the error of each one that failed, by path.
+    /// Sends a command, such as `stop?`, for all of these processes at once. Returns the error of each one
+    /// that failed, by path.
     pub fn command(
         &self,
         command: &str,
@@ -169,7 +170,8 @@ impl Connection {
         Ok(errors)
     }
 
-    /// Requests a change of the groups or of the daemon. It has no timeout, because programs may take long to stop.
+    /// Requests a change of the groups or of the daemon. It has no timeout, because programs may take long to
+    /// stop.
     pub fn change(&self, action: &str, group: Option<&str>) -> Result<(), Problem> {
         let group = group.map(|group| format!("&group={}", encode(group))).unwrap_or_default();
         let uri = format!("/v1/programs?tree={}&action={action}{group}", encode(&self.tree));

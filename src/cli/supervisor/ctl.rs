@@ -92,7 +92,8 @@ pub(super) fn run(mut args: VecDeque<String>) -> Result<u8, String> {
     Ok(code)
 }
 
-/// Returns the socket of a server URL, or `None` for an HTTP server on this host, which stands for the local daemon.
+/// Returns the socket of a server URL, or `None` for an HTTP server on this host, which stands for the local
+/// daemon.
 fn socket_of(url: &str) -> Result<Option<&Path>, String> {
     let host = url.strip_prefix("http://").and_then(|rest| rest.split([':', '/']).next());
     match url.strip_prefix("unix://") {

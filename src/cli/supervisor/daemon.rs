@@ -1,4 +1,5 @@
-//! `supervisord`: sets up this process as the `[supervisord]` section specifies, and then does what `woodward run --init` does.
+//! `supervisord`: sets up this process as the `[supervisord]` section specifies, and then does what
+//! `woodward run --init` does.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -109,7 +110,8 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
         log.map_err(|error| format!("cannot open {}: {error}", log_file.display()))
     };
     if in_foreground && !log_file.exists() {
-        // Scripts expect the file even if `loglevel` leaves it empty. The daemon reports if it cannot write it.
+        // Scripts expect the file even if `loglevel` leaves it empty. The daemon reports if it cannot write
+        // it.
         let _ = open_log();
     }
     let log = if in_foreground { None } else { Some(open_log()?) };
@@ -146,14 +148,16 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
         print_stderr(format_args!("warning: cannot write {}: {error}", pid_file.display()));
     }
     let code = woodward_keeper::run(config);
-    // The PID file may be a device, or belong to the next supervisord by now. Leftovers are replaced at the next start.
+    // The PID file may be a device, or belong to the next supervisord by now. Leftovers are replaced at the
+    // next start.
     if pid_file.is_file() && fs::read_to_string(&pid_file).is_ok_and(|text| text == pid) {
         let _ = fs::remove_file(&pid_file);
     }
     Ok(code)
 }
 
-/// Returns the ID of the tree. It names the socket and the state, which differ between the configurations of one host.
+/// Returns the ID of the tree. It names the socket and the state, which differ between the configurations of
+/// one host.
 fn tree_id(file: &Path) -> String {
     match file.to_str() {
         Some("/etc/supervisord.conf" | "/etc/supervisor/supervisord.conf") => "supervisord".to_owned(),
@@ -171,8 +175,8 @@ fn trees(file: PathBuf, id: String, own: &Configuration, auto_logs: Option<&Auto
     Trees { files: vec![file], vars, at: None, init: true }
 }
 
-/// Applies `--minfds` and `--minprocs` to this process, from which the programs inherit them. The keys of the file
-/// become limits of the tree.
+/// Applies `--minfds` and `--minprocs` to this process, from which the programs inherit them. The keys of the
+/// file become limits of the tree.
 fn raise_limits(own: &Configuration) -> Result<(), String> {
     for (option, resource) in [("minfds", Resource::RLIMIT_NOFILE), ("minprocs", Resource::RLIMIT_NPROC)] {
         if own.options.contains_key(option) {
@@ -201,7 +205,8 @@ fn become_user(name: &str) -> Result<(), String> {
         .map_err(|error| cannot(&error))
 }
 
-/// Checks the path of the socket, and removes a link or an empty file from it. Images often create such a file.
+/// Checks the path of the socket, and removes a link or an empty file from it. Images often create such a
+/// file.
 fn clear_socket(socket: &Path) -> Result<(), String> {
     if UnixStream::connect(socket).is_ok() {
         return Err(format!("cannot start: another program is already listening on {}", socket.display()));

@@ -10,7 +10,8 @@ fn has(groups: &[Group], name: &str) -> bool {
     groups.iter().any(|group| group.name == name)
 }
 
-/// Returns the groups that the file has removed, changed and added, in this order, each with the word that `reread` prints.
+/// Returns the groups that the file has removed, changed and added, in this order, each with the word that
+/// `reread` prints.
 fn differences<'g>(running: &'g [Group], in_file: &'g [Group]) -> Vec<(&'g str, &'static str)> {
     let removed = running.iter().filter(|group| !has(in_file, &group.name));
     let different = in_file.iter().filter(|group| !running.contains(group));

@@ -1,5 +1,5 @@
-//! The commands that woodward offers when it is called as `supervisord` or `supervisorctl`. Their options, output and exit
-//! codes are those of supervisor 4.3, because scripts depend on them.
+//! The commands that woodward offers when it is called as `supervisord` or `supervisorctl`. Their options,
+//! output and exit codes are those of supervisor 4.3, because scripts depend on them.
 //!
 //! `tree/syntax/foreign.rs` converts a `supervisord.conf` with `import/direct.rs` while it is read, and the
 //! snapshot keeps the converted text. `runtime/programs.rs` adds or removes one group of that text as an
@@ -33,7 +33,8 @@ pub(super) fn main() -> Option<ExitCode> {
         _ => return None,
     };
     let args: VecDeque<String> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
-    // A copy of the program under this name starts itself as the daemon. supervisord itself takes no arguments.
+    // A copy of the program under this name starts itself as the daemon. supervisord itself takes no
+    // arguments.
     if name == "supervisord" && args.front().is_some_and(|first| first == "daemon" || first == "trial") {
         return None;
     }
@@ -91,7 +92,8 @@ fn parse_options(
     Ok(options)
 }
 
-/// Returns the absolute path of the configuration file: the given one, or the first one on supervisor's search path.
+/// Returns the absolute path of the configuration file: the given one, or the first one on supervisor's
+/// search path.
 fn find_file(given: Option<&String>) -> Result<PathBuf, String> {
     // The program may be a link, and it is the place of that link that counts.
     let name = PathBuf::from(std::env::args_os().next().unwrap_or_default());

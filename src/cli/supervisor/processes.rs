@@ -1,4 +1,5 @@
-//! The actions of `supervisorctl` that show or control processes. Where several names fail, the last one sets the exit code.
+//! The actions of `supervisorctl` that show or control processes. Where several names fail, the last one sets
+//! the exit code.
 
 use http::Method;
 
@@ -20,7 +21,8 @@ const TAIL_BYTES: usize = 1600;
 /// The processes that one argument names.
 struct Selection<'a, 'c> {
     processes: Vec<&'a Info<'c>>,
-    /// Whether it names a group or `all`. Processes that are already in the wanted state are then skipped silently.
+    /// Whether it names a group or `all`. Processes that are already in the wanted state are then skipped
+    /// silently.
     is_many: bool,
 }
 

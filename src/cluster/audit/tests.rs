@@ -126,7 +126,8 @@ fn a_run_without_a_logged_end_is_unproved() {
 
 #[test]
 fn clock_offsets_are_measured_from_moves_that_both_nodes_logged() {
-    // The clock of b is 10 s ahead: without the correction the takeover would look safe by ten seconds too much.
+    // The clock of b is 10 s ahead: without the correction the takeover would look safe by ten seconds too
+    // much.
     let moves = |ahead: u64, node: &str| -> NodeLog {
         let ends: &[(&str, &str)] = &[("node", node)];
         let mut record = record(node, &[]);

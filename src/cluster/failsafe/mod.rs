@@ -1,5 +1,5 @@
-//! The UDP port for failsafe messages, and the status of failsafe mode for the rest of the daemon. The protocol is
-//! in [`woodward_engine::cluster::failsafe`].
+//! The UDP port for failsafe messages, and the status of failsafe mode for the rest of the daemon. The
+//! protocol is in [`woodward_engine::cluster::failsafe`].
 
 mod wire;
 
@@ -44,7 +44,8 @@ pub(crate) struct Port {
 }
 
 impl Port {
-    /// Checks the settings and reads the key. Returns `None` if neither is set, and a clause with a hint on failure.
+    /// Checks the settings and reads the key. Returns `None` if neither is set, and a clause with a hint on
+    /// failure.
     pub(crate) fn new(
         address: &str,
         key_file: &Path,

@@ -79,7 +79,8 @@ impl Key {
         self.sign(&serde_json::to_vec(&json).unwrap_or_default())
     }
 
-    /// Returns the message in a datagram, or `None` if it is not authentic. Nothing is parsed before that is known.
+    /// Returns the message in a datagram, or `None` if it is not authentic. Nothing is parsed before that is
+    /// known.
     pub(super) fn decode(&self, datagram: &[u8]) -> Option<Message> {
         let (tag, body) = datagram.split_at_checked(TAG_SIZE).filter(|_| datagram.len() <= MAX_SIZE)?;
         self.mac(body).verify_slice(tag).ok()?;

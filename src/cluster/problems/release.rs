@@ -50,7 +50,8 @@ impl ReleaseChange {
         event.with("from", &**from).with("to", &**to)
     }
 
-    /// Adds the change to the alert about a failover. Other moves get one too, unless an operator chose the node.
+    /// Adds the change to the alert about a failover. Other moves get one too, unless an operator chose the
+    /// node.
     pub(in crate::cluster) fn alert(&self, failover: Option<Finding>, sources: &[Source]) -> Option<Finding> {
         if matches!(self.why, Why::Moved(_)) {
             return None;

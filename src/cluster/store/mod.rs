@@ -70,8 +70,8 @@ pub trait Store: Send + Sync {
         Box::pin(std::future::ready(Answer::Unknown))
     }
 
-    /// Like [`Store::commit`], but stores `note` with every group state that the transaction writes. A note is only for
-    /// display, and the next write of that state drops it. Earlier releases ignore it.
+    /// Like [`Store::commit`], but stores `note` with every group state that the transaction writes. A note
+    /// is only for display, and the next write of that state drops it. Earlier releases ignore it.
     #[doc(hidden)]
     fn commit_with_note(&self, transaction: Transaction, note: serde_json::Value) -> Later<Answer> {
         let _ = (transaction, note);

@@ -1,4 +1,5 @@
-//! The condition of failover groups: where a group is placed, combined with the verdict that its owner has published.
+//! The condition of failover groups: where a group is placed, combined with the verdict that its owner has
+//! published.
 
 use std::collections::HashMap;
 
@@ -11,7 +12,8 @@ use super::sheet::{Part, Seen, Sheet};
 use crate::record::condition::Condition::{Degraded, Failed, Healthy, Starting, Stopped, Unknown};
 use crate::record::condition::Verdict;
 
-/// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are kept beside it.
+/// The response of `/v1/cluster`. [`Sheet`] is public and cannot gain fields, so the verdicts are kept beside
+/// it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(try_from = "Value", into = "Value")]
 pub(crate) struct ClusterReport {
@@ -161,7 +163,8 @@ pub(crate) fn is_retained(part: &Part) -> bool {
     part.node.is_some() && part.phase.as_deref() == Some("stopped")
 }
 
-/// Returns whether the tree of a group was removed from all nodes, so that only the cluster state remembers it.
+/// Returns whether the tree of a group was removed from all nodes, so that only the cluster state remembers
+/// it.
 pub(crate) fn is_retired(sheet: &Sheet, part: &Part) -> bool {
     sheet.engine.is_none()
         && part.node.is_none()

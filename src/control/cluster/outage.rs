@@ -65,7 +65,8 @@ fn obstacle(handle: &Handle, request: &Request) -> Option<(String, String)> {
         return Some((format!("{owner} cannot reach etcd, and keeps {group} in failsafe mode"), hint));
     }
 
-    // Without a lease, the engine itself refuses. With one, it would judge the request by outdated heartbeats.
+    // Without a lease, the engine itself refuses. With one, it would judge the request by outdated
+    // heartbeats.
     (handle.is_cut_off() && view.term.is_some()).then(|| {
         (format!("etcd does not respond to {me}"), "repair etcd, or use a node that can reach it".to_owned())
     })
@@ -96,7 +97,8 @@ pub(in crate::control) async fn check(
     }
 }
 
-/// Predicts what happens if the `dead` nodes fail. An owner that needs a promise of one of them loses its lease.
+/// Predicts what happens if the `dead` nodes fail. An owner that needs a promise of one of them loses its
+/// lease.
 pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, Problem> {
     let view = handle.view();
     let me = &view.me;
@@ -139,8 +141,8 @@ pub(super) fn foresee(handle: &Handle, dead: &[Name]) -> Result<Vec<Foretold>, P
     Ok(foreseen.iter().map(|one| Foretold::of(&view, one)).collect())
 }
 
-/// Returns the status rows in which the groups that run here in failsafe mode are degraded, or `None` if there
-/// are no such groups.
+/// Returns the status rows in which the groups that run here in failsafe mode are degraded, or `None` if
+/// there are no such groups.
 pub(in crate::control) fn degraded_rows(
     handle: &Handle,
     rows: impl FnOnce() -> Vec<u8>,

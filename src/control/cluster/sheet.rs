@@ -301,7 +301,8 @@ impl Sheet {
         }
     }
 
-    /// Returns whether the daemon has not heard from etcd since its start, and so does not know where the groups are.
+    /// Returns whether the daemon has not heard from etcd since its start, and so does not know where the
+    /// groups are.
     pub(crate) fn is_unread(&self) -> bool {
         self.engine.is_none() && self.revision == 0
     }

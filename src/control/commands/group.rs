@@ -1,5 +1,5 @@
-//! `start` for a failover group that does not run on this node. The cluster chooses a node, so the result is in
-//! the cluster status and not in this node's rows.
+//! `start` for a failover group that does not run on this node. The cluster chooses a node, so the result is
+//! in the cluster status and not in this node's rows.
 
 use std::time::Duration;
 

@@ -223,7 +223,8 @@ enum CommandError {
 }
 
 impl CommandError {
-    /// Returns the error for the client. `about` is the child that the command is about, and `path` the requested one.
+    /// Returns the error for the client. `about` is the child that the command is about, and `path` the
+    /// requested one.
     fn into_problem(self, verb: &str, about: &str, path: &str) -> Problem {
         match self {
             CommandError::ServiceAction(error @ ServiceActionError::NoReload(_)) => {
@@ -398,8 +399,9 @@ impl<H: DaemonApi> CommandTask<H> {
 
     /// Returns what a command has to achieve at and below `top`, or `None` if its reply is its result.
     ///
-    /// The engine replies as OTP does: a supervisor has started even if one of its children is parked, and the
-    /// reply to a restart does not cover the siblings that restart with the child. An operator expects more.
+    /// The engine replies as OTP does: a supervisor has started even if one of its children is parked, and
+    /// the reply to a restart does not cover the siblings that restart with the child. An operator expects
+    /// more.
     fn goal(
         &self,
         command: &ChildCommand,

@@ -6,8 +6,8 @@ use crate::record::format::is_within;
 use crate::runtime::view::{Kind, State, View};
 use crate::runtime::{ServiceAction, ServiceActionError, Who};
 
-/// Reloads the services at and below `path` in start order. It stops at the first failure, so that a broken configuration does not
-/// reach the remaining services.
+/// Reloads the services at and below `path` in start order. It stops at the first failure, so that a broken
+/// configuration does not reach the remaining services.
 pub(super) async fn reload<H: DaemonApi>(
     daemon: &Backend<H>,
     path: &str,
@@ -30,7 +30,8 @@ pub(super) async fn reload<H: DaemonApi>(
     outcome
 }
 
-/// Reloads one service. The dispatcher refuses a service that is still starting, so this retries until the start is over.
+/// Reloads one service. The dispatcher refuses a service that is still starting, so this retries until the
+/// start is over.
 async fn reload_when_ready<H: DaemonApi>(
     daemon: &Backend<H>,
     path: &str,

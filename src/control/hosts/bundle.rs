@@ -16,8 +16,8 @@ use crate::util::input;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 
-/// The tree is read as if it were below this directory. A path outside it was therefore written as an absolute path, and
-/// names a file on the host.
+/// The tree is read as if it were below this directory. A path outside it was therefore written as an
+/// absolute path, and names a file on the host.
 const VIRTUAL_ROOT: &str = "/.woodward-copy";
 
 /// The files of one tree.
@@ -42,8 +42,8 @@ pub(crate) struct File {
 }
 
 impl Bundle {
-    /// Collects the files that `file` refers to on a host with the short name `host`. Errors in their contents are left for the
-    /// host to find, because only it knows its variables and its environment.
+    /// Collects the files that `file` refers to on a host with the short name `host`. Errors in their
+    /// contents are left for the host to find, because only it knows its variables and its environment.
     pub(crate) fn collect(file: &Path, host: &str, vars: &[(String, String)]) -> Result<Bundle, Failure> {
         let cannot = |file: &Path, why: String| {
             Failure::new(Code::Config, format!("cannot read {}: {why}", tree::relative(file).display()))

@@ -1,8 +1,9 @@
 //! Keeps a host's files in step with its revisions while several `apply -H` commands overlap.
 //!
-//! A lock covers the time from storing the files until the daemon has read them, so no deploy submits another's files. The
-//! deploys then go on side by side, because a fix must be able to supersede a release that hangs. The files on disk belong to
-//! the newest deploy. It inherits the files to go back to from the deploy that it overtook, whose own files may be bad too.
+//! A lock covers the time from storing the files until the daemon has read them, so no deploy submits
+//! another's files. The deploys then go on side by side, because a fix must be able to supersede a release
+//! that hangs. The files on disk belong to the newest deploy. It inherits the files to go back to from the
+//! deploy that it overtook, whose own files may be bad too.
 
 use std::fs::{self, File};
 use std::io;
@@ -50,7 +51,8 @@ impl Deploy {
         Deploy::store(Installation::prepare(bundle)?, lock)
     }
 
-    /// Like [`Deploy::begin`], with the files of a stored revision. Returns `None` if this user cannot read them.
+    /// Like [`Deploy::begin`], with the files of a stored revision. Returns `None` if this user cannot read
+    /// them.
     pub(crate) fn begin_rollback(revert: &Revert) -> Result<Option<(Deploy, File)>, Problem> {
         let Some(destination) = Destination::of_running(revert.socket.clone())?.remove(&revert.tree) else {
             return Ok(None);

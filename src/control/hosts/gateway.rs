@@ -1,4 +1,5 @@
-//! Makes the daemons of other hosts appear as sockets in a private directory, so that a local client works unchanged.
+//! Makes the daemons of other hosts appear as sockets in a private directory, so that a local client works
+//! unchanged.
 //!
 //! A lost connection is opened again. Meanwhile the host's sockets answer every request with the reason.
 
@@ -47,7 +48,8 @@ pub(crate) enum Mode {
 pub(crate) struct Gateway(PathBuf);
 
 impl Gateway {
-    /// Connects to the hosts that have no link on `runtime` yet. Fails if none of them has a daemon that answers.
+    /// Connects to the hosts that have no link on `runtime` yet. Fails if none of them has a daemon that
+    /// answers.
     pub(crate) fn open(
         runtime: Runtime,
         transport: &Transport,

@@ -1,7 +1,8 @@
 //! Checks and stores a [`Bundle`] on the host that receives it.
 //!
-//! The tree file replaces the file that the running tree was read from. `${dir}` therefore keeps its value, and the host starts
-//! with the new tree after a reboot. The check reads the new files as if they were in place, and writes nothing.
+//! The tree file replaces the file that the running tree was read from. `${dir}` therefore keeps its value,
+//! and the host starts with the new tree after a reboot. The check reads the new files as if they were in
+//! place, and writes nothing.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::{self, ErrorKind};
@@ -28,7 +29,8 @@ use crate::util::diagnostic::source::is_toml;
 use crate::util::input;
 use crate::util::report::Code;
 
-/// The contents and the permissions of files, by their real paths. `None` stands for a file that does not exist.
+/// The contents and the permissions of files, by their real paths. `None` stands for a file that does not
+/// exist.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct FileSet(pub BTreeMap<PathBuf, Option<(Vec<u8>, u32)>>);
 
@@ -253,8 +255,8 @@ fn stage(bundle: &Bundle, file: &Path, trees: &Path) -> Result<FileSet, Problem>
         staged.0.insert(path, Some((bytes, content.mode)));
     }
 
-    // A layer takes effect by existing. So layers that were copied earlier must go when their originals have gone, while the
-    // host's own layers stay.
+    // A layer takes effect by existing. So layers that were copied earlier must go when their originals have
+    // gone, while the host's own layers stay.
     for layer in copied_layers(file) {
         staged.0.entry(layer).or_insert(None);
     }

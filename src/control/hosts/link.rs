@@ -32,7 +32,8 @@ const MAX_PREAMBLE: u64 = 1 << 20;
 const MAX_ERRORS: usize = 4096;
 /// The time that ssh gets to exit after it has closed the connection.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The options that keep the user's configuration for interactive logins out of the connection. scp sets them too.
+/// The options that keep the user's configuration for interactive logins out of the connection. scp sets them
+/// too.
 const SSH_OPTIONS: [&str; 3] =
     ["-oClearAllForwardings=yes", "-oRemoteCommand=none", "-oPermitLocalCommand=no"];
 /// How the lines begin with which ssh reports a closed connection without giving a cause.
@@ -45,14 +46,16 @@ const CLOSED: [&str; 5] = [
 ];
 /// Begins the reason for a connection that the server closed before the login.
 const DROPPED: &str = "the server closed the connection before the login";
-/// How many dropped connections are retried at a time. By default, sshd drops some while ten logins are under way.
+/// How many dropped connections are retried at a time. By default, sshd drops some while ten logins are under
+/// way.
 const RETRY_SLOTS: usize = 5;
 /// The delays before the retries of a dropped connection, in milliseconds.
 const RETRY_DELAYS: [u64; 5] = [100, 300, 600, 1200, 2400];
 /// A host's clock counts as wrong if it is off by more milliseconds than this.
 const CLOCK_TOLERANCE: u64 = 2000;
 
-/// Returns the time to wait after another failed connection. Many failed logins in a row would get the operator banned.
+/// Returns the time to wait after another failed connection. Many failed logins in a row would get the
+/// operator banned.
 pub(crate) fn longer_delay(delay: Duration) -> Duration {
     (delay * 2).min(Duration::from_secs(30))
 }
@@ -160,8 +163,8 @@ impl Transport {
         let watched = link.clone();
         let silence = self.timeout.max(4 * HEARTBEAT_INTERVAL);
 
-        // When this program exits, ssh sees the end of its input and exits too. Killing it would also cut the other sessions
-        // of a shared connection.
+        // When this program exits, ssh sees the end of its input and exits too. Killing it would also cut the
+        // other sessions of a shared connection.
         let child = ssh.process.0.take();
         spawn(async move {
             let error = watched.mux.receive(reader, silence, drop).await;
@@ -177,7 +180,8 @@ impl Transport {
         Ok(link)
     }
 
-    /// Starts ssh. The host name is an argument of its own, and the remote command is the same for every request.
+    /// Starts ssh. The host name is an argument of its own, and the remote command is the same for every
+    /// request.
     fn spawn(&self, host: &str) -> io::Result<(Ssh, UnixStream)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let (errors, error_writer) = io::pipe()?;

@@ -5,9 +5,9 @@
 //!                       (mux: many channels on stdio)      └── woodward COMMAND, run on that host
 //! ```
 //!
-//! A command opens one ssh connection per host. Each channel on it starts with a [`protocol::Request`]. Commands run on the
-//! host itself, because they also read its log files, its history and its processes. Interactive clients reach the sockets
-//! through the [`gateway`] instead.
+//! A command opens one ssh connection per host. Each channel on it starts with a [`protocol::Request`].
+//! Commands run on the host itself, because they also read its log files, its history and its processes.
+//! Interactive clients reach the sockets through the [`gateway`] instead.
 //!
 //! For an apply, `deploy` decides which of the copied files stay on a host.
 
@@ -33,7 +33,8 @@ use crate::util::report::{Code, Failure};
 pub(crate) struct Process(pub Option<Child>);
 
 impl Process {
-    /// Waits for the exit of a process that has closed its output. Returns `None` if it is still running after `timeout`.
+    /// Waits for the exit of a process that has closed its output. Returns `None` if it is still running
+    /// after `timeout`.
     pub(crate) async fn exit_status(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let child = self.0.as_mut()?;
         let exit = async {

@@ -1,7 +1,8 @@
 //! Carries many byte streams over one connection.
 //!
-//! A frame is a kind (1 byte), a channel (4 bytes), a length (4 bytes) and that many bytes. Only the client opens channels.
-//! A sender has at most [`WINDOW`] unacknowledged frames per channel, so a slow reader holds up only its own channel.
+//! A frame is a kind (1 byte), a channel (4 bytes), a length (4 bytes) and that many bytes. Only the client
+//! opens channels. A sender has at most [`WINDOW`] unacknowledged frames per channel, so a slow reader holds
+//! up only its own channel.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -79,7 +80,8 @@ impl Mux {
         self.send(HEARTBEAT, 0, &[]);
     }
 
-    /// Reads frames until the connection fails or is silent for `silence`. `accept` gets the channels that the peer opens.
+    /// Reads frames until the connection fails or is silent for `silence`. `accept` gets the channels that
+    /// the peer opens.
     pub(crate) async fn receive(
         self: &Arc<Mux>,
         mut reader: impl AsyncRead + Unpin,

@@ -7,8 +7,8 @@ use crate::util::report::Failure;
 
 /// Returns the hosts that `selectors` name, each once and in the order given.
 ///
-/// A selector is `all`, a group, a pattern over the hosts of all groups, or a host name. With `!` in front, its hosts are
-/// left out.
+/// A selector is `all`, a group, a pattern over the hosts of all groups, or a host name. With `!` in front,
+/// its hosts are left out.
 pub(crate) fn resolve(selectors: &[String], groups: &Groups) -> Result<Vec<String>, Failure> {
     let mut hosts = Vec::new();
     let mut seen = HashSet::new();

@@ -4,11 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::protocol::{Survey, tree_of};
 
-/// The level of each tree of each host. A tree's level is higher than those of the trees that it depends on. Trees that
-/// depend on each other have the same level.
+/// The level of each tree of each host. A tree's level is higher than those of the trees that it depends on.
+/// Trees that depend on each other have the same level.
 ///
-/// A probe does not tell which tree it waits for. So trees with probed external children, and the trees that depend on them,
-/// have higher levels than all others.
+/// A probe does not tell which tree it waits for. So trees with probed external children, and the trees that
+/// depend on them, have higher levels than all others.
 pub(crate) struct Levels {
     levels: HashMap<Unit, usize>,
     /// The lowest level that a tree can have if it waits for a probe.
@@ -35,7 +35,8 @@ impl Unit {
 }
 
 impl Levels {
-    /// Computes the levels from the `provider` fields in the status rows of the hosts, and in their planned rows.
+    /// Computes the levels from the `provider` fields in the status rows of the hosts, and in their planned
+    /// rows.
     pub(crate) fn new(surveys: &[(usize, &Survey)]) -> Levels {
         let mut numbers: HashMap<Unit, usize> = HashMap::new();
         let mut number = |unit: Unit| {
@@ -79,13 +80,15 @@ impl Levels {
     }
 }
 
-/// A step of a rollout: the index of a host, its survey, and the tree that changes, or `None` for all its trees.
+/// A step of a rollout: the index of a host, its survey, and the tree that changes, or `None` for all its
+/// trees.
 pub(crate) type Target<'a> = (usize, &'a Survey, Option<&'a str>);
 
-/// Returns the stage of each step of a rollout. Providers come before their dependents, or after them if `is_reversed`.
+/// Returns the stage of each step of a rollout. Providers come before their dependents, or after them if
+/// `is_reversed`.
 ///
-/// A standby node cannot try a release, so it directly follows the node that runs its group. A failure elsewhere then cannot
-/// leave the two with different releases.
+/// A standby node cannot try a release, so it directly follows the node that runs its group. A failure
+/// elsewhere then cannot leave the two with different releases.
 pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed: bool) -> Vec<usize> {
     let level = |&(host, survey, tree): &Target<'_>| {
         let all = survey.trees.iter().chain(survey.groups.iter().map(|group| &group.name));
@@ -117,8 +120,8 @@ pub(crate) fn rollout_stages(levels: &Levels, steps: &[Target<'_>], is_reversed:
     keys.iter().map(|key| distinct.range(..*key).count()).collect()
 }
 
-/// Returns the length of the longest chain of dependencies below each node, with each cycle counted as one node. The
-/// number of nodes is added for each node that reaches one in `probing`.
+/// Returns the length of the longest chain of dependencies below each node, with each cycle counted as one
+/// node. The number of nodes is added for each node that reaches one in `probing`.
 fn levels(edges: &[BTreeSet<usize>], probing: &BTreeSet<usize>) -> Vec<usize> {
     let reachable = |from: usize| {
         let mut seen = BTreeSet::from([from]);
@@ -129,7 +132,8 @@ fn levels(edges: &[BTreeSet<usize>], probing: &BTreeSet<usize>) -> Vec<usize> {
         seen
     };
     let reach: Vec<BTreeSet<usize>> = (0..edges.len()).map(reachable).collect();
-    // A node reaches more nodes than any dependency outside its own cycle, so this order puts dependencies first.
+    // A node reaches more nodes than any dependency outside its own cycle, so this order puts dependencies
+    // first.
     let mut order: Vec<usize> = (0..edges.len()).collect();
     order.sort_by_key(|node| reach[*node].len());
     let mut levels = vec![0; edges.len()];

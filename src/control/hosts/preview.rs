@@ -9,7 +9,8 @@ use crate::plan::Plan;
 use crate::plan::external::External;
 use crate::tree::{self, Options};
 
-/// Fills in the versions and the planned rows. A tree that cannot be read is left out, and its check reports why.
+/// Fills in the versions and the planned rows. A tree that cannot be read is left out, and its check reports
+/// why.
 pub(crate) fn describe(query: &Query, survey: &mut Survey) {
     for plan in query.previews.iter().flat_map(|preview| plans(preview, query)) {
         survey.versions.insert(plan.tree.id.to_string(), plan.version);

@@ -38,8 +38,8 @@ pub(crate) enum Request {
     Check(Bundle),
     /// Stores the files, and runs the command with the stored tree file as its last argument.
     Apply(Bundle, Command),
-    /// Runs a command that rolls a tree back or removes it, and makes the files on disk follow. Only a host that reports
-    /// its revisions knows this request.
+    /// Runs a command that rolls a tree back or removes it, and makes the files on disk follow. Only a host
+    /// that reports its revisions knows this request.
     Revert(Revert, Command),
 }
 
@@ -63,7 +63,8 @@ pub(crate) enum Preview {
     Revision(Revert),
 }
 
-/// The fields of `GET /v1/revisions` that hosts are compared by. A later release may have further states and causes.
+/// The fields of `GET /v1/revisions` that hosts are compared by. A later release may have further states and
+/// causes.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Revision {
@@ -155,7 +156,8 @@ pub(crate) struct Survey {
     pub problem: Option<Problem>,
     /// The nodes of the host's cluster.
     pub members: Vec<String>,
-    /// The revisions of each tree, newest first. It is `None` unless they were requested and every daemon has them.
+    /// The revisions of each tree, newest first. It is `None` unless they were requested and every daemon has
+    /// them.
     pub revisions: Option<Vec<Revision>>,
     /// For each previewed tree that is valid, a hash of its files.
     pub versions: BTreeMap<String, u64>,
@@ -178,7 +180,8 @@ pub(crate) struct Group {
     /// The node that runs it.
     pub owner: Option<String>,
     pub verdict: Verdict,
-    /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may then be out of date.
+    /// Why this node has no lease, such as `no quorum`, with the remedy as the hint. `owner` may then be out
+    /// of date.
     #[serde(default)]
     pub outage: Option<Problem>,
     /// Whether the group is running in failsafe mode. The nodes then hear from its owner directly.

@@ -1,6 +1,8 @@
-//! Puts the host's name in front of the paths in a daemon's responses, and takes it off the paths in requests.
+//! Puts the host's name in front of the paths in a daemon's responses, and takes it off the paths in
+//! requests.
 //!
-//! Hosts often run trees with the same id. As `dv01:acs` and `dv02:acs`, they are different trees to a client.
+//! Hosts often run trees with the same id. As `dv01:acs` and `dv02:acs`, they are different trees to a
+//! client.
 
 use serde_json::Value;
 

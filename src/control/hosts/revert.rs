@@ -16,7 +16,8 @@ use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::values::encoding::to_path;
 
-/// Returns the files of a revision as an installation, and their plan. Returns `None` if the revision cannot be read.
+/// Returns the files of a revision as an installation, and their plan. Returns `None` if the revision cannot
+/// be read.
 pub(super) fn restore(
     destination: Destination,
     revert: &Revert,

@@ -26,8 +26,8 @@ impl Access {
     }
 }
 
-/// Returns whether `supervisorctl` uses this endpoint. Others, such as `exec`, would give a client more power than
-/// it has under supervisord.
+/// Returns whether `supervisorctl` uses this endpoint. Others, such as `exec`, would give a client more power
+/// than it has under supervisord.
 fn is_for_supervisorctl(path: &str) -> bool {
     matches!(path, "/v1" | "/v1/programs" | "/v1/logs" | "/v1/start" | "/v1/stop" | "/v1/signal")
         || path.starts_with("/v1/status/")
@@ -50,7 +50,8 @@ impl Peer {
         Peer { uid: peer.map(|peer| peer.uid()), gid: peer.map(|peer| peer.gid()), name: None }
     }
 
-    /// Fails unless the peer has access. For a request that `changes` something, the returned peer has its name resolved.
+    /// Fails unless the peer has access. For a request that `changes` something, the returned peer has its
+    /// name resolved.
     pub(in crate::control) async fn authorize(
         self,
         access: Access,

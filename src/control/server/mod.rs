@@ -1,7 +1,8 @@
 //! The server of the control API.
 //!
-//! The handlers are the same in both builds. The full build routes requests to them with axum, and the small build with
-//! `control/small.rs`, which defines minimal versions of the axum types that this module re-exports.
+//! The handlers are the same in both builds. The full build routes requests to them with axum, and the small
+//! build with `control/small.rs`, which defines minimal versions of the axum types that this module
+//! re-exports.
 
 mod access;
 pub(super) mod queries;

@@ -1,4 +1,5 @@
-//! The client's side of the stream: `woodward attach` and `woodward exec`, after their options have been parsed.
+//! The client's side of the stream: `woodward attach` and `woodward exec`, after their options have been
+//! parsed.
 //!
 //! The client is one thread that polls the connection, its standard input and its signals.
 
@@ -35,7 +36,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of bytes that are read at once.
 const PIECE: usize = 32 << 10;
-/// The number of bytes of a paste that wait for the service. Beyond that, the terminal is not read, even for Ctrl-].
+/// The number of bytes of a paste that wait for the service. Beyond that, the terminal is not read, even for
+/// Ctrl-].
 const MAX_UNSENT: usize = 16 << 20;
 /// How long a client that detaches waits for the service to take the rest of its input.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -307,7 +309,8 @@ struct Client {
     reads_input: bool,
     /// Whether input is read only to find the key that detaches.
     discards_input: bool,
-    /// Set when the operator has pressed the key that detaches. It is the time until which earlier input is still delivered.
+    /// Set when the operator has pressed the key that detaches. It is the time until which earlier input is
+    /// still delivered.
     detaches_by: Option<Time>,
 }
 

@@ -1,8 +1,8 @@
 //! The byte stream of `attach` and `exec`.
 //!
-//! A client sends `POST /v1/attach?path=` or `POST /v1/exec?path=` with the header `Upgrade: woodward-stream`.
-//! After the response 101, both sides exchange [frames](frame). No descriptors are passed, so the stream works
-//! through anything that relays bytes.
+//! A client sends `POST /v1/attach?path=` or `POST /v1/exec?path=` with the header
+//! `Upgrade: woodward-stream`. After the response 101, both sides exchange [frames](frame). No descriptors
+//! are passed, so the stream works through anything that relays bytes.
 
 pub(crate) mod client;
 mod frame;

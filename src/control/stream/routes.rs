@@ -30,8 +30,8 @@ fn accept<H: DaemonApi>(
     }
     let handle = server.daemon.handle()?;
     let action = if endpoint.ends_with("/exec") { Action::Exec } else { Action::Attach };
-    // In the full build, a member of the socket group can apply a tree file, and can therefore run any command
-    // already. The small build has no `apply`, so there these endpoints would grant a new privilege.
+    // In the full build, a member of the socket group can apply a tree file, and can therefore run any
+    // command already. The small build has no `apply`, so there these endpoints would grant a new privilege.
     let is_trusted = cfg!(feature = "full") || peer.is_owner_or_root();
     Ok(Session { handle, action, path, who, is_trusted })
 }
@@ -60,8 +60,8 @@ pub(in crate::control) async fn upgrade<H: DaemonApi>(
     Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response())
 }
 
-/// The handler of the small build. `received` is everything that has been read from `stream`. If the request is
-/// refused, the connection is returned for the response.
+/// The handler of the small build. `received` is everything that has been read from `stream`. If the request
+/// is refused, the connection is returned for the response.
 #[cfg(not(feature = "full"))]
 pub(in crate::control) async fn upgrade<H: DaemonApi>(
     server: &ServerState<H>,

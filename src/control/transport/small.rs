@@ -1,5 +1,5 @@
-//! Sends a request without an HTTP library. It reads the two kinds of response that daemons send: those with a `content-length`, and
-//! chunked ones.
+//! Sends a request without an HTTP library. It reads the two kinds of response that daemons send: those with
+//! a `content-length`, and chunked ones.
 
 use std::io;
 

@@ -41,8 +41,8 @@ pub struct Child<K> {
 pub type Service = Child<Process>;
 /// A child that is an async function of your program.
 ///
-/// The function is called at each start and receives a [`Context`](super::Context). Returning `Ok` is a normal exit, and an
-/// error or a panic is a crash.
+/// The function is called at each start and receives a [`Context`](super::Context). Returning `Ok` is a
+/// normal exit, and an error or a panic is a crash.
 pub type Task = Child<Routine>;
 /// A child that starts, restarts and stops children of its own. The root of a tree is also a supervisor.
 pub type Supervisor = Child<Group>;
@@ -270,9 +270,9 @@ impl<K: Worker> Child<K> {
     /// Sets a health check that is repeated once the child is ready. An unhealthy child is stopped and then
     /// treated as if it had crashed.
     ///
-    /// A [`Probe`](super::Probe) is run every 10 s with a timeout of 3 s, and 3 consecutive failures make the child
-    /// unhealthy. Pass a [`Health`] for other times. [`Builder::start`](super::Builder::start) refuses a probe
-    /// that cannot be repeated, such as [`Probe::Log`](super::Probe::Log).
+    /// A [`Probe`](super::Probe) is run every 10 s with a timeout of 3 s, and 3 consecutive failures make the
+    /// child unhealthy. Pass a [`Health`] for other times. [`Builder::start`](super::Builder::start) refuses
+    /// a probe that cannot be repeated, such as [`Probe::Log`](super::Probe::Log).
     ///
     /// A child has either a health check or a [watchdog](Child::watchdog). The later call replaces the
     /// earlier one.
@@ -291,8 +291,8 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// Makes the health check, the watchdog and the memory mark only report. An unhealthy child is then degraded, and keeps
-    /// running.
+    /// Makes the health check, the watchdog and the memory mark only report. An unhealthy child is then
+    /// degraded, and keeps running.
     ///
     /// # Examples
     /// ```
@@ -305,8 +305,8 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// Makes the child's [`Probe::Corbaloc`](super::Probe::Corbaloc) probes call an operation without arguments, instead of only
-    /// locating the object. An exception is a failure.
+    /// Makes the child's [`Probe::Corbaloc`](super::Probe::Corbaloc) probes call an operation without
+    /// arguments, instead of only locating the object. An exception is a failure.
     ///
     /// # Examples
     /// ```
@@ -322,8 +322,8 @@ impl<K: Worker> Child<K> {
         self
     }
 
-    /// Makes the child unhealthy if it sends no keep-alive for `time`. A task calls [`Context::alive`](super::Context::alive),
-    /// and a service sends `WATCHDOG=1` with sd_notify.
+    /// Makes the child unhealthy if it sends no keep-alive for `time`. A task calls
+    /// [`Context::alive`](super::Context::alive), and a service sends `WATCHDOG=1` with sd_notify.
     ///
     /// This replaces any [health check](Child::health).
     ///
@@ -341,11 +341,12 @@ impl<K: Worker> Child<K> {
         self.health(Health { check: Check::Watchdog(time), every, timeout, misses: 1, start_after })
     }
 
-    /// Makes a restart, stop or removal that would interrupt this child wait while `condition` is met, for at most `max`.
-    /// Dropping the future of such a call cancels it. A crash or the stop of the whole tree never waits.
+    /// Makes a restart, stop or removal that would interrupt this child wait while `condition` is met, for at
+    /// most `max`. Dropping the future of such a call cancels it. A crash or the stop of the whole tree never
+    /// waits.
     ///
-    /// The condition is checked every second. [`Probe::File`] is met while the file exists, and [`Probe::Notify`] after a
-    /// service has sent `X_WOODWARD_BUSY=1`.
+    /// The condition is checked every second. [`Probe::File`] is met while the file exists, and
+    /// [`Probe::Notify`] after a service has sent `X_WOODWARD_BUSY=1`.
     ///
     /// # Examples
     /// ```

@@ -83,7 +83,8 @@ impl Child<Process> {
         self.plan(|plan| plan.command.extend(arguments.into_iter().map(plan_text)))
     }
 
-    /// Like [`environment`](Child::environment), for a value that is a [`Path`](std::path::Path) or not UTF-8.
+    /// Like [`environment`](Child::environment), for a value that is a [`Path`](std::path::Path) or not
+    /// UTF-8.
     ///
     /// # Examples
     /// ```
@@ -125,8 +126,8 @@ impl Child<Process> {
         self
     }
 
-    /// Restarts the service in an orderly way when it uses more than `bytes` of memory in three consecutive readings, which are
-    /// taken at the interval `every`.
+    /// Restarts the service in an orderly way when it uses more than `bytes` of memory in three consecutive
+    /// readings, which are taken at the interval `every`.
     ///
     /// # Examples
     /// ```

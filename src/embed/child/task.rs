@@ -16,8 +16,8 @@ impl Child<Routine> {
     ///
     /// When the task is to stop, [`Context::stopped`] resolves. If the task is still running after its
     /// [shutdown timeout](Child::shutdown), its future is dropped at the next `.await`. A task that blocks
-    /// its thread cannot be dropped, and is abandoned instead. Use [`Task::thread`] or [`Context::blocking`] for
-    /// blocking calls.
+    /// its thread cannot be dropped, and is abandoned instead. Use [`Task::thread`] or [`Context::blocking`]
+    /// for blocking calls.
     ///
     /// # Examples
     /// ```

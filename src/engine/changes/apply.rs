@@ -136,8 +136,8 @@ impl Engine {
         }
     }
 
-    /// Sends the supervisor `child_index` its part of the apply. The child record of `child_index` must already have the new
-    /// specification.
+    /// Sends the supervisor `child_index` its part of the apply. The child record of `child_index` must
+    /// already have the new specification.
     fn post_apply_part(&mut self, child_index: ChildIndex, token: &ApplyToken) {
         let (Some(node_index), Some(sup)) =
             (self.child[child_index].sub, self.child[child_index].item.supervisor())
@@ -563,7 +563,8 @@ impl Engine {
         self.begin_rolling_restart(node_index, serving, &others, part.token);
     }
 
-    /// Returns the key that the pool instance `child_index` should run when the template changes from `old` to `new`.
+    /// Returns the key that the pool instance `child_index` should run when the template changes from `old`
+    /// to `new`.
     pub(crate) fn wanted_instance_key(
         &self,
         child_index: ChildIndex,

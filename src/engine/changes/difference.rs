@@ -142,8 +142,8 @@ impl Engine {
             && differs(&self.child[child_index].item, planned)
     }
 
-    /// Returns whether a planned child that its supervisor has dropped stays away. A changed one-shot runs again, and so does a
-    /// changed child that had failed.
+    /// Returns whether a planned child that its supervisor has dropped stays away. A changed one-shot runs
+    /// again, and so does a changed child that had failed.
     pub(crate) fn stays_dropped(&self, node_index: NodeIndex, old: &ChildSpec, new: &ChildSpec) -> bool {
         let row = || self.paths.below(self.nodes[node_index].path, &new.id).and_then(|place| self.row(place));
         let has_failed = || row().is_some_and(|row| row.state == State::Parked);

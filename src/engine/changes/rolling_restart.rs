@@ -7,7 +7,8 @@
 //! If the rolling restart stalls, the apply request is answered anyway, because the stall may last
 //! indefinitely.
 //!
-//! The embedder can guard an instance that may be busy. The rolling restart then waits for its permission to stop it.
+//! The embedder can guard an instance that may be busy. The rolling restart then waits for its permission to
+//! stop it.
 
 use super::apply::ApplyToken;
 use crate::event::{Gen, PathId};
@@ -81,8 +82,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether a routine restart of this generation has to wait so that its pool keeps serving: another
-    /// instance is being restarted, or has not come back from its restart.
+    /// Returns whether a routine restart of this generation has to wait so that its pool keeps serving:
+    /// another instance is being restarted, or has not come back from its restart.
     #[doc(hidden)]
     pub fn waits_for_pool(&self, now: Time, generation: Gen) -> bool {
         let Some(&child_index) = self.generations.get(&generation) else { return false };
@@ -173,7 +174,8 @@ impl Engine {
         let pool = |child_index: ChildIndex| self.child[child_index].worker().map_or(0, |worker| worker.pool);
         let pools: HashMap<u32, ChildIndex> =
             instances.iter().map(|&child_index| (pool(child_index), child_index)).collect();
-        // An instance that serves is stopped only when its replacement could start: not while a migration runs, for example.
+        // An instance that serves is stopped only when its replacement could start: not while a migration
+        // runs, for example.
         let needed: HashSet<PathId> =
             pools.values().flat_map(|&child_index| self.relies_on(self.child[child_index].path)).collect();
         let is_earlier_oneshot = |child_index: ChildIndex| {
@@ -187,7 +189,8 @@ impl Engine {
                 || is_earlier_oneshot(child_index)
         };
 
-        // A roll that continues an earlier one, after a daemon restart or a repeated apply, waits where that one waited.
+        // A roll that continues an earlier one, after a daemon restart or a repeated apply, waits where that
+        // one waited.
         let unfinished: Vec<ChildIndex> = self
             .children(node_index)
             .filter(|&child_index| self.is_unfinished(self.child[child_index].path))

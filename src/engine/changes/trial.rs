@@ -1,8 +1,9 @@
-//! Children that an apply starts are on trial: their failure parks them and never ends their supervisor. Under
-//! [`crate::spec::Supervisor::contains_failures`], so are the children that an operator starts or restarts.
+//! Children that an apply starts are on trial: their failure parks them and never ends their supervisor.
+//! Under [`crate::spec::Supervisor::contains_failures`], so are the children that an operator starts or
+//! restarts.
 //!
-//! OTP has no equivalent. A restart cannot repair a bad release or a typo in a service's own configuration, and escalating the
-//! failure would stop the services that the change did not touch.
+//! OTP has no equivalent. A restart cannot repair a bad release or a typo in a service's own configuration,
+//! and escalating the failure would stop the services that the change did not touch.
 //!
 //! ```text
 //!  apply ─► Next ─► Starting ─► Probation ─► None
@@ -18,8 +19,8 @@ use crate::records::paths::PathHistory;
 use crate::time::Time;
 use std::time::Duration;
 
-/// A service has failed to start if it exits within this time of becoming ready. Many report readiness before they have loaded
-/// the application, and many have no readiness condition at all.
+/// A service has failed to start if it exits within this time of becoming ready. Many report readiness before
+/// they have loaded the application, and many have no readiness condition at all.
 pub const MIN_UPTIME: Duration = Duration::from_secs(1);
 /// The trial is over when one process has been ready for this long.
 const PROBATION: Duration = Duration::from_secs(10);
@@ -37,7 +38,8 @@ pub enum Trial {
     /// The child came up recently. It is restarted as usual, but is parked when its supervisor would
     /// otherwise give up.
     Probation,
-    /// A one-shot that the embedder has already run for this apply. Its next start succeeds without a process.
+    /// A one-shot that the embedder has already run for this apply. Its next start succeeds without a
+    /// process.
     AlreadyRun,
 }
 
@@ -85,7 +87,8 @@ impl Engine {
         self.child[child_index].state == ChildStatus::Parked && self.is_on_trial(child_index)
     }
 
-    /// Returns whether an apply has started a path, or is about to, and the path has not come up yet or has failed its trial.
+    /// Returns whether an apply has started a path, or is about to, and the path has not come up yet or has
+    /// failed its trial.
     #[doc(hidden)]
     pub fn is_unfinished(&self, id: PathId) -> bool {
         let Some(child_index) = self.paths[id].child.filter(|&child_index| !self.is_held(child_index)) else {
@@ -142,7 +145,8 @@ impl Engine {
         }
     }
 
-    /// Puts a child that an operator starts on trial, together with the members of `group` that restart with it.
+    /// Puts a child that an operator starts on trial, together with the members of `group` that restart with
+    /// it.
     pub(crate) fn put_group_on_trial(&mut self, child_index: ChildIndex, group: &[ChildIndex]) {
         let applies = self.node_of(child_index).sup.contains_failures;
         self.put_on_operator_trial(self.child[child_index].path, applies);

@@ -17,7 +17,8 @@ pub enum Event {
         entries: Vec<(Key, u64, Value)>,
     },
     /// The changes made by one revision. Revisions must be delivered in order and without gaps; one that is
-    /// already known is ignored. After [`super::Cluster::set_watched_nodes`], the order matters only for each key.
+    /// already known is ignored. After [`super::Cluster::set_watched_nodes`], the order matters only for each
+    /// key.
     Changed {
         /// The revision that made the changes.
         revision: u64,

@@ -1,8 +1,8 @@
 //! Moves a group away from a node on which an interface of its virtual addresses has no link.
 //!
 //! Each node announces its lost links in its epoch key. A lost link is an obstacle only while another
-//! eligible node has its links ([`Obstacle::NoLink`]), so a group never stops just because a switch has failed
-//! for all nodes. The move is an ordinary handover: the group is down before it is assigned again.
+//! eligible node has its links ([`Obstacle::NoLink`]), so a group never stops just because a switch has
+//! failed for all nodes. The move is an ordinary handover: the group is down before it is assigned again.
 
 use super::Name;
 use super::groups::Handover;

@@ -56,7 +56,8 @@ pub struct Cluster {
     // nested type.
     /// The configuration, with the groups sorted into start order.
     pub(super) config: Config,
-    /// The timing that was configured last. `config.timing` is the timing in effect, which follows it as soon as that is safe.
+    /// The timing that was configured last. `config.timing` is the timing in effect, which follows it as soon
+    /// as that is safe.
     pub(super) wanted_timing: Timing,
     pub(super) now: Time,
     /// The wall clock of this turn, in milliseconds since 1970. It is stored for display and never compared.
@@ -288,8 +289,8 @@ impl Cluster {
         self.config.lasting = lasting;
     }
 
-    /// Changes the groups, their rules and the timing. A group that runs here and is no longer listed is handed over. The
-    /// timing takes effect as soon as that is safe: see [`Cluster::timing`].
+    /// Changes the groups, their rules and the timing. A group that runs here and is no longer listed is
+    /// handed over. The timing takes effect as soon as that is safe: see [`Cluster::timing`].
     pub fn configure(&mut self, now: Time, config: Config) {
         self.now = self.now.max(now);
         let mut groups = config.groups;

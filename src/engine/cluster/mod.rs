@@ -4,8 +4,8 @@
 //! A tree with a `[failover]` table is a *group*. `Cluster::handle` takes the time and one input [`Event`],
 //! and appends [`Effect`]s. It knows nothing about supervision: it requests that a group be started, and
 //! learns that the group is up or has given up. Each node has one `Cluster`. Nodes communicate through
-//! the *cluster state* ([`Register`]), a few keys in a linearizable store (etcd). Only in [`failsafe`] mode do they
-//! also send messages to each other.
+//! the *cluster state* ([`Register`]), a few keys in a linearizable store (etcd). Only in [`failsafe`] mode
+//! do they also send messages to each other.
 //!
 //! # The protocol: heartbeats and epochs
 //!

@@ -1,7 +1,7 @@
 //! What a node does and knows by itself while the store is away.
 //!
-//! An operator's stop cannot be stored then. The owner notes it, and so does each standby that hears of it in a
-//! failsafe question. Whichever of them next assigns the group stores the stop instead.
+//! An operator's stop cannot be stored then. The owner notes it, and so does each standby that hears of it in
+//! a failsafe question. Whichever of them next assigns the group stores the stop instead.
 //!
 //! The owner also *retains* a stopped failsafe group: it keeps asking for promises as if the group were
 //! running, and sends no release before the store has confirmed a later heartbeat. No other node can have run
@@ -156,8 +156,8 @@ impl Cluster {
         self.outage.questions.get(group).is_some_and(|(question, _)| question.hold.is_zero())
     }
 
-    /// Returns whether this node's copy of the cluster state may be out of date, because no recent heartbeat of
-    /// its own was confirmed.
+    /// Returns whether this node's copy of the cluster state may be out of date, because no recent heartbeat
+    /// of its own was confirmed.
     pub fn is_cut_off(&self) -> bool {
         let hold = self.config.timing.hold;
         self.is_lease_promised()

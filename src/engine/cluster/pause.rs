@@ -118,7 +118,8 @@ impl Cluster {
         let groups = if leaves { Vec::new() } else { groups };
         let member = Member { timing, versions, groups, apart, lost_links, ..known.clone() };
 
-        // Writing the same value again changes the key's revision, which voids any earlier write that is still in flight.
+        // Writing the same value again changes the key's revision, which voids any earlier write that is
+        // still in flight.
         let must_write =
             self.wants_longer_hold() && !standing.may_lengthen && standing.lease_mode == LeaseMode::Normal;
         if (member == *known && !must_write && !self.are_lists_changing())

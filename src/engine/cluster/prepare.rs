@@ -4,7 +4,8 @@
 //! Only moves that can wait are delayed by it: an operator's move, a drain, a failback, and following a
 //! colocated group. It does not run when a node dies, shuts down or cannot run the group.
 //!
-//! The embedder uses the same step to wait for busy services, which also delay an operator's stop of the group.
+//! The embedder uses the same step to wait for busy services, which also delay an operator's stop of the
+//! group.
 
 use super::groups::{GroupState, Handover};
 use super::machine::Cluster;

@@ -20,8 +20,8 @@ const ENTRY: &str = "release/";
 pub struct Release {
     /// A fingerprint of the files.
     pub files: u64,
-    /// The fingerprint of each variable's value, by that of its name. A saved variable has none, because every
-    /// node reads its value from the store before it starts the group.
+    /// The fingerprint of each variable's value, by that of its name. A saved variable has none, because
+    /// every node reads its value from the store before it starts the group.
     pub variables: BTreeMap<u32, Option<u32>>,
     /// When an operator last deployed it on the node, in milliseconds since 1970, or 0 if none has.
     pub deployed: u64,
@@ -94,7 +94,8 @@ fn compare(group: &str, other: &[(Name, Name)], running: &[(Name, Name)]) -> Com
 }
 
 impl Register {
-    /// Compares the release of a group on `node` with the one on `owner`, which runs the group or ran it last.
+    /// Compares the release of a group on `node` with the one on `owner`, which runs the group or ran it
+    /// last.
     pub fn compare_release(&self, group: &str, node: &Name, owner: &Name) -> Comparison {
         match (self.member(node), self.member(owner)) {
             (Some(other), Some(running)) => compare(group, &other.versions, &running.versions),

@@ -28,7 +28,8 @@ impl Cluster {
         }
     }
 
-    /// Returns whether a longer `hold` is waiting to take effect. A keeper that cannot lengthen gets it with the next term.
+    /// Returns whether a longer `hold` is waiting to take effect. A keeper that cannot lengthen gets it with
+    /// the next term.
     pub(super) fn wants_longer_hold(&self) -> bool {
         self.config.lasting && self.wanted_timing.hold > self.config.timing.hold
     }

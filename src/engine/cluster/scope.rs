@@ -6,10 +6,12 @@
 //!
 //! Otherwise the embedder watches several ranges of keys, and their changes arrive in no common order.
 //! Heartbeats are used as they arrive: each belongs to one key, and a takeover requires the revision of the
-//! last one seen. Any other change only prompts a new read, so decisions still rest on one consistent revision.
+//! last one seen. Any other change only prompts a new read, so decisions still rest on one consistent
+//! revision.
 //!
-//! The remaining nodes are seen only in reads. The revision of a heartbeat tells its age: it was written before
-//! this node received any later revision. That time is never too early, so it is as safe as seeing the heartbeat.
+//! The remaining nodes are seen only in reads. The revision of a heartbeat tells its age: it was written
+//! before this node received any later revision. That time is never too early, so it is as safe as seeing the
+//! heartbeat.
 //!
 //! This takes effect from eight nodes on. In the daemon, `cluster/state_watch.rs` runs the watches.
 

@@ -6,8 +6,8 @@
 //! restored. The current term is then ended, and the store is not trusted until its revision has caught up.
 //! An operator can force that with [`super::Request::Restored`], after which all nodes trust the store again.
 //!
-//! A restore can also raise the store's revision. It then shows in keys that are older than this node has seen
-//! them, and the store is not trusted for as long as one of them is.
+//! A restore can also raise the store's revision. It then shows in keys that are older than this node has
+//! seen them, and the store is not trusted for as long as one of them is.
 
 use super::machine::Cluster;
 use super::register::{Owner, Why};
@@ -231,7 +231,8 @@ impl Cluster {
             if self.is_watched(node) {
                 return Some(seen.at + member.timing.wait);
             }
-            // The node may have sent heartbeats until now, and may have announced a pause since the last read.
+            // The node may have sent heartbeats until now, and may have announced a pause since the last
+            // read.
             let pause = self.register.pause().map(|(_, pause)| member.timing.lasting(pause.lasts).wait);
             Some(self.now + member.timing.wait.max(pause.unwrap_or_default()))
         });

@@ -1,8 +1,8 @@
-//! Charges a failure to its cause: a child that fails because of a dependency does not count toward any restart
-//! limit.
+//! Charges a failure to its cause: a child that fails because of a dependency does not count toward any
+//! restart limit.
 //!
-//! This applies under [`crate::spec::Supervisor::contains_failures`], to the child's [suspects](super::suspects).
-//! The engine can learn of the two exits in any order:
+//! This applies under [`crate::spec::Supervisor::contains_failures`], to the child's
+//! [suspects](super::suspects). The engine can learn of the two exits in any order:
 //!
 //! | The dependency | The child |
 //! |---|---|
@@ -15,8 +15,8 @@
 //! The start order makes a child wait for a direct dependency. For any other, the child's retry stays pending
 //! until the dependency is back. A new engine repeats pending retries, so that wait need not be saved.
 //!
-//! A crash loop cannot escape the count, because each uncounted restart needs another exit of a dependency, or
-//! a run of [`INDEPENDENCE`] while the dependency is down.
+//! A crash loop cannot escape the count, because each uncounted restart needs another exit of a dependency,
+//! or a run of [`INDEPENDENCE`] while the dependency is down.
 
 use crate::records::child::{ChildIndex, ChildStatus};
 use crate::records::node::{Msg, NodeIndex};
@@ -34,7 +34,8 @@ const AFTERMATH: Duration = Duration::from_secs(5);
 /// How long an idle child may take to notice the restart of a dependency. An even later failure is charged to
 /// the dependency only if it would otherwise exceed a limit.
 const LATE_NOTICE: Duration = Duration::from_secs(600);
-/// A child that has run for this long without an indirect dependency may not need it, and does not wait for it.
+/// A child that has run for this long without an indirect dependency may not need it, and does not wait for
+/// it.
 const INDEPENDENCE: Duration = Duration::from_secs(60);
 /// SIGABRT and SIGPIPE, which are the signals that a lost connection can lead to.
 const OWN_SIGNALS: [i32; 2] = [6, 13];
@@ -173,8 +174,8 @@ impl Engine {
         self.begin_group_restart(node_index, child_index, &group, false);
     }
 
-    /// Queues the retries of the children whose indirect dependency is back or gone. Returns whether there are
-    /// any.
+    /// Queues the retries of the children whose indirect dependency is back or gone. Returns whether there
+    /// are any.
     pub(crate) fn retry_waiting_dependents(&mut self) -> bool {
         let is_plan_changed = std::mem::take(&mut self.suspicions.is_plan_changed);
         let is_over =
@@ -197,13 +198,14 @@ impl Engine {
         self.suspects(child_index).any(|dependency| self.child[dependency].state.is_live())
     }
 
-    /// Postpones the decision about a failed child if its restart would exceed the limit and a dependency may still turn out
-    /// to be the cause. Returns whether it did.
+    /// Postpones the decision about a failed child if its restart would exceed the limit and a dependency may
+    /// still turn out to be the cause. Returns whether it did.
     pub(crate) fn postpone_verdict(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
         let child = &self.child[child_index];
         let node = &self.nodes[node_index];
         let until = child.at + GRACE;
-        // Under `one_for_all` the first exit stops all siblings, so a common cause is counted only once anyway.
+        // Under `one_for_all` the first exit stops all siblings, so a common cause is counted only once
+        // anyway.
         let may_wait = self.has_running_suspect(child_index)
             && matches!(child.state, ChildStatus::Ended { .. } | ChildStatus::Pending { .. })
             && self.now < until
@@ -284,7 +286,8 @@ impl Engine {
         }
     }
 
-    /// Removes the recent restarts of a child from its restart window and from its backoff. Returns their number.
+    /// Removes the recent restarts of a child from its restart window and from its backoff. Returns their
+    /// number.
     fn take_back_charges_of(&mut self, child_index: ChildIndex) -> u32 {
         let child = &mut self.child[child_index];
         let node = &mut self.nodes[child.node];

@@ -2,8 +2,8 @@
 //!
 //! Every restart takes the same steps:
 //!
-//! 1. Decide: check the restart type, count the restart unless [a dependency is to blame](super::blame), and give up if
-//!    the limit is exceeded.
+//! 1. Decide: check the restart type, count the restart unless [a dependency is to blame](super::blame), and
+//!    give up if the limit is exceeded.
 //! 2. Stop the restart group.
 //! 3. Wait for the backoff.
 //! 4. Start the restart group.
@@ -138,8 +138,8 @@ impl Engine {
         }
     }
 
-    /// Starts a child whose backoff or parking time has elapsed, without counting the restart again, or makes a decision that
-    /// was postponed.
+    /// Starts a child whose backoff or parking time has elapsed, without counting the restart again, or makes
+    /// a decision that was postponed.
     pub(crate) fn handle_delay_elapsed(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         match self.child[child_index].state {
             ChildStatus::Pending { until: Some(_) } if self.is_held(child_index) => {
@@ -219,7 +219,8 @@ impl Engine {
         self.restart_with_delay(node_index, child_index, group, delay);
     }
 
-    /// Returns whether `child_index` stands for a service that runs elsewhere. See [`crate::spec::Worker::external`].
+    /// Returns whether `child_index` stands for a service that runs elsewhere. See
+    /// [`crate::spec::Worker::external`].
     pub(crate) fn is_external(&self, child_index: ChildIndex) -> bool {
         self.child[child_index].worker().is_some_and(|worker| worker.is_external())
     }

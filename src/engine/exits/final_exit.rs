@@ -11,7 +11,8 @@
 //! All of these lead to [`Engine::handle_final_exit`], where `essential` ends a tree. The tree
 //! then has that child's exit status.
 //!
-//! A tree also ends if a child is parked for good before an essential child that waits for it has ever started.
+//! A tree also ends if a child is parked for good before an essential child that waits for it has ever
+//! started.
 //!
 //! An exit is not final if an operator stopped the child, an apply removed it, or its supervisor is stopping.
 
@@ -24,8 +25,8 @@ use crate::spec::Strategy;
 use crate::{Engine, Reason};
 
 impl Engine {
-    /// Handles the final exit of `child_index`, and drops its record if the supervisor does not keep it. Returns
-    /// whether the tree ends as a result.
+    /// Handles the final exit of `child_index`, and drops its record if the supervisor does not keep it.
+    /// Returns whether the tree ends as a result.
     pub(crate) fn handle_final_exit(&mut self, child_index: ChildIndex) -> bool {
         let node_index = self.child[child_index].node;
         let status = self.essential_status(child_index);
@@ -44,8 +45,8 @@ impl Engine {
         }
     }
 
-    /// Ends the tree with the exit status of `parked` if an essential child cannot have its first start without it, as after a
-    /// failed migration. Returns whether it did.
+    /// Ends the tree with the exit status of `parked` if an essential child cannot have its first start
+    /// without it, as after a failed migration. Returns whether it did.
     pub(crate) fn end_if_essential_is_stranded(&mut self, parked: ChildIndex) -> bool {
         let is_stranded = |other: ChildIndex| {
             let child = &self.child[other];
@@ -80,8 +81,8 @@ impl Engine {
         found.into_iter().collect()
     }
 
-    /// Returns the exit status that the final exit of `child_index` gives its tree, or `None` if neither `child_index` nor
-    /// anything below it is essential.
+    /// Returns the exit status that the final exit of `child_index` gives its tree, or `None` if neither
+    /// `child_index` nor anything below it is essential.
     fn essential_status(&self, child_index: ChildIndex) -> Option<Exit> {
         let child = &self.child[child_index];
         match (child.worker(), child.item.supervisor()) {

@@ -436,7 +436,8 @@ impl Engine {
                 let early = is_short_run && !self.prevents_restart(child_index, reason, exit);
                 self.set_state(child_index, ChildStatus::Ended { reason, early });
                 self.post(node_index, Msg::Exited(child_index, generation));
-                // The exit of a marked child counts as its stop, so no decision follows that could name the cause.
+                // The exit of a marked child counts as its stop, so no decision follows that could name the
+                // cause.
                 if let Some(dependency) = blamed.filter(|_| self.child[child_index].mark) {
                     self.record_blame(child_index, dependency);
                 }

@@ -87,7 +87,8 @@ impl RestartWindow {
         self.total
     }
 
-    /// Takes back a restart that was recorded at `at`. Its entry stays, because a saved window only loses its oldest entries.
+    /// Takes back a restart that was recorded at `at`. Its entry stays, because a saved window only loses its
+    /// oldest entries.
     pub fn remove(&mut self, at: Time) {
         if let Some((_, n)) = self.runs.iter_mut().rfind(|(second, n)| *second == at.seconds() && *n > 0) {
             *n -= 1;

@@ -1,7 +1,7 @@
 //! Finds the dependencies that can be the cause of a child's failure.
 //!
-//! These are the children that a chain of `after` leads to, from the child itself or from a supervisor above it.
-//! A supervisor in that chain stands for its services too.
+//! These are the children that a chain of `after` leads to, from the child itself or from a supervisor above
+//! it. A supervisor in that chain stands for its services too.
 
 use crate::Engine;
 use crate::event::PathId;
@@ -10,8 +10,8 @@ use crate::records::plan::ChildSpec;
 use crate::spec::Strategy;
 use std::collections::{HashSet, VecDeque};
 
-/// A breadth-first search. It follows paths instead of edges, because a temporary one-shot loses its record and
-/// its edges when it has finished.
+/// A breadth-first search. It follows paths instead of edges, because a temporary one-shot loses its record
+/// and its edges when it has finished.
 struct Suspects<'a> {
     engine: &'a Engine,
     open: VecDeque<PathId>,
@@ -97,8 +97,8 @@ impl Engine {
             && !is_giving_up
     }
 
-    /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for good, or if
-    /// another instance of its pool does its work.
+    /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for good, or
+    /// if another instance of its pool does its work.
     pub(super) fn is_missing(&self, dependency: ChildIndex) -> bool {
         let child = &self.child[dependency];
         let has_finished = child.state == ChildStatus::Down

@@ -1,8 +1,9 @@
 //! Restart limits with a [minimum uptime](crate::spec::Limit::min_uptime), which count only failed starts.
 //!
-//! * A worker that exits before it has been ready for that time has failed to start, whatever its exit status. The start is
-//!   counted and retried, even if the worker is temporary.
-//! * A longer run clears the count. If the restart type restarts the worker afterwards, that restart is not counted.
+//! * A worker that exits before it has been ready for that time has failed to start, whatever its exit
+//!   status. The start is counted and retried, even if the worker is temporary.
+//! * A longer run clears the count. If the restart type restarts the worker afterwards, that restart is not
+//!   counted.
 
 use crate::Engine;
 use crate::event::Reason;

@@ -166,8 +166,8 @@ pub enum Verb {
     // ---- OTP's API. The path names the supervisor.
     /// `start_child/2`. The child is appended to the start order.
     StartChild(Box<spec::Child>),
-    /// `start_child/2` of a `simple_one_for_one` supervisor. `key` overrides the template's key for this instance,
-    /// also in its restarts.
+    /// `start_child/2` of a `simple_one_for_one` supervisor. `key` overrides the template's key for this
+    /// instance, also in its restarts.
     StartInstance {
         /// The key to start instead of the template's key.
         key: Option<Key>,

@@ -79,7 +79,8 @@ pub enum Input {
         /// Whether its starts are trials.
         enabled: bool,
     },
-    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's children.
+    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's
+    /// children.
     SetSavedStops(BTreeSet<String>),
 }
 

@@ -42,9 +42,9 @@ pub struct Supervisor {
     pub retry_after: Option<Duration>,
     /// *Beyond OTP.* This supervisor does not start with its siblings, but only when an operator starts it.
     pub manual: bool,
-    /// *Beyond OTP.* A child that fails because a direct or indirect dependency is down is not counted. A worker
-    /// that fails right after an operator has started it is parked. A child that hangs in its start or stop
-    /// does not delay its independent siblings.
+    /// *Beyond OTP.* A child that fails because a direct or indirect dependency is down is not counted. A
+    /// worker that fails right after an operator has started it is parked. A child that hangs in its start or
+    /// stop does not delay its independent siblings.
     pub contains_failures: bool,
     /// The children, in start order, or the template of `simple_one_for_one`.
     pub children: Children,
@@ -222,8 +222,9 @@ pub struct Worker {
 impl Worker {
     /// Returns the settings of an *external* worker, which stands for a service that runs elsewhere.
     ///
-    /// It is waited for without a time limit. When it exits or fails, its restart group is restarted at once, and the
-    /// restart is never counted, because the failure is not this supervisor's and giving up would not repair it.
+    /// It is waited for without a time limit. When it exits or fails, its restart group is restarted at once,
+    /// and the restart is never counted, because the failure is not this supervisor's and giving up would not
+    /// repair it.
     #[doc(hidden)]
     pub fn external(key: Key, settle: Duration) -> Worker {
         let ready = Ready { probe: true, within: None, settle };
@@ -396,7 +397,8 @@ pub struct Backoff {
 }
 
 impl Default for Backoff {
-    /// Returns the backoff of tree files: one immediate restart, and then delays that double from 2 s to 30 s.
+    /// Returns the backoff of tree files: one immediate restart, and then delays that double from 2 s to 30
+    /// s.
     fn default() -> Backoff {
         let max = Duration::from_secs(30);
         let first = Duration::from_secs(2);
@@ -415,8 +417,9 @@ pub struct Limit {
     pub exhausted: Exhausted,
     /// A parked child is tried again after this time.
     pub retry_after: Option<Duration>,
-    /// With a time, only failed starts are counted, and a run that was ready for less than this time is a failed start. Failed
-    /// starts are then retried whatever the restart type, and a longer run clears the count.
+    /// With a time, only failed starts are counted, and a run that was ready for less than this time is a
+    /// failed start. Failed starts are then retried whatever the restart type, and a longer run clears the
+    /// count.
     pub min_uptime: Option<Duration>,
 }
 

@@ -73,7 +73,8 @@ pub enum State {
     Stopped,
     /// A one-shot that has finished, or a child that declined to start.
     Done,
-    /// Down until an operator starts it or its retry time comes. A declared temporary child that failed is shown as parked.
+    /// Down until an operator starts it or its retry time comes. A declared temporary child that failed is
+    /// shown as parked.
     Parked,
 }
 
@@ -247,7 +248,8 @@ impl Engine {
                         ChildStatus::Up { ready: true } | ChildStatus::Done
                     )
                 });
-                // The dependency that is least likely to come up by itself is the one an operator has to know about.
+                // The dependency that is least likely to come up by itself is the one an operator has to know
+                // about.
                 unmet.min_by_key(|&&dependency| match self.child[dependency].state {
                     ChildStatus::Down | ChildStatus::Parked => 0,
                     ChildStatus::Waiting => 1,

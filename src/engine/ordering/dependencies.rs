@@ -145,8 +145,9 @@ impl Engine {
             && (becomes_idle || self.edges(child_index, |edges| &edges.after).iter().all(is_ready))
     }
 
-    /// Returns whether `child_index` could not start again after a restart, because it waits for a child that is stopped or parked.
-    /// `with_siblings`: the restart also starts the siblings that are down and not held.
+    /// Returns whether `child_index` could not start again after a restart, because it waits for a child that
+    /// is stopped or parked. `with_siblings`: the restart also starts the siblings that are down and not
+    /// held.
     pub(crate) fn lacks_dependency(&self, child_index: ChildIndex, with_siblings: bool) -> bool {
         let mut seen = HashSet::new();
         let mut open = vec![child_index];
@@ -163,8 +164,8 @@ impl Engine {
         false
     }
 
-    /// Returns whether `child_index` must wait for a sibling that is marked to stop or, under `one_for_all`, is in
-    /// backoff.
+    /// Returns whether `child_index` must wait for a sibling that is marked to stop or, under `one_for_all`,
+    /// is in backoff.
     fn is_blocked_by_sibling(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
         let node = &self.nodes[node_index];
         if node.sup.strategy == Strategy::OneForAll {
@@ -217,8 +218,8 @@ impl Engine {
         }
     }
 
-    /// Marks the running members of a restart group to stop, and queues the others for starting. `child_index` itself
-    /// is not queued while its backoff lasts.
+    /// Marks the running members of a restart group to stop, and queues the others for starting.
+    /// `child_index` itself is not queued while its backoff lasts.
     pub(crate) fn restart_group_by_dependencies(
         &mut self,
         node_index: NodeIndex,

@@ -351,8 +351,8 @@ impl Engine {
         }
     }
 
-    /// Stops the restart group of `child_index` and, if `now` is true, starts it again. Otherwise the start waits for a
-    /// backoff.
+    /// Stops the restart group of `child_index` and, if `now` is true, starts it again. Otherwise the start
+    /// waits for a backoff.
     pub(crate) fn restart_group_listed(
         &mut self,
         node_index: NodeIndex,
@@ -432,8 +432,8 @@ impl Engine {
             .any(|op| op.stop.len() == 0 && op.start.last() == Some(child_index))
     }
 
-    /// Removes the starts that must not proceed from the current operation, after the start of `child_index` has
-    /// failed.
+    /// Removes the starts that must not proceed from the current operation, after the start of `child_index`
+    /// has failed.
     pub(crate) fn trim_operation_after_failure(&mut self, node_index: NodeIndex, child_index: ChildIndex) {
         if self.is_restarted_alone(node_index) {
             return self.remove_from_operation(child_index);
@@ -454,7 +454,8 @@ impl Engine {
         }
     }
 
-    /// An operator stops a child that the operation is starting or still has to start. The operation continues without it.
+    /// An operator stops a child that the operation is starting or still has to start. The operation
+    /// continues without it.
     pub(crate) fn cancel_start(&mut self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
         if !self.nodes[node_index].ops.iter().any(|op| op.start.iter().any(|other| other == child_index)) {
             return false;

@@ -1,9 +1,9 @@
 //! Lets a supervisor in listed order work around an operation that is held up by one of its children.
 //!
-//! In OTP, a child that hangs in its start or stop blocks everything else that its supervisor has to do. Under
-//! [`crate::spec::Supervisor::contains_failures`], an operation is *set aside* while it waits for readiness, and
-//! once it has waited for [`STALL`] for a child to be executed or to stop. It then delays only the messages
-//! that conflict with it.
+//! In OTP, a child that hangs in its start or stop blocks everything else that its supervisor has to do.
+//! Under [`crate::spec::Supervisor::contains_failures`], an operation is *set aside* while it waits for
+//! readiness, and once it has waited for [`STALL`] for a child to be executed or to stop. It then delays only
+//! the messages that conflict with it.
 //!
 //! | Strategy | What goes ahead | How |
 //! |---|---|---|
@@ -24,8 +24,8 @@ use crate::{Engine, Time, Verb};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// How long an operation may block its supervisor. Ordinary starts and stops are quicker, so they still happen
-/// one at a time.
+/// How long an operation may block its supervisor. Ordinary starts and stops are quicker, so they still
+/// happen one at a time.
 const STALL: Duration = Duration::from_secs(1);
 
 impl Engine {

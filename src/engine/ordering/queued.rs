@@ -111,7 +111,8 @@ impl Engine {
         }
     }
 
-    /// Handles a timer of `child_index` that is due. Returns `true` if it belongs to a paused timeout that has time left.
+    /// Handles a timer of `child_index` that is due. Returns `true` if it belongs to a paused timeout that
+    /// has time left.
     pub(crate) fn continue_pause(&mut self, child_index: ChildIndex, timer: TimerId) -> bool {
         let Some(pause) = self.pause_of(child_index, timer) else { return false };
         let left = self.queued.time_left(pause, self.now);
@@ -143,8 +144,8 @@ impl Engine {
 
     /// Sets the timer at which a paused timeout is examined again.
     ///
-    /// The child's deadline, which is shown and saved, is the earliest time at which the timeout could expire.
-    /// It is renewed halfway, so that an engine that takes over finds at least half of the time left.
+    /// The child's deadline, which is shown and saved, is the earliest time at which the timeout could
+    /// expire. It is renewed halfway, so that an engine that takes over finds at least half of the time left.
     fn watch_pause(&mut self, child_index: ChildIndex, now: Time, left: Duration) {
         let generation = self.child[child_index].generation;
         let Some(pause) = self.queued.pauses.get(&generation).copied() else { return };

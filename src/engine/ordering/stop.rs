@@ -124,8 +124,8 @@ impl Engine {
         }
     }
 
-    /// Returns the time that a generation has to become ready, or `None` if there is no limit. For a one-shot, this includes its
-    /// `runtime_max`.
+    /// Returns the time that a generation has to become ready, or `None` if there is no limit. For a
+    /// one-shot, this includes its `runtime_max`.
     #[doc(hidden)]
     pub fn ready_timeout(&self, generation: crate::Gen) -> Option<Duration> {
         let worker = self.child[*self.generations.get(&generation)?].worker()?;
@@ -142,7 +142,8 @@ impl Engine {
         })
     }
 
-    /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it counts as stuck.
+    /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it counts as
+    /// stuck.
     pub(crate) fn move_stop_timer(&mut self, generation: crate::Gen, to: crate::Time, killed: bool) {
         let Some(&child_index) = self.generations.get(&generation) else { return };
         let alarm = self.child[child_index].timer.timeout_of(child_index);
@@ -170,8 +171,8 @@ impl Engine {
         }
     }
 
-    /// Returns how long `child_index` may take to stop, given its share of the supervisor's deadline. `None` means no
-    /// limit.
+    /// Returns how long `child_index` may take to stop, given its share of the supervisor's deadline. `None`
+    /// means no limit.
     fn stop_timeout(&self, child_index: ChildIndex) -> Option<Duration> {
         let own = match self.child[child_index].shutdown() {
             Shutdown::BrutalKill => return Some(Duration::ZERO),
@@ -242,8 +243,8 @@ impl Engine {
         }
     }
 
-    /// Computes the longest chain of shutdown times from `child_index` through its dependencies, which stop later. Uses
-    /// an explicit stack because the graph may be deep.
+    /// Computes the longest chain of shutdown times from `child_index` through its dependencies, which stop
+    /// later. Uses an explicit stack because the graph may be deep.
     fn compute_chain_times(&self, child_index: ChildIndex, chains: &mut HashMap<ChildIndex, Duration>) {
         let mut stack = vec![child_index];
         while let Some(&other) = stack.last() {

@@ -11,8 +11,8 @@
 //! * `Up{ready:false}`: the program was executed but is not ready yet.
 //! * `Ended`: the child has exited, but its supervisor has not handled the exit. OTP reports such a child as
 //!   running.
-//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox, or waits for a timer
-//!   or for an indirect dependency.
+//! * `Pending{None}`: OTP's `restarting`. A retry message is in the supervisor's mailbox, or waits for a
+//!   timer or for an indirect dependency.
 //! * `Pending{Some}`: the restart has been counted and waits for its backoff.
 //!
 //! Only [`Engine::set_state`] changes the state.
@@ -177,7 +177,8 @@ pub(crate) struct Extensions {
     /// The generation whose failed health check the supervisor has acted on. It is considered hung until it
     /// exits.
     pub sick: Gen,
-    /// The generation of a supervisor that a group restart has passed over, because a held service runs below it.
+    /// The generation of a supervisor that a group restart has passed over, because a held service runs below
+    /// it.
     pub passed_over: Gen,
     /// The generation whose program could not be executed, and which therefore has no exit status.
     pub unexecuted: Gen,

@@ -1,8 +1,9 @@
 //! Declared children that their supervisor has dropped.
 //!
-//! OTP forgets a temporary child when it exits, and so does the supervisor here. An operator still has to see that a declared
-//! service is down, so the view keeps a row for a child that failed or was stopped by an operator. The row is derived from the
-//! last exit reason of the path, which is saved with the run state. It has no influence on supervision.
+//! OTP forgets a temporary child when it exits, and so does the supervisor here. An operator still has to see
+//! that a declared service is down, so the view keeps a row for a child that failed or was stopped by an
+//! operator. The row is derived from the last exit reason of the path, which is saved with the run state. It
+//! has no influence on supervision.
 
 use super::node::Phase;
 use crate::event::PathId;
@@ -37,7 +38,8 @@ impl Engine {
         stopped && !place.is_undeclared || self.has_failed(id)
     }
 
-    /// Records why the child at `id` was dropped, where its exit status does not show it. Does nothing if it was not dropped.
+    /// Records why the child at `id` was dropped, where its exit status does not show it. Does nothing if it
+    /// was not dropped.
     pub(crate) fn set_drop_reason(&mut self, id: PathId, reason: Reason) {
         let place = &mut self.paths[id];
         if place.child.is_none() {

@@ -1,8 +1,10 @@
-//! The record of a running supervisor. A supervisor gets a new record, with an empty mailbox, each time that it starts.
+//! The record of a running supervisor. A supervisor gets a new record, with an empty mailbox, each time that
+//! it starts.
 //!
-//! A supervisor handles its messages in arrival order. In listed order ([`crate::ordering::listed`]) it carries out one
-//! operation at a time, and its mailbox is closed unless that operation only waits for readiness or has
-//! stalled. In dependency order ([`crate::ordering::dependencies`]) the mailbox is always open.
+//! A supervisor handles its messages in arrival order. In listed order ([`crate::ordering::listed`]) it
+//! carries out one operation at a time, and its mailbox is closed unless that operation only waits for
+//! readiness or has stalled. In dependency order ([`crate::ordering::dependencies`]) the mailbox is always
+//! open.
 //!
 //! The outcomes of children are not messages: they change the child at once and wake the supervisor. An
 //! unrequested exit is both. The child becomes `Ended` at once, and a message determines when the supervisor

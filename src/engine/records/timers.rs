@@ -33,8 +33,8 @@ pub(crate) enum Alarm {
     Stalled(NodeIndex),
 }
 
-/// Identifies a child's valid timer. 0 means that it has none. The lowest two bits are the kind of timeout, so
-/// that finding it needs no search of the heap.
+/// Identifies a child's valid timer. 0 means that it has none. The lowest two bits are the kind of timeout,
+/// so that finding it needs no search of the heap.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct TimerId(u64);
 

@@ -188,8 +188,8 @@ impl Engine {
         }
     }
 
-    /// Returns the state to save for one path, with only the two latest entries of its restart window. Returns
-    /// `None` if there is nothing to save any more.
+    /// Returns the state to save for one path, with only the two latest entries of its restart window.
+    /// Returns `None` if there is nothing to save any more.
     pub fn saved(&self, id: PathId) -> Option<SavedPath> {
         if id == FOREST || !self.paths.contains(id) {
             return None;

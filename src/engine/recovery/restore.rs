@@ -98,7 +98,8 @@ impl Engine {
             }
             (None, Some(found)) => self.adopt_process(child_index, found, saved_path, ends),
             (None, None) => match child.map(|child| child.state) {
-                // The run of a job is part of no operation, so a job that waited for its turn would wait forever.
+                // The run of a job is part of no operation, so a job that waited for its turn would wait
+                // forever.
                 Some(ChildStatus::Starting) if self.child[child_index].summary.job => {
                     self.restore_inactive(child_index, Some(ChildStatus::Done))
                 }

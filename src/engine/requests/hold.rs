@@ -8,8 +8,9 @@
 //! * A running process is left alone.
 //! * An exit is recorded, and nothing follows from it.
 //! * Group restarts neither stop nor start it, and a new incarnation of its supervisor does not start it.
-//! * While it runs, group restarts also pass over the supervisors above it, and an operator cannot restart those. A
-//!   supervisor that was passed over because of a crash or a manual restart is restarted after the release.
+//! * While it runs, group restarts also pass over the supervisors above it, and an operator cannot restart
+//!   those. A supervisor that was passed over because of a crash or a manual restart is restarted after the
+//!   release.
 //! * It still stops when a supervisor above it is stopped or gives up, and an operator can start and stop it.
 
 use crate::effect::ErrorKind;
@@ -182,7 +183,8 @@ impl Engine {
             || self.shelters_held(child_index)
     }
 
-    /// Returns whether a held service is running below this supervisor, so that restarting it would defeat the hold.
+    /// Returns whether a held service is running below this supervisor, so that restarting it would defeat
+    /// the hold.
     pub(crate) fn shelters_held(&self, child_index: ChildIndex) -> bool {
         let runs =
             |it: ChildIndex| matches!(self.child[it].state, ChildStatus::Starting | ChildStatus::Up { .. });

@@ -112,7 +112,8 @@ impl Engine {
         self.request_stop_because(child_index, Stop::Declined);
     }
 
-    /// Handles a job's turn to start. It runs only if that was requested, and the request then waits for the result.
+    /// Handles a job's turn to start. It runs only if that was requested, and the request then waits for the
+    /// result.
     pub(crate) fn begin_job_start(&mut self, child_index: ChildIndex) {
         self.child[child_index].history.trial = Trial::None;
         if !self.has_start_request(child_index) {
@@ -162,7 +163,8 @@ impl Engine {
         self.finish_job_run(child_index, Reason::FailedStart, Reply::Error(ErrorKind::StartFailed));
     }
 
-    /// Makes a job idle after a run that has left no process, and answers the requests that wait for its result.
+    /// Makes a job idle after a run that has left no process, and answers the requests that wait for its
+    /// result.
     pub(crate) fn finish_job_run(&mut self, child_index: ChildIndex, reason: Reason, reply: Reply) {
         self.cancel_timer(child_index);
         self.reply_to_waiters(child_index, |of| of == WaitKind::JobResult, reply);

@@ -66,8 +66,8 @@ impl Engine {
         );
     }
 
-    /// Returns whether a stop of `child_index` bypasses the mailbox, because the current operation is starting `child_index` or
-    /// still has to. Otherwise a hanging start could not be cancelled.
+    /// Returns whether a stop of `child_index` bypasses the mailbox, because the current operation is
+    /// starting `child_index` or still has to. Otherwise a hanging start could not be cancelled.
     pub(crate) fn stop_bypasses_mailbox(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
         let node = &self.nodes[node_index];
         !node.by_dependencies()
@@ -425,8 +425,8 @@ impl Engine {
         }
     }
 
-    /// Returns whether a restart would stop `child_index` and then be unable to start it. A held supervisor starts no children,
-    /// and no supervisor starts a held one.
+    /// Returns whether a restart would stop `child_index` and then be unable to start it. A held supervisor
+    /// starts no children, and no supervisor starts a held one.
     fn could_not_start_again(&self, node_index: NodeIndex, child_index: ChildIndex, only: bool) -> bool {
         let with_siblings = !only && self.nodes[node_index].sup.strategy == Strategy::OneForAll;
         self.child[child_index].is_supervisor() && self.is_held(child_index)
@@ -471,7 +471,8 @@ impl Engine {
         None
     }
 
-    /// Serves a request for a dropped child. An operator can start a declared temporary child again, at its declared position.
+    /// Serves a request for a dropped child. An operator can start a declared temporary child again, at its
+    /// declared position.
     fn serve_dropped_child(
         &mut self,
         node_index: NodeIndex,

@@ -9,7 +9,8 @@ use crate::Engine;
 use crate::event::PathId;
 
 impl Engine {
-    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's children.
+    /// Replaces the set of paths whose stop is saved. This neither stops nor starts a running tree's
+    /// children.
     pub(crate) fn replace_saved_stops(&mut self, paths: BTreeSet<String>) {
         let earlier = std::mem::replace(&mut self.saved_stops, paths);
         let changed: Vec<String> = earlier.symmetric_difference(&self.saved_stops).cloned().collect();

@@ -7,8 +7,8 @@
 //! * Watches lag, break and stall, and the store has outages.
 //! * Trees give up, start slowly or get stuck.
 //! * Operators send arbitrary requests.
-//! * In failsafe mode, messages are late, lost and replayed, the nodes' lists differ, and some nodes run an earlier
-//!   release (`failsafe.rs`).
+//! * In failsafe mode, messages are late, lost and replayed, the nodes' lists differ, and some nodes run an
+//!   earlier release (`failsafe.rs`).
 //!
 //! The invariants I1 to I8 are checked after every event (`judge.rs`). Then all faults are healed, and
 //! `after.rs` checks the recovery:

@@ -318,7 +318,8 @@ pub(super) fn add_channel(channels: &mut Vec<String>, attribute: &str) {
     }
 }
 
-/// Keeps the first definition of each component. ACS serves a database with more, so they are only warned about.
+/// Keeps the first definition of each component. ACS serves a database with more, so they are only warned
+/// about.
 fn merge_duplicate_components(report: &mut Report, deployment: &mut Deployment) {
     let mut seen = BTreeMap::new();
     deployment.components.retain(|component| {

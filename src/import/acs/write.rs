@@ -197,7 +197,8 @@ fn container_groups(placement: &Placement, containers: &[PlacedContainer], main:
     text
 }
 
-/// Returns one supervisor of containers. A host has only one container daemon, so it is added only if `may_add_daemon` is set.
+/// Returns one supervisor of containers. A host has only one container daemon, so it is added only if
+/// `may_add_daemon` is set.
 fn container_group(
     placement: &Placement,
     id: &str,
@@ -231,7 +232,8 @@ fn container_group(
         text.push('\n');
     }
 
-    // The manager is a sibling of the containers, because the supervisor's own `after` would not delay their restarts.
+    // The manager is a sibling of the containers, because the supervisor's own `after` would not delay their
+    // restarts.
     let manager = after.is_empty().then(|| unused_id("manager", containers));
     if let Some(id) = &manager {
         text.push('\n');

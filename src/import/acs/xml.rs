@@ -48,7 +48,8 @@ pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Opt
     }
 }
 
-/// Checks what the parser does not limit: it recurses into every element, and expands any number of entity references.
+/// Checks what the parser does not limit: it recurses into every element, and expands any number of entity
+/// references.
 fn check_size(text: &str) -> Result<(), Exceeded> {
     /// The parser follows at most this many references from within one entity.
     const INNER_REFERENCES: usize = 255;

@@ -79,7 +79,8 @@ impl<'a> Project<'a> {
         own.unwrap_or_else(|| format!("{}-{}-{number}", self.loaded.name, service.name))
     }
 
-    /// Returns the name of the first container of another service. A missing service is reported as a dependency.
+    /// Returns the name of the first container of another service. A missing service is reported as a
+    /// dependency.
     pub(super) fn container_of(&self, name: &'a str) -> String {
         self.service(name).map(|service| self.container_name(&service, 1)).unwrap_or_default()
     }

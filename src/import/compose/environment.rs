@@ -1,5 +1,5 @@
-//! Converts `environment` and `env_file`. The tree refers to the files, and copies only the values that woodward would parse
-//! differently from Compose.
+//! Converts `environment` and `env_file`. The tree refers to the files, and copies only the values that
+//! woodward would parse differently from Compose.
 
 use super::super::dotenv;
 use super::Project;
@@ -11,7 +11,8 @@ use crate::tree::write::{Node, list, string, table};
 impl<'a> Project<'a> {
     /// Sets `environment`, `environment_file` and `pass_environment`.
     pub(super) fn convert_environment(&mut self, service: &Service<'a>, node: &mut Node) {
-        // A name without a value passes that variable through. Compose can also take it from `.env`, which woodward will not read.
+        // A name without a value passes that variable through. Compose can also take it from `.env`, which
+        // woodward will not read.
         let loaded = self.loaded;
         let from_dotenv = |name: &str| {
             let value = loaded.dotenv.get(name)?;
@@ -49,8 +50,8 @@ impl<'a> Project<'a> {
         }
     }
 
-    /// Returns an entry of `environment_file`, with `-` before a file that may be missing. Adds the file's variables to `earlier`,
-    /// and updates `differing`, the variables that must be copied into the tree.
+    /// Returns an entry of `environment_file`, with `-` before a file that may be missing. Adds the file's
+    /// variables to `earlier`, and updates `differing`, the variables that must be copied into the tree.
     fn env_file(
         &mut self,
         entry: &Yaml,

@@ -1,7 +1,7 @@
 //! Finds, reads and merges the files of a project as `docker compose` does.
 //!
-//! In each file, variables are substituted first. `extends` and `include` are resolved next, and the result is merged over the
-//! earlier files.
+//! In each file, variables are substituted first. `extends` and `include` are resolved next, and the result
+//! is merged over the earlier files.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -272,7 +272,8 @@ impl Loader<'_> {
         }
     }
 
-    /// Merges `service` over the service that it extends, recursively. It is one of `services`, whose file is in `directory`.
+    /// Merges `service` over the service that it extends, recursively. It is one of `services`, whose file is
+    /// in `directory`.
     fn resolve_extends(
         &mut self,
         name: &str,

@@ -54,7 +54,8 @@ pub fn normalize(document: &mut Node) {
     }
 }
 
-/// Converts a list of `NAME=value` into a mapping. A list with other items stays as it is, and is reported later.
+/// Converts a list of `NAME=value` into a mapping. A list with other items stays as it is, and is reported
+/// later.
 fn convert_to_map(node: &mut Node) {
     let Value::List(items) = &node.value else { return };
     let pairs = items.iter().map(|item| {
@@ -138,7 +139,8 @@ fn remove_resets(node: &mut Node) {
     node.items_mut().iter_mut().for_each(remove_resets);
 }
 
-/// Returns the text that identifies an item in the list of a service's `key`. For a mount, this is the path in the container.
+/// Returns the text that identifies an item in the list of a service's `key`. For a mount, this is the path
+/// in the container.
 fn identity(key: &str, item: &Node) -> Option<String> {
     let field = |name: &str| item.peek(name).and_then(Node::peek_text);
     let text = match (key, item.peek_text()) {
@@ -178,12 +180,14 @@ pub fn rebase_document(directory: &Path, document: &mut Node) {
     }
 }
 
-/// Returns whether a named volume is a directory of the host, whose path Compose resolves like that of a bind mount.
+/// Returns whether a named volume is a directory of the host, whose path Compose resolves like that of a bind
+/// mount.
 pub fn is_bound_volume(volume: &Node) -> bool {
     volume.peek("driver_opts").and_then(|options| options.peek("o")?.peek_text()) == Some("bind")
 }
 
-/// Resolves the relative paths of a service against `directory`, which contains the file that defines the service.
+/// Resolves the relative paths of a service against `directory`, which contains the file that defines the
+/// service.
 pub fn rebase_service(directory: &Path, service: &mut Node) {
     for (key, node) in service.pairs_mut() {
         if let ("build", Value::Map(build)) = (key.as_str(), &mut node.value) {

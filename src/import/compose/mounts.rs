@@ -63,7 +63,8 @@ impl<'a> Project<'a> {
         self.convert_files(service, "configs", "/", run);
     }
 
-    /// Converts a volume in the long syntax. Returns its path on the host if that is to be created when it is missing.
+    /// Converts a volume in the long syntax. Returns its path on the host if that is to be created when it is
+    /// missing.
     fn long_volume(
         &mut self,
         volume: &'a Yaml,
@@ -144,8 +145,8 @@ impl<'a> Project<'a> {
         None
     }
 
-    /// Returns the runtime's name for a volume. A runtime would silently create a missing one as an empty local volume, so one that
-    /// is external or has options is prepared before `node` starts.
+    /// Returns the runtime's name for a volume. A runtime would silently create a missing one as an empty
+    /// local volume, so one that is external or has options is prepared before `node` starts.
     fn named_volume(&mut self, name: &'a str, node: &mut Node) -> String {
         let definition = self.refer_to("volumes", name);
         let (real, is_external) = self.runtime_name(name, definition);

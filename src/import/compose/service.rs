@@ -79,7 +79,8 @@ impl<'a> Service<'a> {
         all.into_iter().map(|link| link.split_once(':').unwrap_or((link, link))).collect()
     }
 
-    /// Returns how many containers the service has. If `scale` contradicts `deploy.replicas`, it is left to be reported.
+    /// Returns how many containers the service has. If `scale` contradicts `deploy.replicas`, it is left to
+    /// be reported.
     pub fn replicas(&self) -> u32 {
         let count = |text: &str| Some(u32::try_from(text.parse::<u128>().ok()?).unwrap_or(u32::MAX));
         let replicas = self.yaml.get("deploy").and_then(|deploy| deploy.parse_of("replicas", count));

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// Splits a command into arguments as Compose does, which is without a shell. Compose stops at the first unquoted shell operator,
-/// so the second value is the text that it drops. Returns `None` if a quote is never closed.
+/// Splits a command into arguments as Compose does, which is without a shell. Compose stops at the first
+/// unquoted shell operator, so the second value is the text that it drops. Returns `None` if a quote is never
+/// closed.
 pub fn split(text: &str) -> Option<(Vec<String>, &str)> {
     let mut words = Vec::new();
     let mut word = None::<String>;

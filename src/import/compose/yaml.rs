@@ -1,7 +1,7 @@
 //! Parses YAML as Compose does, and tracks which values the import has consumed.
 //!
-//! Every accessor marks what it returns. [`Node::unconsumed`] lists the rest, so a key that no code reads is reported without
-//! appearing in any list of known keys.
+//! Every accessor marks what it returns. [`Node::unconsumed`] lists the rest, so a key that no code reads is
+//! reported without appearing in any list of known keys.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,7 +143,8 @@ impl Node {
         self.peek_text().inspect(|_| self.consume())
     }
 
-    /// Consumes the scalar for `key`. Like Compose, it treats an empty one, such as an unset variable, as missing.
+    /// Consumes the scalar for `key`. Like Compose, it treats an empty one, such as an unset variable, as
+    /// missing.
     pub fn text_of(&self, key: &str) -> Option<&str> {
         self.get(key)?.text().filter(|text| !text.is_empty())
     }
@@ -178,8 +179,8 @@ impl Node {
         self.get(key).into_iter().flat_map(Node::pairs).map(|(name, node)| (name, node.text())).collect()
     }
 
-    /// Returns the path and position of everything below this value that has not been consumed, and consumes it. Extension keys
-    /// (`x-...`) have no meaning in Compose and are not listed.
+    /// Returns the path and position of everything below this value that has not been consumed, and consumes
+    /// it. Extension keys (`x-...`) have no meaning in Compose and are not listed.
     pub fn unconsumed(&self, path: &str) -> Vec<(String, Place)> {
         let mut found = Vec::new();
         self.reach().collect_unconsumed(path, &mut found);
@@ -359,7 +360,8 @@ fn mapping(entries: Vec<Node>) -> Result<Vec<(String, Node)>, String> {
     Ok(merged)
 }
 
-/// Interprets an unquoted scalar. Compose keeps `yes` and `off` as they are, but rewrites `010` as `8` and `1.50` as `1.5`.
+/// Interprets an unquoted scalar. Compose keeps `yes` and `off` as they are, but rewrites `010` as `8` and
+/// `1.50` as `1.5`.
 fn resolve(text: &str) -> Value {
     Value::Text(match text {
         "" | "~" | "null" | "Null" | "NULL" => return Value::Null,

@@ -7,8 +7,8 @@ use crate::import::{VARIABLE_CLOSE, VARIABLE_OPEN, text};
 use crate::plan::schedule::fuzz::names_a_zone;
 use crate::tree::write::HOST;
 
-/// Checks that a crontab, in both formats, yields either errors with a position or a tree with one job for each line. Each
-/// job must have a unique ID, the command of its line, and a valid schedule.
+/// Checks that a crontab, in both formats, yields either errors with a position or a tree with one job for
+/// each line. Each job must have a unique ID, the command of its line, and a valid schedule.
 pub(crate) fn crontab(data: &[u8]) {
     let Ok(text) = text::decode(data) else { return };
     // With `HOME` set, the import looks up no user.

@@ -4,8 +4,8 @@ use std::collections::{HashMap, HashSet};
 
 use crate::tree::write::id;
 
-/// Returns a distinct ID for each command. It is the name of the program. If several jobs run that program, the
-/// word that best tells them apart follows, and then a number if necessary.
+/// Returns a distinct ID for each command. It is the name of the program. If several jobs run that program,
+/// the word that best tells them apart follows, and then a number if necessary.
 pub(super) fn of_jobs(commands: &[String]) -> Vec<String> {
     let mut jobs: HashMap<&str, usize> = HashMap::new();
     let mut jobs_with_word: HashMap<(&str, &str), usize> = HashMap::new();
@@ -36,8 +36,8 @@ pub(super) fn of_jobs(commands: &[String]) -> Vec<String> {
     commands.iter().map(name).collect()
 }
 
-/// Returns the subcommands and file names in a command. Options and their values are left out, because they may
-/// be passwords.
+/// Returns the subcommands and file names in a command. Options and their values are left out, because they
+/// may be passwords.
 fn words(command: &str) -> impl Iterator<Item = &str> {
     let previous = std::iter::once("").chain(command.split_whitespace());
     previous.zip(command.split_whitespace()).filter_map(|(previous, word)| {

@@ -1,7 +1,8 @@
 //! Converts a `supervisord.conf` that is run without an import.
 //!
-//! `supervisorctl` adds and removes one group at a time, so the running groups can come from different versions of the
-//! file. The last line of the tree's text is therefore a comment with its [`Programs`], from which another text can be built.
+//! `supervisorctl` adds and removes one group at a time, so the running groups can come from different
+//! versions of the file. The last line of the tree's text is therefore a comment with its [`Programs`], from
+//! which another text can be built.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,8 @@ pub(crate) const OPTION_VARIABLES: [&str; 2] = ["identifier", "strip_ansi"];
 
 /// How a file is run without an import.
 pub(super) struct Direct {
-    /// Whether woodward was started as `supervisord`, and has itself taken on the user, the directory and the umask.
+    /// Whether woodward was started as `supervisord`, and has itself taken on the user, the directory and the
+    /// umask.
     pub is_drop_in: bool,
     pub log_directory: Option<String>,
     pub log_suffix: String,
@@ -96,7 +98,8 @@ impl Programs {
         true
     }
 
-    /// Returns the text of the tree. Even a single priority has its supervisor, so that a new one changes no path.
+    /// Returns the text of the tree. Even a single priority has its supervisor, so that a new one changes no
+    /// path.
     pub(crate) fn to_text(&self) -> String {
         let mut stages: BTreeMap<i64, Vec<Node>> = BTreeMap::new();
         for (group, node) in &self.groups {

@@ -6,8 +6,8 @@
 //! | Programs start by priority, and stop in reverse when supervisord exits. | One supervisor for each priority, in listed order. |
 //! | A run shorter than `startsecs` is a failed start, retried `startretries` times. | `limit` with `min_uptime`. |
 //!
-//! Keys are read only through [`Importer::take`], which records them. [`report`] lists all the others, so that none is dropped
-//! silently.
+//! Keys are read only through [`Importer::take`], which records them. [`report`] lists all the others, so
+//! that none is dropped silently.
 
 mod daemon;
 pub(crate) mod direct;
@@ -169,7 +169,8 @@ impl<'a> Importer<'a> {
                 continue;
             }
             let mut processes = self.convert_program(section, name);
-            // A process with another name needs a supervisor, because scripts also use the name of the program.
+            // A process with another name needs a supervisor, because scripts also use the name of the
+            // program.
             if matches!(processes.as_slice(), [((_, process), _)] if process == name) {
                 children
                     .extend(processes.pop().map(|((priority, _), node)| ((priority, name.to_owned()), node)));

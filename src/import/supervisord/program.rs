@@ -22,13 +22,14 @@ pub(super) struct Retries {
 impl Retries {
     pub const DEFAULT: Retries = Retries { count: 3, seconds: 1 };
 
-    /// Returns the value of `limit`. supervisord has no period, so a long one is used; a good run clears the count anyway.
+    /// Returns the value of `limit`. supervisord has no period, so a long one is used; a good run clears the
+    /// count anyway.
     pub fn limit(self) -> String {
         format!("{{ intensity = {}, period = \"1d\", min_uptime = \"{}s\" }}", self.count, self.seconds)
     }
 
-    /// Returns the value of `backoff`. supervisord waits one second longer before each retry. These delays are the same for up
-    /// to three retries, and add up to at least as much for up to fifty.
+    /// Returns the value of `backoff`. supervisord waits one second longer before each retry. These delays
+    /// are the same for up to three retries, and add up to at least as much for up to fifty.
     pub fn backoff(self) -> String {
         let (immediate, max, reset) = match self.seconds {
             // Every run is a good run, and supervisord restarts the program about once a second.
@@ -146,7 +147,8 @@ impl<'a> Importer<'a> {
         let line = self.expand_for_run(command, names);
         match split_plain(&line) {
             _ if self.errors.len() > errors => {}
-            // supervisord splits the line after it has inserted the values, so one variable can supply several arguments or none.
+            // supervisord splits the line after it has inserted the values, so one variable can supply
+            // several arguments or none.
             _ if environment_variables(&line).next().is_some() => {
                 node.set("command", table([("split", string(&line))]))
             }
@@ -171,7 +173,8 @@ impl<'a> Importer<'a> {
         own.filter(|url| !url.eq_ignore_ascii_case("auto")).or_else(|| self.daemon.server_url.clone())
     }
 
-    /// Returns the `environment` of a process, with the variables that supervisord adds unless the file sets them.
+    /// Returns the `environment` of a process, with the variables that supervisord adds unless the file sets
+    /// them.
     fn environment_of(&self, process: &str, group: &str, names: &Names, server_url: Option<&str>) -> String {
         let mut all =
             BTreeMap::from([("SUPERVISOR_PROCESS_NAME", process), ("SUPERVISOR_GROUP_NAME", group)]);

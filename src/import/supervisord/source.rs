@@ -11,7 +11,8 @@ use crate::import::{Asked, expansion};
 #[derive(Default)]
 pub(super) struct Source {
     pub sections: Vec<Section>,
-    /// The `files` line that was followed. An included file can replace it in `sections`, but that has no effect.
+    /// The `files` line that was followed. An included file can replace it in `sections`, but that has no
+    /// effect.
     pub include: Option<IniValue>,
     /// The patterns of that line that match no file.
     pub unmatched: Vec<String>,
@@ -90,7 +91,8 @@ impl Source {
     }
 }
 
-/// Returns the files that match a shell pattern, in sorted order. As in a shell, `*` does not match a leading dot.
+/// Returns the files that match a shell pattern, in sorted order. As in a shell, `*` does not match a leading
+/// dot.
 fn glob_files(pattern: &Path) -> Vec<PathBuf> {
     let options = glob::MatchOptions { require_literal_leading_dot: true, ..glob::MatchOptions::new() };
     let found = glob::glob_with(&pattern.to_string_lossy(), options);

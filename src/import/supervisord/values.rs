@@ -1,4 +1,5 @@
-//! Expands and parses values. An environment variable stays a variable of the tree wherever the tree can express that.
+//! Expands and parses values. An environment variable stays a variable of the tree wherever the tree can
+//! express that.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +19,8 @@ pub(super) struct Names {
 }
 
 impl<'a> Importer<'a> {
-    /// Expands the `%(...)s` references of a value. Those that depend on where the tree runs become placeholders.
+    /// Expands the `%(...)s` references of a value. Those that depend on where the tree runs become
+    /// placeholders.
     pub(super) fn expand(&mut self, entry: &IniValue, names: &Names) -> String {
         let mut uses_host = false;
         let text = expansion::expand_percent(&entry.value, &mut |name| {
@@ -70,7 +72,8 @@ impl<'a> Importer<'a> {
         }
     }
 
-    /// Expands a value that the import itself needs. Returns `None`, after reporting it, if a variable is not set.
+    /// Expands a value that the import itself needs. Returns `None`, after reporting it, if a variable is not
+    /// set.
     pub(super) fn expand_now(&mut self, key: &str, entry: &IniValue, names: &Names) -> Option<String> {
         let text = self.expand(entry, names);
         let what = format!("{key}={}", entry.value);
@@ -122,7 +125,8 @@ impl<'a> Importer<'a> {
         Some(text)
     }
 
-    /// Parses the value of `key` with `read`. Returns `default` if the key is missing, or after reporting its value.
+    /// Parses the value of `key` with `read`. Returns `default` if the key is missing, or after reporting its
+    /// value.
     pub(super) fn parse<T>(
         &mut self,
         section: &'a Section,

@@ -7,10 +7,11 @@ use std::os::unix::fs::FileExt;
 
 use super::{HEADER, LENGTH, MAX_INDEXES, RECORD, Record, read_records};
 
-/// Writes records into a sparse table, and checks that the newest valid copy at each index is read, and nothing else.
+/// Writes records into a sparse table, and checks that the newest valid copy at each index is read, and
+/// nothing else.
 ///
-/// Each record of the input follows three bytes for its position, and one byte that says whether to correct its checksum,
-/// which the fuzzer cannot guess. A last record that is too short is a torn write.
+/// Each record of the input follows three bytes for its position, and one byte that says whether to correct
+/// its checksum, which the fuzzer cannot guess. A last record that is too short is a torn write.
 pub fn keeper_table(data: &[u8]) {
     // SAFETY: the name ends with a NUL byte.
     let fd = unsafe { libc::memfd_create(c"keeper.tab".as_ptr(), libc::MFD_CLOEXEC) };

@@ -7,8 +7,8 @@ use crate::image::{BOUND, HAS_DIRECTORY, HAS_IDS, HAS_NICE, HAS_OOM, HAS_UMASK, 
 
 const ADDITIONS: [&[u8]; 2] = [b"X=7", b"LISTEN_PID=##########"];
 
-/// Loads the input as an image. Every pointer that the child would follow must stay within the image, and what the child
-/// would see must survive a round trip.
+/// Loads the input as an image. Every pointer that the child would follow must stay within the image, and
+/// what the child would see must survive a round trip.
 pub fn exec_image(data: &[u8]) {
     let Some(image) = load(data) else { return };
     let again = image.encode();

@@ -154,7 +154,8 @@ fn an_exec_that_hangs_delays_nothing_else() {
     bed.line("then it ran");
 }
 
-/// A child that hangs in exec keeps every descriptor up to the end of its window open. Unused windows refer to `/dev/null`.
+/// A child that hangs in exec keeps every descriptor up to the end of its window open. Unused windows refer
+/// to `/dev/null`.
 fn the_lock_and_the_channel_are_above_the_windows() {
     let bed = Bed::new("windows");
     bed.line("service ");
@@ -296,7 +297,8 @@ fn the_next_keeper_kills_a_helper_and_its_children() {
     bed.wait("the end of what it has started", |_| (!is_alive(left)).then_some(()));
 }
 
-// ---- the daemon -----------------------------------------------------------------------------------------------------
+// ---- the daemon
+// -----------------------------------------------------------------------------------------------------
 
 const SERVICES: u32 = 12;
 
@@ -574,7 +576,8 @@ fn ignore_pings(daemon: &Daemon, empty: bool) {
     std::thread::sleep(Duration::from_secs(3600));
 }
 
-/// Leaves output in a log pipe, answers the first ping, and hangs at the second. Logs whether the keeper watches the pipe.
+/// Leaves output in a log pipe, answers the first ping, and hangs at the second. Logs whether the keeper
+/// watches the pipe.
 fn answer_one_ping(daemon: &Daemon) {
     if daemon.dir.join("fifo").exists() {
         daemon.wait();

@@ -162,7 +162,8 @@ impl Limits {
         }
     }
 
-    /// Returns the service's cgroup in the v1 hierarchy of a controller. It exists only if the service has such a limit.
+    /// Returns the service's cgroup in the v1 hierarchy of a controller. It exists only if the service has
+    /// such a limit.
     #[cfg(feature = "full")]
     pub fn v1_dir(&self, controller: Controller, path: &str) -> Option<PathBuf> {
         match controller.home() {

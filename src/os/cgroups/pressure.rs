@@ -98,8 +98,8 @@ impl Os {
         }
     }
 
-    /// Returns the memory of a generation whose cgroup has no memory controller. Proportional set sizes are added up, so
-    /// that pages which forked workers share are counted once.
+    /// Returns the memory of a generation whose cgroup has no memory controller. Proportional set sizes are
+    /// added up, so that pages which forked workers share are counted once.
     pub(in crate::os) fn memory_of_processes(&self, path: &str, generation: u64, pid: i32) -> Option<u64> {
         let processes = match self.client.group(path, generation) {
             Some(group) => group.all_processes(),

@@ -1,4 +1,5 @@
-//! Detects kills for the memory limit that woodward shares with all its services, such as that of a container.
+//! Detects kills for the memory limit that woodward shares with all its services, such as that of a
+//! container.
 
 use std::fs;
 use std::path::PathBuf;
@@ -42,8 +43,8 @@ impl SharedMemoryLimit {
         })
     }
 
-    /// Matches one new kill with a process that has died of SIGKILL, and returns the limit in bytes. Linux does
-    /// not say which process it has killed, so the match is only likely.
+    /// Matches one new kill with a process that has died of SIGKILL, and returns the limit in bytes. Linux
+    /// does not say which process it has killed, so the match is only likely.
     pub(crate) fn explain_kill(&self) -> Option<u64> {
         if read_oom_kills(&self.events)? <= self.explained.load(Ordering::Relaxed) {
             return None;

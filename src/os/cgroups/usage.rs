@@ -78,7 +78,8 @@ impl Os {
             )
         };
 
-        // The memory counter of cgroup v1 is not used, because it omits what a process had before it was given a limit.
+        // The memory counter of cgroup v1 is not used, because it omits what a process had before it was
+        // given a limit.
         let group = Usage {
             cpu_max: group.cpu_max.or_else(v1_cpus),
             memory_max: group.memory_max.or_else(|| v1(Controller::Memory, "memory.limit_in_bytes")),

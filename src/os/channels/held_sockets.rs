@@ -190,7 +190,8 @@ impl Client {
         let name = wanted.key();
         let step = |source| SpawnError::Step { step: format!("socket {}", name), source };
 
-        // The file system calls below may hang, so they hold neither the lock nor the socket, which a stop has to close.
+        // The file system calls below may hang, so they hold neither the lock nor the socket, which a stop
+        // has to close.
         let held = || self.held_sockets.lock().get(&*name).cloned();
         let is_held = held().is_some();
         if is_held && !wanted.is_removed() {

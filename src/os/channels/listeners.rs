@@ -15,7 +15,8 @@ impl Listeners {
         Listeners(tcp_listeners())
     }
 
-    /// Returns the sockets that accept connections to `address`. There are none if it belongs to another host.
+    /// Returns the sockets that accept connections to `address`. There are none if it belongs to another
+    /// host.
     pub(crate) fn at(&self, address: SocketAddr) -> Listeners {
         // Only an address of this host can be bound.
         let is_local = || UdpSocket::bind((address.ip(), 0)).is_ok();
@@ -35,7 +36,8 @@ impl Listeners {
         self.0.iter().all(|socket| other.0.contains(socket))
     }
 
-    /// Returns whether a process has one of the sockets open, or `None` if its descriptors may not be inspected.
+    /// Returns whether a process has one of the sockets open, or `None` if its descriptors may not be
+    /// inspected.
     pub(crate) fn are_held_by(&self, pid: i32) -> Option<bool> {
         let mut links = fs::read_dir(format!("/proc/{pid}/fd"))
             .ok()?

@@ -221,8 +221,8 @@ impl LogPipe {
         self.segment.write_all_at(&bytes, WRITER)
     }
 
-    /// Stores the position at which the output of the next writer starts, so that the next daemon does not take older lines for
-    /// that writer's.
+    /// Stores the position at which the output of the next writer starts, so that the next daemon does not
+    /// take older lines for that writer's.
     pub(crate) fn set_writer_start(&mut self, position: u64) -> io::Result<()> {
         self.store_writer_start(position.wrapping_sub(self.base))
     }
@@ -235,8 +235,8 @@ impl LogPipe {
         self.segment.write_all_at(&offset.to_le_bytes(), WRITER_START)
     }
 
-    /// Returns the position at which the output of the last writer starts, or `None` if the segment has no older bytes. The position
-    /// is negative if an earlier daemon consumed that byte.
+    /// Returns the position at which the output of the last writer starts, or `None` if the segment has no
+    /// older bytes. The position is negative if an earlier daemon consumed that byte.
     pub(crate) fn writer_start(&self) -> Option<i64> {
         (self.writer_start > DATA).then(|| self.base.wrapping_add(self.writer_start).cast_signed())
     }
@@ -267,8 +267,8 @@ impl LogPipe {
         Ok((bytes, written.map_or(0, |since| since.as_millis() as u64)))
     }
 
-    /// Returns the bytes between two positions, as far as the segment still has them. A negative position refers to bytes that
-    /// an earlier daemon consumed.
+    /// Returns the bytes between two positions, as far as the segment still has them. A negative position
+    /// refers to bytes that an earlier daemon consumed.
     pub(crate) fn bytes_between(&self, from: i64, to: i64) -> io::Result<Vec<u8>> {
         let oldest = self.consumed.saturating_sub(TAIL).max(DATA).cast_signed();
         let place =

@@ -2,8 +2,8 @@
 
 use std::ffi::{CStr, CString};
 
-/// Sends one message with the priority `user.info`. It blocks while the daemon does not read, and does nothing
-/// if there is no daemon.
+/// Sends one message with the priority `user.info`. It blocks while the daemon does not read, and does
+/// nothing if there is no daemon.
 pub(crate) fn send(tag: &'static CStr, mut message: Vec<u8>) {
     message.retain(|byte| *byte != 0);
     let message = CString::new(message).unwrap_or_default();

@@ -181,8 +181,8 @@ impl Pty {
         tcgetattr(self.master.fd()).is_ok_and(|settings| settings.local_flags.contains(LocalFlags::ICANON))
     }
 
-    /// Notes whether a line has been begun and not entered. The note is the owner's execute bit of the device, which has
-    /// no other meaning, so it outlives the daemon exactly as the line does.
+    /// Notes whether a line has been begun and not entered. The note is the owner's execute bit of the
+    /// device, which has no other meaning, so it outlives the daemon exactly as the line does.
     pub fn mark_unfinished_line(&self, is_unfinished: bool) {
         let mut mode = self.mode();
         mode.set(Mode::S_IXUSR, is_unfinished);

@@ -1,8 +1,8 @@
 //! Hooks and stop commands that outlive the daemon that started them.
 //!
-//! The number of such a helper says which hook it is, and the keeper keeps its exit status until the next step of the
-//! generation has begun. The keeper's table therefore tells the next daemon where to continue, without any other record.
-//! Older releases kill these helpers like any other.
+//! The number of such a helper says which hook it is, and the keeper keeps its exit status until the next
+//! step of the generation has begun. The keeper's table therefore tells the next daemon where to continue,
+//! without any other record. Older releases kill these helpers like any other.
 
 use std::sync::Arc;
 
@@ -23,11 +23,12 @@ pub(crate) enum Hook {
 }
 
 impl Hook {
-    /// The lowest helper number of a hook. Below this bit are two bits for the kind, nine for the position and twenty for
-    /// a serial number.
+    /// The lowest helper number of a hook. Below this bit are two bits for the kind, nine for the position
+    /// and twenty for a serial number.
     pub(crate) const FIRST_NUMBER: u32 = wire::FIRST_HOOK;
 
-    /// Returns the helper number of this hook. Returns `None` if the position or the resulting name does not fit.
+    /// Returns the helper number of this hook. Returns `None` if the position or the resulting name does not
+    /// fit.
     pub(crate) fn number(self, path: &str, serial: u32) -> Option<u32> {
         let (kind, position) = match self {
             Hook::BeforeStart(position) => (0, position),
@@ -138,7 +139,8 @@ impl Client {
         }
     }
 
-    /// Notes that the process in `slot` has been requested. A hook or main process shows that the previous hook is over.
+    /// Notes that the process in `slot` has been requested. A hook or main process shows that the previous
+    /// hook is over.
     pub(in crate::os) fn supersede_hook(&self, table: &mut Table, path: &Arc<str>, slot: u32) {
         let role = table.slots[slot as usize].role;
         let is_hook = Hook::of(role).is_some();

@@ -2,7 +2,8 @@
 //!
 //! The keeper knows nothing about stop signals and hooks, so the program saves [`StopInstructions`] for each
 //! service that needs more than SIGTERM. When the program is gone, a thread of the keeper's process connects
-//! in its place and carries them out. When that thread ends for any reason, the keeper terminates what is left.
+//! in its place and carries them out. When that thread ends for any reason, the keeper terminates what is
+//! left.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -258,8 +258,8 @@ impl Client {
         Ok(())
     }
 
-    /// Makes a start run through the stage if it needs one, by changing its image and its descriptors. Returns the
-    /// reader of the stage's outcome.
+    /// Makes a start run through the stage if it needs one, by changing its image and its descriptors.
+    /// Returns the reader of the stage's outcome.
     fn add_stage(
         &self,
         program: &Program,
@@ -676,8 +676,8 @@ impl Client {
         }
     }
 
-    /// See [`crate::os::Os::forget`]. If `generation` is given, the service is forgotten only if that generation
-    /// is still current.
+    /// See [`crate::os::Os::forget`]. If `generation` is given, the service is forgotten only if that
+    /// generation is still current.
     pub fn forget(&self, path: &str, generation: Option<u64>) {
         let mut table = self.lock();
         let now = table.children.get(path).map(|child| child.generation);

@@ -24,7 +24,8 @@ pub fn long_lived() -> io::Result<Runtime> {
     Ok(runtime)
 }
 
-/// Names this process after its first argument. The keeper starts the daemon as `/proc/self/exe`, which `ps` would show as `exe`.
+/// Names this process after its first argument. The keeper starts the daemon as `/proc/self/exe`, which `ps`
+/// would show as `exe`.
 pub(crate) fn name_after_program() {
     let program = std::path::PathBuf::from(std::env::args_os().next().unwrap_or_default());
     if let Some(Ok(name)) = program.file_name().map(|name| std::ffi::CString::new(name.as_encoded_bytes())) {

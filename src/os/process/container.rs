@@ -1,7 +1,8 @@
 //! Observes the container that a wrapper process (`woodward contain`) stands for.
 //!
-//! The wrapper has a recognizable name, and keeps `/proc/PID/cgroup` of the container's first process open. Any daemon can find the
-//! container from that, even one that has adopted the wrapper, and a service without a container costs one small read.
+//! The wrapper has a recognizable name, and keeps `/proc/PID/cgroup` of the container's first process open.
+//! Any daemon can find the container from that, even one that has adopted the wrapper, and a service without
+//! a container costs one small read.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,7 +39,8 @@ pub(crate) fn wrapped_by(main: i32) -> Wrapped {
         let (pid, name) = file.to_str()?.strip_prefix("/proc/")?.split_once('/')?;
         Some((pid.parse::<i32>().ok()?, name.to_owned()))
     });
-    // The wrapper also opens its own `cgroup` file for a moment, so another file means that it has found nothing.
+    // The wrapper also opens its own `cgroup` file for a moment, so another file means that it has found
+    // nothing.
     let found = pids.find_map(|(pid, name)| match (pid == main, name.as_str()) {
         (false, "cgroup") => Some(Wrapped::Running(ContainerProcess { pid, wrapper: main })),
         (true, "limits") => Some(Wrapped::Nothing),
@@ -54,7 +56,8 @@ pub(crate) fn name_wrapper() {
     let _ = std::ffi::CString::new(WRAPPER_NAME).map(|name| nix::sys::prctl::set_name(&name));
 }
 
-/// Makes the container's first process known for the rest of this wrapper's life. `None` means that it is not on this host.
+/// Makes the container's first process known for the rest of this wrapper's life. `None` means that it is not
+/// on this host.
 #[cfg(feature = "full")]
 pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
     let found = first.and_then(|pid| Some((pid, fs::File::open(format!("/proc/{pid}/cgroup")).ok()?)));
@@ -66,7 +69,8 @@ pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
     Some(ContainerProcess { pid, wrapper: std::process::id().cast_signed() })
 }
 
-/// Returns a process of the container with this ID. The runtime reports `pid`, which is wrong if it runs in another PID namespace.
+/// Returns a process of the container with this ID. The runtime reports `pid`, which is wrong if it runs in
+/// another PID namespace.
 #[cfg(feature = "full")]
 pub(crate) fn find_by_id(id: &str, pid: i32) -> Option<i32> {
     let is_member = |pid: &i32| {
@@ -140,7 +144,8 @@ impl ContainerProcess {
         self.cgroup("memory")?.number("memory.usage_in_bytes", "memory.current")
     }
 
-    /// Returns whether a socket in the container's network namespace listens on a TCP port, other than on a loopback address.
+    /// Returns whether a socket in the container's network namespace listens on a TCP port, other than on a
+    /// loopback address.
     pub(crate) fn is_listening(&self, port: u16) -> bool {
         use std::io::BufRead;
         const LISTEN: &str = "0A";

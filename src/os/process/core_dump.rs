@@ -9,7 +9,8 @@ use crate::util::input::{READ_TIMEOUT, hang};
 
 /// Where systemd-coredump stores cores, as `core.COMMAND.UID.BOOT.PID.TIME` with an optional extension.
 const SYSTEMD_DIRECTORY: &str = "/var/lib/systemd/coredump";
-/// systemd-coredump compresses a core after the process has exited. The file is looked for after each of these pauses.
+/// systemd-coredump compresses a core after the process has exited. The file is looked for after each of
+/// these pauses.
 const SYSTEMD_PAUSES_MS: [u64; 6] = [100, 400, 1500, 3000, 10_000, 15_000];
 /// An older file belongs to an earlier process with the same PID.
 const MAX_AGE: Duration = Duration::from_secs(60);
@@ -30,7 +31,8 @@ pub(crate) fn dumps_core(signal: i32) -> bool {
     [SIGABRT, SIGBUS, SIGFPE, SIGILL, SIGQUIT, SIGSEGV, SIGSYS, SIGTRAP, SIGXCPU, SIGXFSZ].contains(&signal)
 }
 
-/// Searches for the core of a process that ran in `directory`. Returns `None` if cores go to files and it has none.
+/// Searches for the core of a process that ran in `directory`. Returns `None` if cores go to files and it has
+/// none.
 pub(crate) async fn locate(pid: i32, signal: i32, directory: Option<PathBuf>) -> Option<Found> {
     let setting = |name: &str| fs::read_to_string(format!("/proc/sys/kernel/{name}")).ok();
     let pattern = setting("core_pattern")?.trim_end_matches('\n').to_owned();
@@ -132,7 +134,8 @@ fn is_match(pattern: &str, name: &str) -> bool {
     middle.split(ANY).try_fold(inner, |name, part| Some(name.split_once(part)?.1)).is_some()
 }
 
-/// Returns the PID in the `NT_PRPSINFO` note of a 64-bit ELF core. Linux writes the notes as the first segment.
+/// Returns the PID in the `NT_PRPSINFO` note of a 64-bit ELF core. Linux writes the notes as the first
+/// segment.
 fn recorded_pid(file: &Path) -> Option<i32> {
     const ET_CORE: u16 = 4;
     const NT_PRPSINFO: u32 = 3;

@@ -1,8 +1,9 @@
 //! Copies the credentials of services into private directories, and removes the copies.
 //!
-//! The run state directory is not suitable for them: other users cannot enter it, a private `/tmp` may hide it, and with `--state` it
-//! is on a disk. The copies are therefore in `credentials+ID/SERVICE` below one of [`base_directories`]. `ID` identifies the run state
-//! directory, so a new daemon finds the copies that the previous one made.
+//! The run state directory is not suitable for them: other users cannot enter it, a private `/tmp` may hide
+//! it, and with `--state` it is on a disk. The copies are therefore in `credentials+ID/SERVICE` below one of
+//! [`base_directories`]. `ID` identifies the run state directory, so a new daemon finds the copies that the
+//! previous one made.
 
 use std::collections::HashSet;
 use std::fs::{self, DirBuilder, File, Permissions};
@@ -55,7 +56,8 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(contents)
 }
 
-/// Returns the directories that may contain the copies, the preferred one first. On a host, all of them are in memory.
+/// Returns the directories that may contain the copies, the preferred one first. On a host, all of them are
+/// in memory.
 fn base_directories() -> impl Iterator<Item = PathBuf> {
     let own = if geteuid().is_root() {
         Some(PathBuf::from("/run/woodward"))
@@ -85,7 +87,8 @@ impl CredentialStore {
         }
     }
 
-    /// Returns the root if it exists. Anyone can create a directory in `/dev/shm`, so one of another user does not count.
+    /// Returns the root if it exists. Anyone can create a directory in `/dev/shm`, so one of another user
+    /// does not count.
     fn existing_root(&self) -> Option<&PathBuf> {
         let is_own = |meta: fs::Metadata| {
             meta.is_dir() && meta.uid() == geteuid().as_raw() && meta.mode() & 0o022 == 0
@@ -111,7 +114,8 @@ impl CredentialStore {
         Some(self.existing_root()?.join(directory_name(path))).filter(|directory| directory.is_dir())
     }
 
-    /// Replaces the directory of a service with one that has these credentials, readable only by the service's user.
+    /// Replaces the directory of a service with one that has these credentials, readable only by the
+    /// service's user.
     pub(crate) fn install(
         &self,
         path: &str,
@@ -154,7 +158,8 @@ fn directory_name(path: &str) -> String {
     path.replace('/', "+")
 }
 
-/// Creates a directory of credentials. It is handed over last, so that its user cannot interfere while it is written.
+/// Creates a directory of credentials. It is handed over last, so that its user cannot interfere while it is
+/// written.
 fn write_directory(directory: &Path, owner: Option<u32>, secrets: &Secrets) -> io::Result<()> {
     DirBuilder::new().mode(0o700).create(directory)?;
     for (name, contents) in &secrets.0 {

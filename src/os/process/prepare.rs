@@ -68,7 +68,8 @@ fn prepare_now(program: &Program) -> Result<Option<PathBuf>, SpawnError> {
 async fn prepare_in_background(program: Arc<Program>) -> Result<PathBuf, SpawnError> {
     let its = program.clone();
     let search = move || {
-        // The child reports any error on these paths. All that matters here is that their file systems respond.
+        // The child reports any error on these paths. All that matters here is that their file systems
+        // respond.
         used_by_child(&its).for_each(|path| drop(hang::blocking_stat(&path)));
         program::search(&its, hang::blocking_stat)?
             .ok_or_else(|| SpawnError::Step { step: "program search".to_owned(), source: hang::timed_out() })

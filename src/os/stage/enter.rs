@@ -47,8 +47,8 @@ fn send_verdict(daemon: &mut UnixStream, verdict: &Verdict) {
     let _ = daemon.write_all(&line);
 }
 
-/// Restricts this process to `cpus`. Linux silently drops the CPUs that are offline or outside the cgroup's cpuset as long
-/// as one remains, so the result is read back.
+/// Restricts this process to `cpus`. Linux silently drops the CPUs that are offline or outside the cgroup's
+/// cpuset as long as one remains, so the result is read back.
 fn set_cpu_affinity(cpus: &[usize]) -> Result<(), StageError> {
     let failed = |what: String, errno: Errno| StageError(Verdict::Own(what, errno as i32));
     let this = Pid::from_raw(0);
@@ -105,7 +105,8 @@ fn set_up_and_exec(
             .map_err(StageError::custom("oom_score_adjust"))?;
     }
 
-    // This follows the fork for the PID namespace, which could reset the policy, and precedes the loss of privileges.
+    // This follows the fork for the PID namespace, which could reset the policy, and precedes the loss of
+    // privileges.
     scheduling::apply(&settings)?;
 
     let here = std::env::current_dir().ok();

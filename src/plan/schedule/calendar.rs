@@ -111,8 +111,8 @@ impl Calendar {
 
     /// Returns the first matching instant after `after`.
     ///
-    /// It searches one period of constant offset at a time. A fixed time that a jump skips matches at the jump, and
-    /// one that occurs twice matches the first time.
+    /// It searches one period of constant offset at a time. A fixed time that a jump skips matches at the
+    /// jump, and one that occurs twice matches the first time.
     pub(crate) fn next(&self, after: i64) -> Option<i64> {
         let rules = &self.zone.rules;
         let mut within = Timestamp::from_second(after).ok()?;

@@ -275,8 +275,8 @@ fn sorted(mut values: Values) -> Values {
     values
 }
 
-/// Parses a list of values and ranges, each with an optional step. With `downwards`, a step that follows a single
-/// value counts towards the lowest value, which is the end of the month.
+/// Parses a list of values and ranges, each with an optional step. With `downwards`, a step that follows a
+/// single value counts towards the lowest value, which is the end of the month.
 fn parse_list(text: &str, field: Field, range_mark: &str, downwards: bool) -> Result<Values, String> {
     let Field(name, least, most) = field;
     let mut values = Vec::new();

@@ -1,14 +1,15 @@
-//! Decides what becomes of each due time of a job: it is run, skipped or missed, and never more than one of these.
+//! Decides what becomes of each due time of a job: it is run, skipped or missed, and never more than one of
+//! these.
 //!
-//! The ledger remembers only how far the due times are settled. A timer that fires early or a clock that is set
-//! back therefore finds nothing to do, and any number of overdue times lead to at most one run.
+//! The ledger remembers only how far the due times are settled. A timer that fires early or a clock that is
+//! set back therefore finds nothing to do, and any number of overdue times lead to at most one run.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Overlap, Schedule};
 
-/// A clock that is set back by more than this many seconds was wrong before, so the schedule follows the new time
-/// instead of waiting for the old one. cron uses the same limit.
+/// A clock that is set back by more than this many seconds was wrong before, so the schedule follows the new
+/// time instead of waiting for the old one. cron uses the same limit.
 const MAX_SETBACK: i64 = 3 * 3600;
 
 /// Whether a job could start now.
@@ -75,8 +76,8 @@ impl Ledger {
         (self.settled, self.queued, self.obstacle) = (due, false, None);
     }
 
-    /// Settles the due times up to `now` as far as possible. `absence` explains why the caller did not call in time,
-    /// if it turns out that it did not.
+    /// Settles the due times up to `now` as far as possible. `absence` explains why the caller did not call
+    /// in time, if it turns out that it did not.
     pub(crate) fn advance(
         &mut self,
         schedule: &Schedule,
@@ -134,7 +135,8 @@ impl Ledger {
         decisions
     }
 
-    /// Limits the wait of the open due time by `late` again, because it now waits for `obstacle` instead of the previous run.
+    /// Limits the wait of the open due time by `late` again, because it now waits for `obstacle` instead of
+    /// the previous run.
     pub(crate) fn unqueue(&mut self, obstacle: &str) {
         if std::mem::take(&mut self.queued) {
             self.obstacle = Some(format!("it waited for the previous run, and then {obstacle}"));

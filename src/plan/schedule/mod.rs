@@ -1,4 +1,5 @@
-//! When scheduled jobs run. Everything here is a pure function of its arguments, except for loading a time zone.
+//! When scheduled jobs run. Everything here is a pure function of its arguments, except for loading a time
+//! zone.
 //!
 //! | Module | Purpose |
 //! |---|---|
@@ -68,8 +69,8 @@ impl Schedule {
         due.checked_add(self.offset)
     }
 
-    /// Returns the last due time up to `now`, given a due time `first` that is not after `now`. It bisects, so a
-    /// clock that jumps by decades costs about thirty steps.
+    /// Returns the last due time up to `now`, given a due time `first` that is not after `now`. It bisects,
+    /// so a clock that jumps by decades costs about thirty steps.
     pub(crate) fn latest(&self, first: i64, now: i64) -> i64 {
         let (mut low, mut high) = (first, now);
         while let Some(next) = self.next(low).filter(|next| *next <= high) {
@@ -94,7 +95,8 @@ impl Schedule {
         self.offset = offset.unwrap_or(0).cast_signed();
     }
 
-    /// Returns by how many seconds the due times have moved, if `earlier` describes this schedule with any offset.
+    /// Returns by how many seconds the due times have moved, if `earlier` describes this schedule with any
+    /// offset.
     pub(crate) fn shift_from(&self, earlier: &str) -> Option<i64> {
         let rest = earlier.strip_prefix(&Schedule { offset: 0, ..self.clone() }.to_string())?;
         let offset = match rest {

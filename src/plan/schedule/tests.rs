@@ -257,8 +257,8 @@ fn ask_systemd(expressions: &[String], base: i64, count: usize) -> Vec<Vec<i64>>
     answers
 }
 
-/// The zones have fixed offsets, because systemd has other rules for daylight saving. For the same reason, the
-/// comparison in zones that have it uses only times of the day at which their clocks never change.
+/// The zones have fixed offsets, because systemd has other rules for daylight saving. For the same reason,
+/// the comparison in zones that have it uses only times of the day at which their clocks never change.
 #[cfg(feature = "full")]
 #[test]
 fn the_calendar_agrees_with_systemd_analyze() {

@@ -58,8 +58,8 @@ pub(in crate::record) struct Console {
 pub const LOG: &str = "woodward.log";
 /// The size above which the log of a detached woodward is rotated.
 const MAX_LOG: u64 = 4 << 20;
-/// The output of a service that waits is written in pieces of about this size, so that an exiting daemon can tell a
-/// slow reader from a stalled one.
+/// The output of a service that waits is written in pieces of about this size, so that an exiting daemon can
+/// tell a slow reader from a stalled one.
 const PIECE: usize = 8 << 10;
 
 /// The kinds of events that the console omits, because an adjacent event reports the same thing better.
@@ -123,7 +123,8 @@ impl Console {
         self.terminal
     }
 
-    /// Returns the prefix of a text line. The log file of `run -d` gets timestamps, because nothing else adds them there.
+    /// Returns the prefix of a text line. The log file of `run -d` gets timestamps, because nothing else adds
+    /// them there.
     fn timestamp(&self, at: u64) -> String {
         if self.log.is_some() && self.format == Format::Text { rfc3339(at) + " " } else { String::new() }
     }

@@ -108,8 +108,8 @@ impl<J: Send + 'static> SinkThread<J> {
         taken
     }
 
-    /// Like [`SinkThread::send`], for a job that writes `batch`. The output of a service that waits is bounded
-    /// at its source, so it is always accepted.
+    /// Like [`SinkThread::send`], for a job that writes `batch`. The output of a service that waits is
+    /// bounded at its source, so it is always accepted.
     pub(in crate::record) fn send_output(&self, job: J, batch: &Batch) -> bool {
         if batch.source.waits() {
             self.queue.send(Message::Job(job, 0)).is_ok()

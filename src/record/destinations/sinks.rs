@@ -33,7 +33,8 @@ type FileThread = Arc<SinkThread<file_writer::Job>>;
 pub(in crate::record) struct Sinks {
     journal: Option<Arc<SinkThread<journal::Job>>>,
     console: Arc<SinkThread<console::Job>>,
-    /// The thread for standard output, if that has a reader of its own. It is started when it is first needed.
+    /// The thread for standard output, if that has a reader of its own. It is started when it is first
+    /// needed.
     stdout: OnceLock<Option<SinkThread<console::Job>>>,
     format: settings::Format,
     /// The number of output lines that wait for the console.
@@ -205,7 +206,8 @@ impl Sinks {
         Ok(device)
     }
 
-    /// Returns the thread that writes to `out`. A stalled standard output must not hold back the events on standard error.
+    /// Returns the thread that writes to `out`. A stalled standard output must not hold back the events on
+    /// standard error.
     fn console_for(&self, out: StdStream) -> &SinkThread<console::Job> {
         let start = || {
             if console::is_one_stream() {

@@ -23,8 +23,8 @@ pub(in crate::record) struct EventStore {
     last_seq: u64,
     bytes: usize,
     paths: BTreeMap<Box<str>, PackedEvents>,
-    /// The paths whose events can explain those of other paths. Each has begun an incident, was the first to be adopted in a
-    /// takeover, or has an event that is not routine.
+    /// The paths whose events can explain those of other paths. Each has begun an incident, was the first to
+    /// be adopted in a takeover, or has an event that is not routine.
     notable: Vec<Box<str>>,
     /// The highest numbers of all incidents, and of those in which a service was adopted.
     newest_incident: u64,
@@ -139,8 +139,8 @@ impl EventStore {
         self.select(self.all(), incidents)
     }
 
-    /// Like [`EventStore::in_incidents`], but leaves out the unrelated children that have only ever started. They explain
-    /// nothing about `path`, and the start of a large tree has thousands of them.
+    /// Like [`EventStore::in_incidents`], but leaves out the unrelated children that have only ever started.
+    /// They explain nothing about `path`, and the start of a large tree has thousands of them.
     pub(in crate::record) fn in_incidents_around(&self, path: &str, incidents: &[u64]) -> Vec<FactLine> {
         let others =
             successors(parent(path), |path| parent(path)).chain(self.notable.iter().map(|path| &**path));

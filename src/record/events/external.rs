@@ -8,7 +8,8 @@ use super::kinds::EventKind;
 /// Starts the `status_text` of an external child whose provider cannot be observed. The reason follows it.
 pub(crate) const STATE_UNKNOWN: &str = "external, state unknown: ";
 
-/// What an external child has learned about its provider. It is stored in the fields of `ready` and `ended` events.
+/// What an external child has learned about its provider. It is stored in the fields of `ready` and `ended`
+/// events.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Link {
     /// The path of the provider.
@@ -133,7 +134,8 @@ pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
     };
 }
 
-/// Rewords an event of an external child that stands for a device. `change` says why the device no longer counts as present.
+/// Rewords an event of an external child that stands for a device. `change` says why the device no longer
+/// counts as present.
 pub(crate) fn reword_for_device(line: &mut FactLine, what: What, device: &str, change: Option<&str>) {
     line.fields.insert("device".to_owned(), device.into());
     line.text = match (what, change) {
@@ -149,10 +151,11 @@ pub(crate) fn reword_for_device(line: &mut FactLine, what: What, device: &str, c
     };
 }
 
-/// Explains an incident that began because of a provider or a device. Returns `None` if `cause` is any other event.
+/// Explains an incident that began because of a provider or a device. Returns `None` if `cause` is any other
+/// event.
 ///
-/// A provider that is stopped for a move is only known to have moved when it is ready again, so the later events of the
-/// incident are taken into account.
+/// A provider that is stopped for a move is only known to have moved when it is ready again, so the later
+/// events of the incident are taken into account.
 pub(in crate::record) fn explain(cause: &FactLine, events: &[&FactLine]) -> Option<String> {
     if let Some(change) = cause.word("device_change") {
         return Some(change.to_owned());

@@ -111,11 +111,11 @@ pub(in crate::record) fn create_directory(directory: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
-/// Appends the history line of an event, including the newline. Returns the JSON of its `fields` within that line, which is
-/// empty if it has none.
+/// Appends the history line of an event, including the newline. Returns the JSON of its `fields` within that
+/// line, which is empty if it has none.
 ///
-/// The event is written as its `Serialize` implementation would write it. That implementation takes twice as long, because it
-/// escapes each key, and a restart records four events.
+/// The event is written as its `Serialize` implementation would write it. That implementation takes twice as
+/// long, because it escapes each key, and a restart records four events.
 pub(in crate::record) fn encode<'b>(fact: &FactLine, into: &'b mut Vec<u8>) -> &'b [u8] {
     fn put(into: &mut Vec<u8>, key: &str, value: &impl Serialize) {
         into.extend_from_slice(key.as_bytes());

@@ -15,11 +15,12 @@ use super::{history, recent};
 
 pub(in crate::record) const BLOCK_SIZE: u64 = 64 << 10;
 
-/// Open files of events, oldest first. Their lengths are fixed, so that events that are appended meanwhile are not read.
+/// Open files of events, oldest first. Their lengths are fixed, so that events that are appended meanwhile
+/// are not read.
 pub(in crate::record) type Files = Vec<(File, u64)>;
 
-/// Returns the last events of a history and a run state, oldest first, as [`history::read_with`] does for all events.
-/// `is_first` sees the events newest first. Reading ends with the first event that it accepts.
+/// Returns the last events of a history and a run state, oldest first, as [`history::read_with`] does for all
+/// events. `is_first` sees the events newest first. Reading ends with the first event that it accepts.
 pub(crate) fn read_back_to(
     directory: Option<&Path>,
     run: Option<&Path>,
@@ -40,7 +41,8 @@ pub(crate) fn read_back_to(
     Ok(facts)
 }
 
-/// Returns the last event of one of `kinds` for each of `paths`. Each path comes with the time back to which it is searched.
+/// Returns the last event of one of `kinds` for each of `paths`. Each path comes with the time back to which
+/// it is searched.
 pub(crate) fn last_of_paths(
     directory: Option<&Path>,
     run: &Path,
@@ -73,7 +75,8 @@ pub(in crate::record) fn open(directory: Option<&Path>) -> io::Result<Files> {
     with_lengths(files.transpose()?.unwrap_or_default())
 }
 
-/// Calls `each` with the events of the run state that have not reached `stored`, newest first, until it returns `Break`.
+/// Calls `each` with the events of the run state that have not reached `stored`, newest first, until it
+/// returns `Break`.
 pub(in crate::record) fn unwritten(
     stored: &Files,
     run: Option<&Path>,

@@ -1,7 +1,8 @@
-//! Remembers when each part of a log file was written, so that a file without timestamps can be searched by time.
+//! Remembers when each part of a log file was written, so that a file without timestamps can be searched by
+//! time.
 //!
-//! The index is kept in memory and has a fixed size. When it is full, old neighbours are merged, so recent times are exact and
-//! older ones are known to about a sixteenth of their age.
+//! The index is kept in memory and has a fixed size. When it is full, old neighbours are merged, so recent
+//! times are exact and older ones are known to about a sixteenth of their age.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! Reads the output of services back from the log file of `run -d`, which they share with woodward's own messages.
+//! Reads the output of services back from the log file of `run -d`, which they share with woodward's own
+//! messages.
 
 use std::collections::HashSet;
 use std::io;

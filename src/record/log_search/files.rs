@@ -88,7 +88,8 @@ impl FileCursor {
     }
 
     /// Leaves the newest lines to the daemon's memory, which has every line from the time `memory` on.
-    /// Returns the time from which lines must be taken from memory. It is later than `memory` if a region spans that time.
+    /// Returns the time from which lines must be taken from memory. It is later than `memory` if a region
+    /// spans that time.
     pub fn leave_to_memory(&mut self, memory: u64) -> u64 {
         self.memory_cutoff = memory;
         if !self.has_time {

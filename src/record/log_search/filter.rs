@@ -105,7 +105,8 @@ impl Filter {
     }
 }
 
-/// Returns [`format::printable`] of `text`. Plain ASCII is recognized eight bytes at a time, because a search may print millions of lines.
+/// Returns [`format::printable`] of `text`. Plain ASCII is recognized eight bytes at a time, because a search
+/// may print millions of lines.
 pub fn displayed(text: &str) -> Cow<'_, str> {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     let (words, rest) = text.as_bytes().as_chunks::<8>();
@@ -116,7 +117,8 @@ pub fn displayed(text: &str) -> Cow<'_, str> {
     if is_plain { Cow::Borrowed(text) } else { format::printable(text) }
 }
 
-/// Removes the colour codes that [`format::printable`] does not display, and returns the new length of `block`.
+/// Removes the colour codes that [`format::printable`] does not display, and returns the new length of
+/// `block`.
 pub fn strip_colours(block: &mut [u8]) -> usize {
     let mut kept = 0;
     let mut from = 0;

@@ -71,7 +71,8 @@ pub struct JournalCursor {
     is_finished: bool,
 }
 
-/// Starts `journalctl`. Any user can write records with woodward's fields, so only those of the daemon's user are read.
+/// Starts `journalctl`. Any user can write records with woodward's fields, so only those of the daemon's user
+/// are read.
 fn journalctl(uid: u32, more: impl IntoIterator<Item = String>) -> io::Result<BufReader<Program>> {
     let fields = "--output-fields=MESSAGE,WOODWARD_PATH,WOODWARD_STREAM,WOODWARD_GENERATION,WOODWARD_SEQ,WOODWARD_KIND";
     let options = ["--no-pager", "--quiet", "--all", "--output=json", fields].map(str::to_owned);
@@ -90,7 +91,8 @@ fn next_record(output: &mut BufReader<Program>) -> io::Result<Option<Record>> {
     Ok(None)
 }
 
-/// Returns the time of the oldest record of a user. It fails if the caller can read none of that user's records.
+/// Returns the time of the oldest record of a user. It fails if the caller can read none of that user's
+/// records.
 pub fn oldest(uid: u32) -> io::Result<u64> {
     let first = next_record(&mut journalctl(uid, [])?)?;
     let denied =

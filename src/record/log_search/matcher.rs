@@ -7,7 +7,8 @@ use regex_syntax::hir::{
     Class, ClassBytes, ClassBytesRange, ClassUnicode, ClassUnicodeRange, Hir, HirKind, Repetition,
 };
 
-/// A pattern in two forms: one finds candidates in a whole block of a file, and the other decides on a single displayed line.
+/// A pattern in two forms: one finds candidates in a whole block of a file, and the other decides on a single
+/// displayed line.
 pub struct Matcher {
     exact: Regex,
     candidates: Regex,
@@ -38,14 +39,15 @@ impl Matcher {
         self.exact.is_match(text.as_bytes())
     }
 
-    /// Returns a position in the first line of `block` that may match. Colour codes must have been removed from the block.
+    /// Returns a position in the first line of `block` that may match. Colour codes must have been removed
+    /// from the block.
     pub fn candidate(&self, block: &[u8]) -> Option<usize> {
         self.candidates.search_half(&Input::new(block).earliest(true)).map(|found| found.offset())
     }
 }
 
-/// Returns a pattern that matches within a raw line of a file whenever `hir` matches the displayed text of that line.
-/// It has no anchors, because the raw line may begin with a timestamp, and it never spans lines.
+/// Returns a pattern that matches within a raw line of a file whenever `hir` matches the displayed text of
+/// that line. It has no anchors, because the raw line may begin with a timestamp, and it never spans lines.
 fn relaxed(hir: &Hir) -> Hir {
     let one = |c: char| ClassUnicode::new([ClassUnicodeRange::new(c, c)]);
     match hir.kind() {
@@ -64,7 +66,8 @@ fn relaxed(hir: &Hir) -> Hir {
     }
 }
 
-/// Control characters are displayed as `?` and invalid UTF-8 as U+FFFD, so a class with one of those must match the raw bytes too.
+/// Control characters are displayed as `?` and invalid UTF-8 as U+FFFD, so a class with one of those must
+/// match the raw bytes too.
 fn relaxed_class(mut class: ClassUnicode) -> Hir {
     class.difference(&ClassUnicode::new([ClassUnicodeRange::new('\n', '\n')]));
     let has = |c: char| class.iter().any(|range| (range.start()..=range.end()).contains(&c));

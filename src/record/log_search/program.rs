@@ -7,7 +7,8 @@
 use std::io::{self, Read};
 use std::process::{Child, Command, Stdio};
 
-/// A running program. Reading fails at the end of its output if the program failed, and dropping it kills the program.
+/// A running program. Reading fails at the end of its output if the program failed, and dropping it kills the
+/// program.
 pub struct Program {
     name: &'static str,
     child: Child,

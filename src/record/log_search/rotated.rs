@@ -140,7 +140,8 @@ pub fn regions(parts: &[LogFile], spans: &[Span]) -> Vec<Region> {
 }
 
 impl LogFile {
-    /// Shortens a region to its last `count` lines. If it has too few, this returns `None` and subtracts them from `count`.
+    /// Shortens a region to its last `count` lines. If it has too few, this returns `None` and subtracts them
+    /// from `count`.
     pub fn shorten(&self, region: &mut Region, count: &mut usize) -> Option<()> {
         let mut buffer = vec![0; 64 << 10];
         let mut end = region.bytes.1;
@@ -160,7 +161,8 @@ impl LogFile {
         None
     }
 
-    /// Returns a reader for the text of one of this file's regions. The readers of a file share its offset, so only one may be in use.
+    /// Returns a reader for the text of one of this file's regions. The readers of a file share its offset,
+    /// so only one may be in use.
     pub fn read(&self, region: &Region) -> io::Result<Box<dyn Read>> {
         let mut file = self.file.try_clone()?;
         file.seek(SeekFrom::Start(region.bytes.0))?;

@@ -1,7 +1,7 @@
 //! Combines the daemon's memory, log files and the journal into one sequence of lines.
 //!
-//! The newest lines always come from memory, because it has their numbers and exact times, and lines that are not written yet.
-//! Older lines come from where the service's output is stored. The two never overlap.
+//! The newest lines always come from memory, because it has their numbers and exact times, and lines that are
+//! not written yet. Older lines come from where the service's output is stored. The two never overlap.
 
 use std::cell::LazyCell;
 use std::cmp::Reverse;
@@ -48,7 +48,8 @@ impl FoundLine {
 
 /// A source of lines, oldest first.
 pub trait Cursor {
-    /// Overwrites `entry` with the next line that `filter` selects, reusing its buffers. Returns false at the end.
+    /// Overwrites `entry` with the next line that `filter` selects, reusing its buffers. Returns false at the
+    /// end.
     fn next(&mut self, filter: &Filter, entry: &mut FoundLine, warnings: &mut Warnings) -> bool;
 
     /// Tells the cursor that only its last `count` lines are needed, so that it may skip earlier ones.
@@ -125,13 +126,15 @@ impl EarlierActivity {
 pub struct Search<'a> {
     filter: &'a Filter,
     cursors: Vec<Box<dyn Cursor>>,
-    /// The number and time from which each stream's lines are taken from memory. All lines are taken for any other stream.
+    /// The number and time from which each stream's lines are taken from memory. All lines are taken for any
+    /// other stream.
     memory_cutoffs: HashMap<StreamKey, (u64, u64)>,
     warnings: Warnings,
 }
 
 impl<'a> Search<'a> {
-    /// Opens the sources. `memory` has the lines of the daemons, oldest first. `histories` is called only if it is needed.
+    /// Opens the sources. `memory` has the lines of the daemons, oldest first. `histories` is called only if
+    /// it is needed.
     pub fn new(
         filter: &'a Filter,
         stores: &[Store],
@@ -217,7 +220,8 @@ impl<'a> Search<'a> {
         self
     }
 
-    /// Returns whether memory has the whole range. If so, lines that an earlier daemon left behind are excluded.
+    /// Returns whether memory has the whole range. If so, lines that an earlier daemon left behind are
+    /// excluded.
     fn memory_suffices(&mut self, streams: &[Stream<'_>]) -> bool {
         let suffices = streams.iter().all(|stream| stream.memory_from() <= self.filter.since);
         if suffices {
@@ -280,7 +284,8 @@ impl<'a> Search<'a> {
         let paths = streams.iter().map(|stream| stream.store.path.as_str()).collect();
         let detached::DetachedLog { mut lines, rotated_before } = detached::read(log, &paths)?;
 
-        // Lines whose times are unknown, or that come from the history, cannot be matched with those in the file.
+        // Lines whose times are unknown, or that come from the history, cannot be matched with those in the
+        // file.
         let has_daemon = streams.iter().all(|stream| stream.store.opened != u64::MAX);
         let stored: HashSet<&str> = lines.iter().map(|line| line.path.as_str()).collect();
         memory.retain(|line| has_daemon && line.at > 0 || !stored.contains(line.path.as_str()));
@@ -354,7 +359,8 @@ impl<'a> Search<'a> {
         self.cursors.iter_mut().for_each(|cursor| cursor.skip_to_last(count));
     }
 
-    /// Passes every line to `each`, oldest first, and returns the warnings. `each` may swap the entry for another one.
+    /// Passes every line to `each`, oldest first, and returns the warnings. `each` may swap the entry for
+    /// another one.
     pub fn run(mut self, mut each: impl FnMut(&mut FoundLine)) -> Warnings {
         let mut entries = vec![FoundLine::empty(); self.cursors.len()];
         let mut queue = BinaryHeap::new();
@@ -377,8 +383,8 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns the number and time of the first line of each stream's last run of consecutive lines. A burst of output can leave
-/// older lines in memory with a gap after them.
+/// Returns the number and time of the first line of each stream's last run of consecutive lines. A burst of
+/// output can leave older lines in memory with a gap after them.
 fn newest_runs(memory: &[Line]) -> HashMap<(&str, Option<&str>), (u64, u64)> {
     let mut runs = HashMap::new();
     for line in memory {

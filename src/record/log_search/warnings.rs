@@ -66,12 +66,14 @@ impl Warnings {
         }
     }
 
-    /// Prints the warnings to standard error. A gap matters only if it ends at or after `from`, where the result begins.
+    /// Prints the warnings to standard error. A gap matters only if it ends at or after `from`, where the
+    /// result begins.
     pub fn print(self, from: u64) {
         self.groups(from).into_iter().for_each(|(warnings, hint)| print(warnings, hint));
     }
 
-    /// Returns the warnings that [`Warnings::print`] shows, with each hint appended to the last warning of its kind.
+    /// Returns the warnings that [`Warnings::print`] shows, with each hint appended to the last warning of
+    /// its kind.
     #[cfg(feature = "web")]
     pub fn texts(self, from: u64) -> Vec<String> {
         let mut all = Vec::new();

@@ -1,8 +1,8 @@
 //! Slows a service with `log_overflow = "wait"` down to the speed of its destinations.
 //!
 //! The logger stops reading the pipe while a [`WINDOW`] of its output has not been written, so the pipe fills
-//! and the service blocks. The window bounds the memory. Such output therefore takes no space in the queues of
-//! the sinks, where it would crowd out events and the output of other services.
+//! and the service blocks. The window bounds the memory. Such output therefore takes no space in the queues
+//! of the sinks, where it would crowd out events and the output of other services.
 //!
 //! `last_output` delivers the rest when the service exits. A bit in the segment's mode makes the keeper
 //! discard nothing (`keeper/drain.rs`).

@@ -1,4 +1,5 @@
-//! Keeps the last lines of a service beyond the life of the daemon: in the event that reports a crash, and across an upgrade.
+//! Keeps the last lines of a service beyond the life of the daemon: in the event that reports a crash, and
+//! across an upgrade.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,8 @@ const MAX_CHARS: usize = 300;
 const FIELD: &str = "last_lines";
 
 impl FactLine {
-    /// Stores the last lines that this event's generation wrote to `stream`. `mask` removes secrets from a line.
+    /// Stores the last lines that this event's generation wrote to `stream`. `mask` removes secrets from a
+    /// line.
     pub(crate) fn keep_last_lines(&mut self, stream: &Stream, mask: impl Fn(&str) -> String) {
         // Output that the tree discards must not end up in the history.
         let sources = stream.sources().filter(|source| !source.sinks.is_empty());
@@ -44,8 +46,9 @@ impl FactLine {
     }
 }
 
-/// Returns the last lines of a generation that has exited. The logger may not have read them yet and the caller must not wait
-/// for it, so the text comes from the segment. The in-memory log supplies the times of the lines that it already has.
+/// Returns the last lines of a generation that has exited. The logger may not have read them yet and the
+/// caller must not wait for it, so the text comes from the segment. The in-memory log supplies the times of
+/// the lines that it already has.
 fn final_lines(source: &Source, generation: u64) -> Vec<Line> {
     let bytes = source.reader.locked().final_bytes(generation);
     let mut known: Vec<Line> = source.last(4 * COUNT, 0).into_iter().map(|(_, line)| line).collect();
@@ -104,7 +107,8 @@ impl LineTimes {
         let _ = serde_json::to_vec(self).map(|bytes| std::fs::write(file(run), bytes));
     }
 
-    /// Reads and removes what the previous daemon saved. Line numbers may be reused later, so the file is valid only once.
+    /// Reads and removes what the previous daemon saved. Line numbers may be reused later, so the file is
+    /// valid only once.
     pub(in crate::record) fn take(run: &Path) -> LineTimes {
         let Ok(bytes) = std::fs::read(file(run)) else { return LineTimes::default() };
         let _ = std::fs::remove_file(file(run));

@@ -56,8 +56,8 @@ impl Record {
         self.wait_for_sinks().await;
     }
 
-    /// Records the output that is lost because woodward exits before its destination has accepted it. Call this
-    /// after [`Record::close_for_good`].
+    /// Records the output that is lost because woodward exits before its destination has accepted it. Call
+    /// this after [`Record::close_for_good`].
     pub(crate) async fn report_unwritten_output(&self) {
         let unread: u64 =
             self.waiting_sources().iter().map(|source| source.reader.locked().unread_lines()).sum();

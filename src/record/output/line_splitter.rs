@@ -414,7 +414,8 @@ impl LineSplitter {
         self.send(batch);
     }
 
-    /// Passes on output of the child. `dropped` lines follow the batch, which leaves a gap in the line numbers.
+    /// Passes on output of the child. `dropped` lines follow the batch, which leaves a gap in the line
+    /// numbers.
     fn emit_batch(&mut self, bytes: Vec<u8>, offset: u64, lines: u64, dropped: u64, position: u64) {
         // The pieces of a long line keep their length, by which the sinks join them.
         let strips = self.source.program.as_ref().is_some_and(|program| program.strips_ansi);

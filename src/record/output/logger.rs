@@ -148,8 +148,8 @@ struct LoggerThread {
     splitters: HashMap<u64, Box<LineSplitter>>,
     /// The pipes that may have had more output when their turn ended.
     backlogged: HashSet<u64>,
-    /// The backlogged pipes that have been taken out of the epoll set. They are polled in every turn anyway, and
-    /// a watched pipe makes each write of the service slower.
+    /// The backlogged pipes that have been taken out of the epoll set. They are polled in every turn anyway,
+    /// and a watched pipe makes each write of the service slower.
     unwatched: HashSet<u64>,
     /// The pipes that have a deadline: they have losses to report, or wait for a full sink.
     with_deadline: HashSet<u64>,
@@ -162,7 +162,8 @@ struct LoggerThread {
 fn watch(epoll: &Epoll, splitter: &LineSplitter) {
     // Use edge triggering, so that a FIFO that the keeper is responsible for does not keep this thread awake.
     let event = EpollEvent::new(EpollFlags::EPOLLIN | EpollFlags::EPOLLET, splitter.source.token);
-    // This fails only if the kernel is out of memory. The pipe is then read only when a generation starts or exits.
+    // This fails only if the kernel is out of memory. The pipe is then read only when a generation starts or
+    // exits.
     let _ = epoll.add(splitter.source.reader.locked().pipe.reader(), event);
 }
 
@@ -297,8 +298,9 @@ impl LoggerThread {
         true
     }
 
-    /// Gives one pipe its turn, and returns the amount of output as a fraction of the pipe's capacity. If `is_paced` is set, the turn
-    /// ends with the first small chunk, because the next one would be even smaller.
+    /// Gives one pipe its turn, and returns the amount of output as a fraction of the pipe's capacity. If
+    /// `is_paced` is set, the turn ends with the first small chunk, because the next one would be even
+    /// smaller.
     fn poll_pipe(&mut self, token: u64, is_paced: bool) -> f32 {
         let Some(splitter) = self.splitters.get_mut(&token) else { return 0.0 };
         let mut total = 0.0;

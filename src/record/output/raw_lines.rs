@@ -1,7 +1,7 @@
 //! Reassembles long lines for raw output.
 //!
-//! The logger passes a long line on in pieces. Raw output holds the pieces back until the line is complete, so that the output of other
-//! services never appears inside it.
+//! The logger passes a long line on in pieces. Raw output holds the pieces back until the line is complete,
+//! so that the output of other services never appears inside it.
 
 use std::collections::HashMap;
 
@@ -20,12 +20,14 @@ struct Incomplete {
 }
 
 impl RawLines {
-    /// Returns whether a batch consists of whole lines within the length limit, so that it can be written without [`RawLines::push`].
+    /// Returns whether a batch consists of whole lines within the length limit, so that it can be written
+    /// without [`RawLines::push`].
     pub(in crate::record) fn is_whole(&self, token: u64, offset: u64, bytes: &[u8]) -> bool {
         offset == 0 && bytes.ends_with(b"\n") && bytes.len() <= RAW_LINE.max && !self.0.contains_key(&token)
     }
 
-    /// Returns the complete lines to write for a batch. `offset` bytes of its first line were in earlier batches.
+    /// Returns the complete lines to write for a batch. `offset` bytes of its first line were in earlier
+    /// batches.
     pub(in crate::record) fn push(&mut self, token: u64, offset: u64, mut bytes: &[u8]) -> Vec<u8> {
         let mut line = self.0.remove(&token).filter(|line| line.received == offset).unwrap_or_default();
         if line.received != offset {

@@ -1,4 +1,5 @@
-//! Describes where the output of each service is stored, so that a client can read further back than the in-memory log.
+//! Describes where the output of each service is stored, so that a client can read further back than the
+//! in-memory log.
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -49,7 +50,8 @@ pub struct StoredFile {
 
 impl Record {
     /// Returns the stores of the services at or below `paths`, once the lines read so far have been written.
-    /// `planned` contains the services of the tree, because a service that has not run yet may have output from an earlier run.
+    /// `planned` contains the services of the tree, because a service that has not run yet may have output
+    /// from an earlier run.
     pub(crate) async fn stores(&self, paths: &[String], planned: Vec<&WorkerPlan>) -> Vec<Store> {
         let _ = tokio::time::timeout(TIMEOUT, self.0.sinks.files_flushed()).await;
         let uid = nix::unistd::geteuid().as_raw();

@@ -252,7 +252,8 @@ impl PipeReader {
         unread > 0 || self.pending
     }
 
-    /// Returns the end of the output of a generation that has just exited, beginning with a whole line if there is one.
+    /// Returns the end of the output of a generation that has just exited, beginning with a whole line if
+    /// there is one.
     pub(in crate::record) fn final_bytes(&self, generation: u64) -> Vec<u8> {
         let (finished, from, to) = self.finished;
         if finished != generation || from == to {
@@ -267,9 +268,10 @@ impl PipeReader {
         bytes
     }
 
-    /// Fills `ring` with the last lines that an earlier daemon passed on. `times` has the number, time and generation of those
-    /// lines if that daemon saved them. Any other line gets the time 0, which means unknown, and the last writer's generation. A line that is
-    /// older than that writer gets generation 0, so that it cannot satisfy its `ready.log`.
+    /// Fills `ring` with the last lines that an earlier daemon passed on. `times` has the number, time and
+    /// generation of those lines if that daemon saved them. Any other line gets the time 0, which means
+    /// unknown, and the last writer's generation. A line that is older than that writer gets generation 0, so
+    /// that it cannot satisfy its `ready.log`.
     pub(in crate::record) fn restore(&self, ring: &mut Ring, times: &[(u64, u64, u64)]) -> io::Result<()> {
         let (bytes, _) = self.pipe.tail()?;
         let lines = memchr::memchr_iter(b'\n', &bytes).count() as u64;

@@ -5,8 +5,8 @@
 use super::{Applied, Snapshot};
 use crate::util::values::encoding::{from_path, to_path};
 
-/// Checks that the copy survives a round trip, that it yields the files that it has, and that removing a tree affects no
-/// other tree and leaves nothing behind.
+/// Checks that the copy survives a round trip, that it yields the files that it has, and that removing a tree
+/// affects no other tree and leaves nothing behind.
 pub(crate) fn applied_copy(json: &[u8]) {
     let Ok(mut applied) = serde_json::from_slice::<Applied>(json) else { return };
     let stored = serde_json::to_vec(&applied).expect("JSON");

@@ -104,7 +104,8 @@ impl Batch {
         self.notices.clone()
     }
 
-    /// Returns the warnings about its files. They are only for the client, because each SIGHUP would repeat them.
+    /// Returns the warnings about its files. They are only for the client, because each SIGHUP would repeat
+    /// them.
     pub(in crate::runtime) fn warnings(&self) -> Vec<FactLine> {
         let all = self.proposals.iter().flat_map(|it| it.warnings.iter().map(|text| (&it.source.id, text)));
         all.map(|(tree, text)| notice(tree, text.clone())).collect()
@@ -246,8 +247,8 @@ impl Handle {
         Ok(batch)
     }
 
-    /// Returns each tree of a request with the paths that it stops at once. A rolling restart is not included, because it
-    /// waits for each instance separately.
+    /// Returns each tree of a request with the paths that it stops at once. A rolling restart is not
+    /// included, because it waits for each instance separately.
     pub(in crate::runtime) async fn stopped_by(
         &self,
         batch: &Batch,

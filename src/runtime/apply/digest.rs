@@ -1,8 +1,9 @@
 //! The digest of a preview, with which a client can demand that an apply does exactly what was previewed.
 //!
-//! A tree's digest covers the configuration that runs, the configuration that would replace it, and what would happen to
-//! each child. It leaves out generations, so that a restart in between matters only if it changes the effect of the apply.
-//! The digest guards against accidents, not against forgery: whoever can edit the files can also apply them.
+//! A tree's digest covers the configuration that runs, the configuration that would replace it, and what
+//! would happen to each child. It leaves out generations, so that a restart in between matters only if it
+//! changes the effect of the apply. The digest guards against accidents, not against forgery: whoever can
+//! edit the files can also apply them.
 
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,7 +12,8 @@ use super::{Forecast, Refused, Reload, What};
 use crate::plan::Plan;
 use crate::runtime::applied::Source;
 
-/// Returns the digest of one tree. `old` is the version and source of the running tree, and `new` is `None` for a removal.
+/// Returns the digest of one tree. `old` is the version and source of the running tree, and `new` is `None`
+/// for a removal.
 pub(in crate::runtime) fn of_tree(
     forecast: &Forecast,
     old: Option<(u64, &Source)>,
@@ -53,7 +55,8 @@ pub(super) fn check_request(trees: &[String], expect: &[String]) -> Result<(), R
     if expect.contains(&of_request(trees)) { Ok(()) } else { Err(Refused::Outdated { applied: Vec::new() }) }
 }
 
-/// Fails if the digest of a tree is not the `expected` one. Otherwise returns the digest, if a dry run needs it.
+/// Fails if the digest of a tree is not the `expected` one. Otherwise returns the digest, if a dry run needs
+/// it.
 pub(in crate::runtime) fn check_tree(
     expected: Option<&str>,
     dry: bool,

@@ -1,5 +1,5 @@
-//! The steps of a change: reading its files, preparing it, and handing it to the dispatcher. `changes` decides when each
-//! step runs.
+//! The steps of a change: reading its files, preparing it, and handing it to the dispatcher. `changes`
+//! decides when each step runs.
 //!
 //! The client supplies only a file name and variables. The daemon reads the file as its own user, with the
 //! environment and host name that `woodward run` started with. Earlier variables stay in effect unless they
@@ -58,7 +58,8 @@ pub enum Wanted {
     Set(Set),
 }
 
-/// Returns the event which records that a change has taken effect. `counts` says what it does to the services.
+/// Returns the event which records that a change has taken effect. `counts` says what it does to the
+/// services.
 pub(super) fn applied_event(tree: &str, counts: &str, revision: Option<&Revision>, who: &Who) -> FactLine {
     let what = match revision.map(|it| (it.configuration.cause, it.configuration.source)) {
         Some((_, Some(source))) => format!("rolled back to revision {source}"),
@@ -105,15 +106,17 @@ impl Handle {
         })
     }
 
-    /// Returns the paths of a tree that an apply has started and that have not come up, or `None` if the daemon is stopping.
+    /// Returns the paths of a tree that an apply has started and that have not come up, or `None` if the
+    /// daemon is stopping.
     pub(crate) async fn unfinished_paths(&self, tree: &str) -> Option<Vec<String>> {
         let (answer, answered) = oneshot::channel();
         self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Unfinished { tree: tree.to_owned(), answer })));
         answered.await.ok()
     }
 
-    /// Previews the removals and proposals of a request, and refuses unless they have one of the digests in `expect`. Each
-    /// tree is given its own digest, which the dispatcher checks again when it makes the change.
+    /// Previews the removals and proposals of a request, and refuses unless they have one of the digests in
+    /// `expect`. Each tree is given its own digest, which the dispatcher checks again when it makes the
+    /// change.
     async fn require_digest(
         &self,
         expect: &[String],
@@ -182,14 +185,16 @@ impl Handle {
             self.run_one_shots_first(id, proposal, &batch.terms.who).await?;
         }
         if batch.removals.len() + batch.proposals.len() > 1 {
-            // The commands may have run for minutes, and no tree should change if a later one would be refused.
+            // The commands may have run for minutes, and no tree should change if a later one would be
+            // refused.
             let Batch { terms, removals, proposals, .. } = batch;
             self.require_digest(&terms.expect, removals, proposals, &terms.who).await?;
         }
         Ok(())
     }
 
-    /// Hands the trees of the change `id` to the dispatcher, one after the other. Returns what it does to each.
+    /// Hands the trees of the change `id` to the dispatcher, one after the other. Returns what it does to
+    /// each.
     pub(super) async fn switch(&self, id: u64, batch: Batch) -> Result<Vec<Forecast>, Refused> {
         let Batch {
             earlier,

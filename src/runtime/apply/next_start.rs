@@ -13,7 +13,8 @@ use crate::util::report::{Code, Failure};
 use crate::util::values::encoding::to_path;
 
 impl Batch {
-    /// Fails if a tree would be invalid at the next start because of this change. It blocks on the file system.
+    /// Fails if a tree would be invalid at the next start because of this change. It blocks on the file
+    /// system.
     pub(super) fn check_next_start(&self, saved: &Saved) -> Result<(), Failure> {
         let Some(command) = self.earlier.start_command() else { return Ok(()) };
         let saves_limits = self.limits.as_ref().is_some_and(|set| set.save);
@@ -60,8 +61,8 @@ impl Batch {
         source_of(&self.earlier, tree).is_none_or(|source| tree::load(&source.file, &options).is_ok())
     }
 
-    /// Returns whether the next start would read what has just been validated, so that a large tree need not be
-    /// read again.
+    /// Returns whether the next start would read what has just been validated, so that a large tree need not
+    /// be read again.
     fn is_what_starts(&self, next: &NextStart<'_>, command: &StartCommand) -> bool {
         let has_same_variables = |source: &Source| {
             BTreeMap::from_iter(next.variables_of(&source.id)) == BTreeMap::from_iter(source.vars.clone())
@@ -74,8 +75,8 @@ impl Batch {
             })
     }
 
-    /// Fails if the file is a part of the running tree with the same ID. Applying it would move every service to
-    /// another path, which restarts it, and only until the next start.
+    /// Fails if the file is a part of the running tree with the same ID. Applying it would move every service
+    /// to another path, which restarts it, and only until the next start.
     fn check_not_included(&self, proposal: &Proposal, command: &StartCommand) -> Result<(), Failure> {
         let Source { id, file, .. } = &proposal.source;
         let Some(running) = source_of(&self.earlier, id).filter(|it| it.file != *file) else { return Ok(()) };

@@ -26,7 +26,8 @@ pub(in crate::runtime) struct Proposal {
     pub(super) keys: Arc<TreeKeys>,
     /// The keys that the files of the running tree set. It is `None` for a new tree.
     pub(super) keys_before: Option<Arc<TreeKeys>>,
-    /// Whether the files were read from disk. The locations in a saved copy are not shown, since the files may differ.
+    /// Whether the files were read from disk. The locations in a saved copy are not shown, since the files
+    /// may differ.
     pub(super) is_from_disk: bool,
     /// `Some` if the runtime overrides change. The inner `None` reverts to the file on disk.
     pub(in crate::runtime) overrides: Option<Option<String>>,
@@ -144,8 +145,8 @@ pub(super) fn source_of<'a>(applied: &'a Applied, path: &str) -> Option<&'a Sour
     applied.sources().iter().find(|source| source.id == root)
 }
 
-/// Returns the proposal that restores a revision. The layer `limits` of `woodward set` applies, unless it does
-/// not fit the revision.
+/// Returns the proposal that restores a revision. The layer `limits` of `woodward set` applies, unless it
+/// does not fit the revision.
 pub(super) fn restore(
     snapshot: &Snapshot,
     limits: Option<String>,
@@ -281,8 +282,8 @@ fn path_to_apply(applied: &Applied, file: &Path) -> PathBuf {
     running.find(|path| input::resolved(path) == target && path.is_symlink()).cloned().unwrap_or(file)
 }
 
-/// Reads one tree file, with the tree's earlier variables and the new `vars`. A tree that is new to this daemon
-/// begins with its saved variables.
+/// Reads one tree file, with the tree's earlier variables and the new `vars`. A tree that is new to this
+/// daemon begins with its saved variables.
 fn read_proposal(
     applied: &Applied,
     given: &Path,
@@ -328,7 +329,8 @@ fn read_proposal(
     };
 
     let id = plan.tree.id.to_string();
-    // A known file with a new id is refused, or its services would run twice. A daemon joins a cluster only when it starts.
+    // A known file with a new id is refused, or its services would run twice. A daemon joins a cluster only
+    // when it starts.
     let can_be_added = known.is_none()
         && !applied.sources().is_empty()
         && options.at.is_none()

@@ -87,7 +87,8 @@ pub struct Forecast {
     pub tree: String,
     /// Every path of the tree, with removed paths last.
     pub paths: Vec<PathForecast>,
-    /// In a dry run, the digest that an apply can be required to match. All trees of a request have the same one.
+    /// In a dry run, the digest that an apply can be required to match. All trees of a request have the same
+    /// one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
 }

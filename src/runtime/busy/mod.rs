@@ -1,7 +1,8 @@
 //! Defers planned interruptions while a service is busy.
 //!
-//! The code that carries out a planned operation first calls [`Handle::defer`], and changes nothing until the dispatcher
-//! lets it continue. Crashes, failed health checks, shutdowns and an expired lease never come here, so they never wait.
+//! The code that carries out a planned operation first calls [`Handle::defer`], and changes nothing until the
+//! dispatcher lets it continue. Crashes, failed health checks, shutdowns and an expired lease never come
+//! here, so they never wait.
 //!
 //! [`wait`] decides for one operation, [`drain`] for one process, and [`probe`] queries one service.
 //! `dispatcher/busy` connects them.
@@ -250,14 +251,14 @@ impl Drop for Deferral {
 pub(crate) const STOPPING: &str = "the daemon is stopping";
 
 impl Handle {
-    /// Announces an operation, which must not begin before the result is over. With `now`, it does not wait, but still
-    /// supersedes earlier operations.
+    /// Announces an operation, which must not begin before the result is over. With `now`, it does not wait,
+    /// but still supersedes earlier operations.
     pub(crate) fn defer(&self, interruption: Interruption, now: bool) -> Deferral {
         self.defer_again(interruption, now, None)
     }
 
-    /// Like [`Handle::defer`], for an operation that has run a lengthy preparation since its `earlier` wait. Both waits
-    /// share one `max`.
+    /// Like [`Handle::defer`], for an operation that has run a lengthy preparation since its `earlier` wait.
+    /// Both waits share one `max`.
     pub(crate) fn defer_again(
         &self,
         interruption: Interruption,
@@ -279,7 +280,8 @@ impl Handle {
         Deferral { updates: receiver, id: None, inbox: self.inbox.clone(), is_over: false }
     }
 
-    /// Returns the IDs of the trees that have a service with `busy`, or may have such a dependent on another host.
+    /// Returns the IDs of the trees that have a service with `busy`, or may have such a dependent on another
+    /// host.
     pub(crate) fn trees_with_busy(&self) -> Vec<std::sync::Arc<str>> {
         let plans = self.plans.load();
         let directory = self.directory.borrow();

@@ -1,7 +1,7 @@
 //! The pure state machine of one operation that waits for busy services. It reads no clock.
 //!
-//! * An operation continues only on answers that are newer than its question, because an exposure may have begun since the
-//!   last regular probe.
+//! * An operation continues only on answers that are newer than its question, because an exposure may have
+//!   begun since the last regular probe.
 //! * Each service delays it by at most that service's `max`, counted from the request.
 //! * A service that has exited while it was busy no longer delays it. Neither does its successor, which may
 //!   have inherited a stale file.
@@ -52,8 +52,8 @@ pub(in crate::runtime) struct Wait {
 /// The result of a step. Services are given by their index.
 #[derive(Debug, Default, PartialEq)]
 pub(in crate::runtime) struct Step {
-    /// The services that are busy or, unless the wait is blocked, that must be probed now. The operation continues if there
-    /// are none.
+    /// The services that are busy or, unless the wait is blocked, that must be probed now. The operation
+    /// continues if there are none.
     pub awaited: Vec<usize>,
     /// Whether a service is known to be busy.
     pub is_blocked: bool,

@@ -165,7 +165,8 @@ impl Handle {
         Ok(())
     }
 
-    /// Passes the events of a wait to the client until it is over, or until the change is cancelled or superseded.
+    /// Passes the events of a wait to the client until it is over, or until the change is cancelled or
+    /// superseded.
     async fn follow_deferral(&self, id: u64, batch: &Batch, deferral: &mut Deferral) -> Result<(), Refusal> {
         let mut examined = HashSet::new();
         let mut is_delayed = false;
@@ -199,7 +200,8 @@ impl Handle {
         }
     }
 
-    /// Returns whether a valid change of one of the same trees is queued. `examined` has the changes that are not.
+    /// Returns whether a valid change of one of the same trees is queued. `examined` has the changes that are
+    /// not.
     async fn is_superseded(&self, batch: &Batch, examined: &mut HashSet<u64>) -> bool {
         let stored = self.changes.stored();
         for change in &stored.changes {

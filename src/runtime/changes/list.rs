@@ -131,8 +131,8 @@ fn compare(
     Some(all)
 }
 
-/// Reads the revisions of one tree, or of all trees, from a state directory. No revision is in effect, because
-/// no daemon runs these trees.
+/// Reads the revisions of one tree, or of all trees, from a state directory. No revision is in effect,
+/// because no daemon runs these trees.
 pub(crate) fn stored_revisions(state: &Path, only: Option<&str>, number: Option<u64>) -> Vec<Listed> {
     let store = Store::new(None, Some(state.to_owned()), None);
     let applied = Applied::new(None, &tree::Options::of_this_process(), Vec::new());

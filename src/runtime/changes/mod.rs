@@ -1,7 +1,8 @@
 //! Takes every change of configuration from its request to its outcome.
 //!
-//! The [`machine`] makes all decisions. This module stores it after each step, carries out its effects in tasks of their
-//! own, and passes the results to whoever follows a change. A change continues when its follower is dropped.
+//! The [`machine`] makes all decisions. This module stores it after each step, carries out its effects in
+//! tasks of their own, and passes the results to whoever follows a change. A change continues when its
+//! follower is dropped.
 
 mod deferral;
 mod first_start;
@@ -82,7 +83,8 @@ pub(crate) struct Terms {
     pub is_attached: bool,
     /// For a change that the previous daemon had deferred, the ID of its wait.
     pub wait_id: Option<String>,
-    /// For a change that the previous daemon had deferred, the identities that its configurations must still have.
+    /// For a change that the previous daemon had deferred, the identities that its configurations must still
+    /// have.
     pub resumes: Option<Vec<String>>,
 }
 
@@ -221,7 +223,8 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Reads the revisions of the trees in `applied`, and returns the configuration that each tree starts with.
+    /// Reads the revisions of the trees in `applied`, and returns the configuration that each tree starts
+    /// with.
     pub(super) fn open(
         applied: &mut Applied,
         run: Option<PathBuf>,

@@ -1,6 +1,7 @@
 //! Finds out how the next cold start would differ from the configuration in effect.
 //!
-//! A cold start reads the files of its command line from disk, with the variables of the command line and the saved ones.
+//! A cold start reads the files of its command line from disk, with the variables of the command line and the
+//! saved ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -86,8 +87,8 @@ fn differing_files(running: &Snapshot) -> Option<String> {
 }
 
 impl Handle {
-    /// Returns a sentence for each way in which the next start of a tree would differ from what runs. `stage` is
-    /// that of the revision in effect.
+    /// Returns a sentence for each way in which the next start of a tree would differ from what runs. `stage`
+    /// is that of the revision in effect.
     pub(super) async fn next_start(&self, tree: &str, stage: Stage, compares_files: bool) -> Vec<String> {
         let applied = self.applied.load_full();
         let (Some(command), Some(running)) = (applied.start_command(), applied.snapshot(tree)) else {

@@ -55,8 +55,8 @@ fn fingerprint(text: &str) -> u32 {
     fnv1a(text.bytes()) as u32
 }
 
-/// Returns when an operator last asked for the configuration in effect. A boot or an automatic change does not
-/// make a release newer.
+/// Returns when an operator last asked for the configuration in effect. A boot or an automatic change does
+/// not make a release newer.
 fn deployed(ledger: &Ledger) -> Option<u64> {
     let revisions = || ledger.before(u64::MAX).filter(|revision| revision.origin.by != BY_THE_CLUSTER);
     let is_requested = |revision: &Revision| {

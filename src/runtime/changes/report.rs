@@ -187,8 +187,8 @@ impl Handle {
         Outcome { tree: tree.clone(), revision: part.revision(), failure }
     }
 
-    /// Returns a hint for examining the failure of `path`. After a rollback, `why` would only describe the restored
-    /// configuration.
+    /// Returns a hint for examining the failure of `path`. After a rollback, `why` would only describe the
+    /// restored configuration.
     fn hint_after_rollback(&self, path: &str) -> String {
         match self.view().row(path) {
             Some(_) => format!("find the cause with woodward events {path} and woodward logs {path}"),

@@ -68,7 +68,8 @@ impl Handle {
         }
     }
 
-    /// Returns the generations of the services that have kept a revision from going live, if they all run now.
+    /// Returns the generations of the services that have kept a revision from going live, if they all run
+    /// now.
     async fn serving_processes(&self, tree: &str, revision: &Revision) -> Option<Vec<u64>> {
         let mut scopes = self.unfinished_paths(tree).await?;
         scopes.push(match &revision.fault {

@@ -70,7 +70,8 @@ pub(crate) struct StoredFiles {
     pub files: BTreeMap<PathBuf, Vec<u8>>,
 }
 
-/// Reads the revisions of a tree from outside its daemon, whose run state is in `run`. Unreadable ones are left out.
+/// Reads the revisions of a tree from outside its daemon, whose run state is in `run`. Unreadable ones are
+/// left out.
 #[cfg(feature = "full")]
 pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles> {
     let Ok(RunFile { machine, state }) = read_json::<RunFile<Machine>>(&run.join(MACHINE)) else {
@@ -204,7 +205,8 @@ impl Store {
         read(self.in_run(tree)).or_else(|_| read(self.in_state(tree)))
     }
 
-    /// Stores a step of the machine. Returns a message for each tree whose revisions have begun to be at risk.
+    /// Stores a step of the machine. Returns a message for each tree whose revisions have begun to be at
+    /// risk.
     pub(super) async fn write(
         &self,
         before: &Machine,
@@ -240,7 +242,8 @@ impl Store {
         news
     }
 
-    /// Deletes the revisions of a removed tree from the state directory, unless another daemon has run the tree since.
+    /// Deletes the revisions of a removed tree from the state directory, unless another daemon has run the
+    /// tree since.
     async fn delete_durable(&self, tree: &str, ledger: &Ledger) -> io::Result<()> {
         let Some(directory) = self.in_state(tree) else { return Ok(()) };
         let work = Arc::new((directory.clone(), ledger.clone()));

@@ -102,8 +102,9 @@ impl Handle {
         });
     }
 
-    /// Returns a failure for each unfinished deploy of a failover group that a new daemon has not adopted. A standby node
-    /// finishes a deploy at once, so these services were killed with the lease before they had proved themselves.
+    /// Returns a failure for each unfinished deploy of a failover group that a new daemon has not adopted. A
+    /// standby node finishes a deploy at once, so these services were killed with the lease before they had
+    /// proved themselves.
     pub(super) fn fail_lost_deploys(&self, machine: &Machine) -> Vec<Event> {
         let mut events = Vec::new();
         for plan in self.plan_headers().iter().filter(|plan| plan.failover.is_some()) {
@@ -127,7 +128,8 @@ impl Handle {
     /// Returns the judge of the children that a change starts or restarts.
     fn judge_of(&self, watch: &Watch) -> Judge {
         let Reload { forecast, done } = &watch.reload;
-        // A new daemon does not know whether there are trials. If there are, a failed start parks the service.
+        // A new daemon does not know whether there are trials. If there are, a failed start parks the
+        // service.
         let has_retries = watch.skips_trials || done.is_none();
         let proof = if watch.skips_trials { Proof::Uptime } else { Proof::Trial };
         let mut goal = Goal {
@@ -226,7 +228,8 @@ impl Handle {
                     return Some(Err(Fault::from(&*unmet)));
                 }
                 verdict::Verdict::Met => {
-                    // The children of a supervisor that an earlier change added are known once it has started.
+                    // The children of a supervisor that an earlier change added are known once it has
+                    // started.
                     if includes_unfinished
                         && include(&mut judge, self.unfinished_paths(tree).await.unwrap_or_default())
                     {

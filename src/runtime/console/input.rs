@@ -1,8 +1,9 @@
-//! Types a client's keys into a terminal, so that the service receives only lines that one client has typed in full.
+//! Types a client's keys into a terminal, so that the service receives only lines that one client has typed
+//! in full.
 //!
-//! An operator who types single keys sees the line and may continue it. A *batch*, which is a paste or the input of a
-//! script, was written without looking at the terminal. It never continues another client's line, and it is refused if
-//! its own line has lost its beginning or would lose its end.
+//! An operator who types single keys sees the line and may continue it. A *batch*, which is a paste or the
+//! input of a script, was written without looking at the terminal. It never continues another client's line,
+//! and it is refused if its own line has lost its beginning or would lose its end.
 
 use std::io;
 use std::sync::Arc;
@@ -38,7 +39,8 @@ fn is_line_end(key: &u8) -> bool {
 }
 
 impl Terminal {
-    /// Types keys for a client, and records the lines that they complete. This waits while the service does not read.
+    /// Types keys for a client, and records the lines that they complete. This waits while the service does
+    /// not read.
     pub async fn type_keys(
         self: &Arc<Terminal>,
         keys: &[u8],
@@ -93,7 +95,8 @@ impl Terminal {
         Ok(())
     }
 
-    /// Erases the unfinished line, if there is one. A program that edits its own lines must show that it has done so.
+    /// Erases the unfinished line, if there is one. A program that edits its own lines must show that it has
+    /// done so.
     async fn erase_line(&self) -> Result<(), InputError> {
         let mut erasures = self.erasures.subscribe();
         let mut keys = self.erasing_keys();
@@ -111,8 +114,8 @@ impl Terminal {
         Ok(())
     }
 
-    /// Returns the keys that erase the unfinished line. In a line editor, Ctrl-U erases only up to the cursor, which Ctrl-E
-    /// moves to the end.
+    /// Returns the keys that erase the unfinished line. In a line editor, Ctrl-U erases only up to the
+    /// cursor, which Ctrl-E moves to the end.
     pub fn erasing_keys(&self) -> &'static [u8] {
         let text = self.text.locked();
         match text.typed.has_unfinished() {

@@ -7,9 +7,9 @@
 //!                  └── typed ◄── the typist
 //! ```
 //!
-//! Each run of a service has its own terminal. The keeper holds a copy of its master, so the terminal outlives
-//! the daemon. A [`Console`] outlives the terminals, so that clients stay attached through restarts. It exists
-//! only while the service runs or a client is attached.
+//! Each run of a service has its own terminal. The keeper holds a copy of its master, so the terminal
+//! outlives the daemon. A [`Console`] outlives the terminals, so that clients stay attached through restarts.
+//! It exists only while the service runs or a client is attached.
 //!
 //! `input` keeps the lines of different clients apart. `control/stream` carries `attach` and `exec` as frames
 //! after an HTTP upgrade.
@@ -254,8 +254,8 @@ impl Attachment {
         state.apply_size();
     }
 
-    /// Types keys into the service. `is_batch` means that they come from a paste or a script. The error is the reason why
-    /// not all of them were typed.
+    /// Types keys into the service. `is_batch` means that they come from a paste or a script. The error is
+    /// the reason why not all of them were typed.
     pub async fn type_keys(&self, keys: &[u8], is_batch: bool) -> Result<(), String> {
         let typed = self.try_to_type(keys, is_batch).await;
         if typed.is_err() && is_batch {

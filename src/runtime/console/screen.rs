@@ -74,7 +74,8 @@ impl Screen {
         [modes.as_bytes(), &self.bytes[from..]].concat()
     }
 
-    /// Forgets the modes of a program that has exited. Returns the bytes that reset them on a client's terminal.
+    /// Forgets the modes of a program that has exited. Returns the bytes that reset them on a client's
+    /// terminal.
     pub fn reset_modes(&mut self) -> Vec<u8> {
         let changed = std::mem::take(&mut self.modes).into_iter().filter(|(mode, on)| *on != (*mode == 25));
         let mut reset = String::new();

@@ -35,7 +35,8 @@ pub(super) struct Terminal {
     generation: u64,
     /// Held while a piece of input is typed, so that the keys of two clients never mix.
     pub(super) keyboard: tokio::sync::Mutex<()>,
-    /// Changes whenever the program erases text or rings the bell, which is how a line editor responds to Ctrl-U.
+    /// Changes whenever the program erases text or rings the bell, which is how a line editor responds to
+    /// Ctrl-U.
     pub(super) erasures: watch::Sender<()>,
     /// The service's log pipe, if its output is captured.
     log: Option<Nonblocking>,

@@ -2,8 +2,8 @@
 //!
 //! The text of a line is recorded only if it was visible on the terminal. A terminal's settings alone cannot
 //! tell that, because line editors such as readline turn the kernel's echo off and echo the text themselves.
-//! In that mode a line is therefore held back until it appears in the output, in one piece or with the program's own
-//! messages in between.
+//! In that mode a line is therefore held back until it appears in the output, in one piece or with the
+//! program's own messages in between.
 
 use std::collections::VecDeque;
 
@@ -14,8 +14,8 @@ const MAX_LINE: usize = 1024;
 /// The number of lines that can wait for their echo.
 const MAX_WAITING: usize = 256;
 
-/// The number of other lines of output that may come between a key and its echo. With more, the output of a talkative
-/// program could spell a password by chance.
+/// The number of other lines of output that may come between a key and its echo. With more, the output of a
+/// talkative program could spell a password by chance.
 const MAX_INTERRUPTIONS: u8 = 1;
 
 /// Follows the echo of a line key by key.
@@ -178,7 +178,8 @@ impl<T: Clone> Typed<T> {
         done
     }
 
-    /// Stops waiting for the echo of the lines up to this [count](Typed::count), and returns them without text.
+    /// Stops waiting for the echo of the lines up to this [count](Typed::count), and returns them without
+    /// text.
     pub fn expire(&mut self, count: u64) -> Vec<TypedLine<T>> {
         let expired = self.waiting.iter().take_while(|waiting| waiting.number <= count).count();
         self.waiting

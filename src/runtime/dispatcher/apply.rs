@@ -76,7 +76,8 @@ impl Dispatcher {
 
         let instances = self.replan_instances(&plan, purpose)?;
         let running = Arc::new(RunningPlan::new((*plan).clone()));
-        // A new key makes the engine retry what the last apply has parked, since the fix may be outside the tree file.
+        // A new key makes the engine retry what the last apply has parked, since the fix may be outside the
+        // tree file.
         let is_retried = |worker: &WorkerRef| {
             !skips_trials && purpose != Purpose::Set && self.has_failed_trial(&worker.path)
         };

@@ -1,4 +1,5 @@
-//! The parts of an apply that the engine does not carry out: one-shots that run first, and the removal of a tree.
+//! The parts of an apply that the engine does not carry out: one-shots that run first, and the removal of a
+//! tree.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! External children that stand for a device node.
 //!
-//! A generation stands for one appearance of the device. It becomes ready when the device exists, and exits when the device
-//! is removed or replaced. The identity of the device is in the state log, so a new daemon notices a replug that it missed.
+//! A generation stands for one appearance of the device. It becomes ready when the device exists, and exits
+//! when the device is removed or replaced. The identity of the device is in the state log, so a new daemon
+//! notices a replug that it missed.
 
 use woodward_engine::Gen;
 

@@ -1,8 +1,9 @@
 //! The dependent side of the service directory: external children that follow a provider on another host.
 //!
-//! A generation of such a child stands for one life of the provider. It becomes ready with that life, and exits when the
-//! life is known to be over. The engine decides what follows from the exit. Silence is not an exit: if etcd or the
-//! provider's offer is missing, the generation stays up, unless the child has a `lost_timeout`.
+//! A generation of such a child stands for one life of the provider. It becomes ready with that life, and
+//! exits when the life is known to be over. The engine decides what follows from the exit. Silence is not an
+//! exit: if etcd or the provider's offer is missing, the generation stays up, unless the child has a
+//! `lost_timeout`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,8 @@ use crate::runtime::state_log::ProviderLife;
 use crate::runtime::stop_order::Dependent;
 use crate::runtime::worker::WorkerState;
 
-/// The longest text from another host that is shown, in characters. Causes grow with each host that they cross.
+/// The longest text from another host that is shown, in characters. Causes grow with each host that they
+/// cross.
 const MAX_TEXT: usize = 600;
 const WITHOUT_ETCD: &str = "this daemon does not use etcd; fix the `etcd` setting and run woodward upgrade";
 
@@ -227,7 +229,8 @@ impl Dispatcher {
         }
     }
 
-    /// Brings the external children up to date with the directory, and the directory with this host's services.
+    /// Brings the external children up to date with the directory, and the directory with this host's
+    /// services.
     pub(super) fn sync_directory(&mut self) {
         let plans = self.configuration.plans.load_full();
         if !self.directory.plans.as_ref().is_some_and(|known| Arc::ptr_eq(known, &plans)) {
@@ -432,7 +435,8 @@ impl Dispatcher {
         let was_identified = used.is_identified();
         let assessment = match self.directory.providers.get(&follower.provider) {
             Some(Offers::Known(offers)) => {
-                // Dependents that an operator has started without etcd take the first life that they learn of.
+                // Dependents that an operator has started without etcd take the first life that they learn
+                // of.
                 let current = match newest(offers) {
                     Some((node, offer)) if !used.is_identified() => {
                         ProviderLife { node: node.clone(), life: offer.life.clone(), epoch: offer.epoch }
@@ -510,10 +514,11 @@ impl Dispatcher {
         worker.end_external();
     }
 
-    /// Stores the life that a generation stands for, and makes the generation ready. `lost` is why its state is unknown.
+    /// Stores the life that a generation stands for, and makes the generation ready. `lost` is why its state
+    /// is unknown.
     ///
-    /// The state log gets the life in this turn, and the engine learns of the readiness only in the next one. A later
-    /// daemon therefore always knows which life the running dependents were started for.
+    /// The state log gets the life in this turn, and the engine learns of the readiness only in the next one.
+    /// A later daemon therefore always knows which life the running dependents were started for.
     fn use_provider(
         &mut self,
         worker: &Arc<WorkerState>,

@@ -79,8 +79,8 @@ impl Dispatcher {
         self.trees.shutdown == ShutdownState::Killing || of_group().is_some_and(|group_run| group_run.killing)
     }
 
-    /// Returns a failure if `line` is the end of a job's run that was stopped because its group is leaving this node. No other
-    /// node repeats that run.
+    /// Returns a failure if `line` is the end of a job's run that was stopped because its group is leaving
+    /// this node. No other node repeats that run.
     pub(super) fn report_run_cut_short(&self, what: What, line: &FactLine) -> Option<FactLine> {
         let is_leaving = self.active.0.get(root(&line.path)).is_some_and(|group_run| group_run.is_leaving);
         (is_leaving && matches!(what, What::Ended { asked: true, .. }) && self.jobs.contains(&line.path))

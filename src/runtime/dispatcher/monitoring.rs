@@ -77,7 +77,8 @@ impl Dispatcher {
                 let said = live.notified().and_then(NotifiedState::watchdog);
                 let secrets = secrets(&plans, &live.worker.child.path);
                 live.watched = monitor.start_watch(row.generation, id, &worker.plan, said, secrets);
-                // A service that an earlier daemon reported as unhealthy stays degraded until a check succeeds.
+                // A service that an earlier daemon reported as unhealthy stays degraded until a check
+                // succeeds.
                 let reported = live.notified().and_then(|notified| notified.reported_failure.clone());
                 if let (Some(watched), Some(why)) = (&mut live.watched, reported) {
                     watched.record_failure(&why);
@@ -179,7 +180,8 @@ impl Dispatcher {
         }
     }
 
-    /// Records that a service whose check only reports has become unhealthy or healthy, and saves that for the next daemon.
+    /// Records that a service whose check only reports has become unhealthy or healthy, and saves that for
+    /// the next daemon.
     fn record_health_change(&mut self, generation: Gen, kind: &'static str, text: String) {
         let Some(live) = self.live.get(&generation) else { return };
         self.record.fact(FactLine::note(clock::wall(), 0, &live.worker.child.path, generation.0, kind, text));

@@ -222,8 +222,8 @@ impl Dispatcher {
         }
     }
 
-    /// Records the stop signals of this turn, and releases the hooks that the state log now shows to be over. Call this
-    /// after the signals have left the daemon, so that a crash cannot lose one.
+    /// Records the stop signals of this turn, and releases the hooks that the state log now shows to be over.
+    /// Call this after the signals have left the daemon, so that a crash cannot lose one.
     pub(super) fn save_passed_steps(&mut self) {
         if self.persistence.passed_steps.is_empty() {
             return;

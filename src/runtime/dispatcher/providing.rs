@@ -1,7 +1,7 @@
 //! The provider side of the service directory: offers for the paths that other hosts have claimed.
 //!
-//! [`Provider`] decides the order of stops across hosts. This file feeds it, publishes its intents, and defers
-//! the stop signals that it holds back.
+//! [`Provider`] decides the order of stops across hosts. This file feeds it, publishes its intents, and
+//! defers the stop signals that it holds back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -200,8 +200,8 @@ impl Dispatcher {
         is_stopped && !self.is_inactive_group(root(path))
     }
 
-    /// Returns `false` if `path` is in a failover group whose virtual IP addresses are still missing. They are added when
-    /// the whole group is ready, and dependents could not connect before that.
+    /// Returns `false` if `path` is in a failover group whose virtual IP addresses are still missing. They
+    /// are added when the whole group is ready, and dependents could not connect before that.
     fn has_its_addresses(&self, path: &str) -> bool {
         let plans = self.configuration.plans.load();
         let group =
@@ -288,7 +288,8 @@ impl Dispatcher {
         self.directory.providing.leaving.push((group, done));
     }
 
-    /// Defers the stop of a generation that is, or belongs to, a provider with running dependents. Returns whether it did.
+    /// Defers the stop of a generation that is, or belongs to, a provider with running dependents. Returns
+    /// whether it did.
     pub(super) fn defer_stop(&mut self, generation: Gen, within: Option<Duration>) -> bool {
         if self.directory.providing.paths.is_empty() {
             return false;

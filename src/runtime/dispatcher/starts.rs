@@ -63,7 +63,8 @@ impl Dispatcher {
         self.admit_waiting();
     }
 
-    /// Puts a generation at the head of the queue, because its timeout is not the engine's and cannot be paused.
+    /// Puts a generation at the head of the queue, because its timeout is not the engine's and cannot be
+    /// paused.
     pub(super) fn queue_first(&mut self, generation: Gen) {
         self.starts.waiting.push_front(generation);
         self.admit_waiting();
@@ -88,7 +89,8 @@ impl Dispatcher {
         }
     }
 
-    /// Lets the timeouts of all queued generations run, so that a forced shutdown does not wait for the queue.
+    /// Lets the timeouts of all queued generations run, so that a forced shutdown does not wait for the
+    /// queue.
     pub(super) fn end_all_pauses(&mut self) {
         for generation in self.starts.waiting.clone() {
             self.step_engine(EngineInput::LeaveQueue(generation));

@@ -171,8 +171,9 @@ impl Dispatcher {
         }
     }
 
-    /// Adopts the processes that an earlier daemon started. Each generation with a main process or a hook gets a worker,
-    /// which also reports an exit that happened in between. `stops` comes from [`RestoredState::stops`].
+    /// Adopts the processes that an earlier daemon started. Each generation with a main process or a hook
+    /// gets a worker, which also reports an exit that happened in between. `stops` comes from
+    /// [`RestoredState::stops`].
     fn adopt_processes(
         &mut self,
         saved: &mut adopt::Saved,
@@ -289,7 +290,8 @@ impl Dispatcher {
             is_first: saved.is_some_and(|saved| saved.restarts == 0 && saved.exit.is_none()),
         };
 
-        // Older releases do not record the stop signal. They send it at once, unless something has to run before it.
+        // Older releases do not record the stop signal. They send it at once, unless something has to run
+        // before it.
         let signals_at_once = plan.as_ref().is_some_and(|plan| {
             plan.stop.command.is_none() && plan.stop_input().is_none() && plan.before_kill.is_none()
         });

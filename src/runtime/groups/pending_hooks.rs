@@ -1,7 +1,8 @@
 //! The `after_stop` hooks that services of failover groups still have to run, recorded in the run state.
 //!
-//! A service's record is written before its first process starts and shrinks as its hooks finish. A record that remains when
-//! no process of the group is left means that the lease expired first, or that the keeper died. The cluster then runs the hooks.
+//! A service's record is written before its first process starts and shrinks as its hooks finish. A record
+//! that remains when no process of the group is left means that the lease expired first, or that the keeper
+//! died. The cluster then runs the hooks.
 
 use std::fs;
 use std::io;
@@ -58,12 +59,14 @@ impl PendingHooks {
         files.filter_map(|file| serde_json::from_slice(&fs::read(file).ok()?).ok()).collect()
     }
 
-    /// Returns how long the hooks may take together. A service that is killed without a grace period still gets some time.
+    /// Returns how long the hooks may take together. A service that is killed without a grace period still
+    /// gets some time.
     pub fn timeout(&self) -> Duration {
         self.shutdown.unwrap_or(crate::runtime::apply::HOOK_TIMEOUT).max(Duration::from_secs(5))
     }
 
-    /// Returns one hook as a program called `name` that needs no lease, and the variables to add to its environment.
+    /// Returns one hook as a program called `name` that needs no lease, and the variables to add to its
+    /// environment.
     pub fn late_program(
         &self,
         name: &str,
@@ -102,7 +105,8 @@ fn directory(run: &Path, group: &str) -> PathBuf {
     run.join("after-stop").join(group)
 }
 
-/// The name is an FNV-1a hash, because a service's path can be longer than a file name and the next release must find the file.
+/// The name is an FNV-1a hash, because a service's path can be longer than a file name and the next release
+/// must find the file.
 fn file(run: &Path, path: &str) -> PathBuf {
     directory(run, super::root(path)).join(format!("{:016x}", fnv1a(path.bytes())))
 }

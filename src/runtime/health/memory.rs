@@ -1,7 +1,8 @@
 //! The memory mark of a service (`health.memory`).
 //!
-//! The mark is independent of the service's probe: the service still works, so it gets an orderly restart, and its
-//! dependents are judged as usual. Reading the memory use can block, so each watch has a task that does it.
+//! The mark is independent of the service's probe: the service still works, so it gets an orderly restart,
+//! and its dependents are judged as usual. Reading the memory use can block, so each watch has a task that
+//! does it.
 
 use std::sync::Arc;
 
@@ -47,7 +48,8 @@ impl MemoryWatch {
     pub(in crate::runtime) fn count(&mut self, bytes: Option<u64>) -> Option<String> {
         let excess = bytes.filter(|bytes| *bytes > self.mark.bytes);
         self.above = if excess.is_some() { self.above.saturating_add(1) } else { 0 };
-        // A reading above the mark is not a failed check, because a service that fails its checks cannot be busy.
+        // A reading above the mark is not a failed check, because a service that fails its checks cannot be
+        // busy.
         if excess.is_none() {
             self.record.count_check(true);
         }

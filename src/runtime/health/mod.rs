@@ -343,7 +343,8 @@ impl HealthMonitor {
             }
         }
 
-        // A service whose check only reports is not restarted after the verdict, so it remains the likely cause.
+        // A service whose check only reports is not restarted after the verdict, so it remains the likely
+        // cause.
         let stays_unhealthy = watched.health_record.failing() > 0
             && !watched.watch.is_suspended()
             && worker.plan().probing().reports_only;
@@ -365,7 +366,8 @@ impl HealthMonitor {
 }
 
 impl Watched {
-    /// Returns whether the service has failed enough checks to be unhealthy, whether or not it is restarted for that.
+    /// Returns whether the service has failed enough checks to be unhealthy, whether or not it is restarted
+    /// for that.
     pub(super) fn is_unhealthy(&self) -> bool {
         let misses = if self.has_watchdog() { 1 } else { self.health.misses };
         let rounds = if self.health_record.now().starved.is_some() { 2 } else { 1 };
@@ -409,7 +411,8 @@ impl Watched {
         self.set_last_failure(why);
     }
 
-    /// Records a check that woodward could not run. The service is not restarted for it, but no longer counts as healthy.
+    /// Records a check that woodward could not run. The service is not restarted for it, but no longer counts
+    /// as healthy.
     fn record_not_run(&mut self, why: &str) {
         self.health_record.count_not_run();
         self.set_last_failure(&format!("not checked: {why}"));

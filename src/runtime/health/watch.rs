@@ -14,8 +14,8 @@
 //! * An *episode* lasts from the first miss to the next success. It has at most one grace period, which
 //!   allows the same number of misses again. A service that still fails after that is unhealthy, even if it
 //!   is starved.
-//! * After a miss, checks follow each other at the retry interval, if there is one. A grace period uses the normal
-//!   interval, because its purpose is to give an overloaded host time.
+//! * After a miss, checks follow each other at the retry interval, if there is one. A grace period uses the
+//!   normal interval, because its purpose is to give an overloaded host time.
 //! * Checks are *suspended* while a dependency is down. Earlier misses are forgotten, and the suspension and
 //!   the resumption are each recorded once.
 //! * While a dependency is failing its own checks, the verdict is deferred. Otherwise one hung service would

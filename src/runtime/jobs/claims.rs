@@ -1,7 +1,8 @@
 //! Makes the nodes of a failover group run each due time at most once.
 //!
-//! The cluster's store has the last settled due time of each job. A node reads it when the group becomes active, and
-//! must advance it before each run. A node that fails between the two steps loses that run and does not repeat it.
+//! The cluster's store has the last settled due time of each job. A node reads it when the group becomes
+//! active, and must advance it before each run. A node that fails between the two steps loses that run and
+//! does not repeat it.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -60,8 +61,8 @@ impl SharedProgress {
         self.stored.is_some()
     }
 
-    /// Returns what the ledger may assume about the job, which is `Ready` only for a due time that this node has
-    /// claimed. Returns `None` while the store's progress is being read.
+    /// Returns what the ledger may assume about the job, which is `Ready` only for a due time that this node
+    /// has claimed. Returns `None` while the store's progress is being read.
     pub(super) fn admit(
         &mut self,
         link: &Link<'_>,
@@ -149,8 +150,8 @@ impl SharedProgress {
         }
     }
 
-    /// Stores progress that was made without a run, so that the next node does not report or repeat it. A failure is
-    /// harmless, because a run needs a claim of its own.
+    /// Stores progress that was made without a run, so that the next node does not report or repeat it. A
+    /// failure is harmless, because a run needs a claim of its own.
     pub(super) fn publish(&mut self, claims: &Arc<dyn Claims>, path: &str, settled: i64) {
         if self.stored.is_some_and(|stored| stored < settled) {
             self.stored = Some(settled);

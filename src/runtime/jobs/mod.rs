@@ -1,7 +1,7 @@
 //! Keeps the state of scheduled jobs, and tells the dispatcher when to run them.
 //!
-//! The due times come from [`crate::plan::schedule`], and the engine says whether a job can start. This module adds the
-//! clock, the saved progress ([`saved`]) and the claims of a failover group ([`claims`]).
+//! The due times come from [`crate::plan::schedule`], and the engine says whether a job can start. This
+//! module adds the clock, the saved progress ([`saved`]) and the claims of a failover group ([`claims`]).
 //!
 //! `engine/requests/job.rs` keeps a job idle or running, and never restarts it. `cluster/job_claims.rs`
 //! claims each due time in etcd.
@@ -32,8 +32,8 @@ use crate::record::state::{Cause, JobState, LastRun};
 use claims::SharedProgress;
 use saved::{JobFiles, SavedJob};
 
-/// The longest sleep, in milliseconds. Timers follow the monotonic clock, so this is how soon a change of the wall
-/// clock or the end of a suspend is noticed.
+/// The longest sleep, in milliseconds. Timers follow the monotonic clock, so this is how soon a change of the
+/// wall clock or the end of a suspend is noticed.
 const MAX_SLEEP: u64 = 10_000;
 
 /// The reasons why a due time can pass unnoticed.
@@ -143,8 +143,8 @@ impl Jobs {
         self.by_path.retain(|path, _| planned.contains(path));
     }
 
-    /// Settles the due times up to `now` (in milliseconds), records what is missed, and returns what to do. The
-    /// progress is saved first, so that the next daemon does not repeat a run.
+    /// Settles the due times up to `now` (in milliseconds), records what is missed, and returns what to do.
+    /// The progress is saved first, so that the next daemon does not repeat a run.
     pub(super) fn poll(&mut self, now: u64, context: &JobContext<'_>) -> Vec<(PathId, JobAction)> {
         let mut actions = Vec::new();
         let looks_at_all = !self.quiet.contains(&now);
@@ -216,8 +216,8 @@ impl Jobs {
         Duration::from_millis(self.quiet.end.saturating_sub(now).min(MAX_SLEEP))
     }
 
-    /// Notes the result of a run, given an event of the engine and the `cause` that its row would show. Returns an
-    /// additional event if the run has failed.
+    /// Notes the result of a run, given an event of the engine and the `cause` that its row would show.
+    /// Returns an additional event if the run has failed.
     pub(super) fn observe(&mut self, what: What, line: &FactLine, cause: Option<&Cause>) -> Option<FactLine> {
         if !line.path.contains('/') {
             // A failover group may have started or stopped.
@@ -264,7 +264,8 @@ impl Jobs {
         failure
     }
 
-    /// Adds the schedule, the last result or miss, and the next due time to the row of a job that is idle or running.
+    /// Adds the schedule, the last result or miss, and the next due time to the row of a job that is idle or
+    /// running.
     pub(super) fn annotate(&self, row: &mut CompactRow) {
         let Some(job) = self.by_path.get(row.path()) else { return };
         let saved = &job.saved;
@@ -321,8 +322,9 @@ impl Job {
         }
     }
 
-    /// Makes a changed schedule count from `now`, because its earlier due times were never promised. An offset that has
-    /// changed with the host's name leaves the due times the same, so their progress moves with it.
+    /// Makes a changed schedule count from `now`, because its earlier due times were never promised. An
+    /// offset that has changed with the host's name leaves the due times the same, so their progress moves
+    /// with it.
     fn set_schedule(&mut self, schedule: &Arc<Schedule>, now: i64) {
         let is_applied = std::mem::replace(&mut self.schedule, schedule.clone()).offset != schedule.offset;
         let text = schedule.to_string();

@@ -1,7 +1,8 @@
 //! Saves the progress of each job in a small file.
 //!
-//! The copy in the run state is written at once, and is for the next daemon. The copy in the history directory is
-//! for the next boot. It is written in the background, because the dispatcher never waits for a disk.
+//! The copy in the run state is written at once, and is for the next daemon. The copy in the history
+//! directory is for the next boot. It is written in the background, because the dispatcher never waits for a
+//! disk.
 
 use std::collections::HashMap;
 use std::fs;
@@ -55,7 +56,8 @@ pub(super) struct JobFiles {
     run: Option<PathBuf>,
     history: Option<PathBuf>,
     queue: Arc<Mutex<Queue>>,
-    /// For each job whose file could not be read, the message. It is recorded with the next write, which repairs the file.
+    /// For each job whose file could not be read, the message. It is recorded with the next write, which
+    /// repairs the file.
     unreadable: HashMap<String, String>,
 }
 
@@ -77,8 +79,8 @@ impl JobFiles {
         self.history.iter().flat_map(|own| other_histories::directories(own, trees)).collect()
     }
 
-    /// Returns the most advanced progress of a job. A daemon that follows another trusts the run state, so that it
-    /// does not wait for a disk.
+    /// Returns the most advanced progress of a job. A daemon that follows another trusts the run state, so
+    /// that it does not wait for a disk.
     pub(super) fn read(
         &mut self,
         path: &str,

@@ -1,7 +1,7 @@
 //! Calls an operation without arguments on a CORBA object, with a GIOP 1.0 Request.
 //!
-//! Unlike a LocateRequest, the call runs the object's own code and waits for its locks. The result is not interpreted,
-//! except that of `_non_existent`.
+//! Unlike a LocateRequest, the call runs the object's own code and waits for its locks. The result is not
+//! interpreted, except that of `_non_existent`.
 
 use std::io::{self, ErrorKind};
 
@@ -86,7 +86,8 @@ pub(super) async fn read_reply(mut stream: impl AsyncRead + Unpin) -> io::Result
     Decoder { bytes: &message, at: HEADER_SIZE, little }.reply().ok_or_else(invalid)
 }
 
-/// Reads values in CORBA's Common Data Representation. Each is aligned to its size, counted from the start of `bytes`.
+/// Reads values in CORBA's Common Data Representation. Each is aligned to its size, counted from the start of
+/// `bytes`.
 struct Decoder<'a> {
     bytes: &'a [u8],
     at: usize,

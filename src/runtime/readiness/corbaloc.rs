@@ -1,8 +1,8 @@
 //! The `corbaloc` probe, which checks that a CORBA object exists.
 //!
 //! It sends a GIOP 1.0 LocateRequest, which every ORB answers without calling the object. The replies
-//! `OBJECT_HERE` and `OBJECT_FORWARD` mean ready, and `UNKNOWN_OBJECT` does not. With an `operation`, the probe calls
-//! the object instead; see [`corba_call`].
+//! `OBJECT_HERE` and `OBJECT_FORWARD` mean ready, and `UNKNOWN_OBJECT` does not. With an `operation`, the
+//! probe calls the object instead; see [`corba_call`].
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Watches a device node with inotify, from before it exists until it is removed or replaced.
 //!
-//! The path usually leads through directories and a symbolic link that udev creates and deletes with the device. So every
-//! directory on the way is watched for the one name that the path uses in it.
+//! The path usually leads through directories and a symbolic link that udev creates and deletes with the
+//! device. So every directory on the way is watched for the one name that the path uses in it.
 //!
 //! `runtime/dispatcher/devices.rs` ends the external child's generation at a replug, and saves the identity
 //! of the device in the state log.
@@ -19,8 +19,8 @@ use nix::errno::Errno;
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, InotifyEvent, WatchDescriptor};
 use tokio::io::unix::AsyncFd;
 
-/// A device counts as present once nothing on its path has changed for this long. udev sets permissions and replaces links
-/// after the node has appeared, and a loose plug comes and goes several times.
+/// A device counts as present once nothing on its path has changed for this long. udev sets permissions and
+/// replaces links after the node has appeared, and a loose plug comes and goes several times.
 const QUIET_TIME: Duration = Duration::from_millis(250);
 /// The delay before a watch that could not be set up is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -32,7 +32,8 @@ const MAX_LINKS: usize = 40;
 pub(crate) enum DeviceEvent {
     /// The device is not there yet, for this reason.
     Absent(String),
-    /// The device exists. The text identifies this appearance of it, and is passed to [`watch`] by the next daemon.
+    /// The device exists. The text identifies this appearance of it, and is passed to [`watch`] by the next
+    /// daemon.
     Present(String),
     /// The device was removed or replaced, as this clause says. It is the last event.
     Gone(&'static str),
@@ -40,7 +41,8 @@ pub(crate) enum DeviceEvent {
     Unwatched(String),
 }
 
-/// Reports on the device at `path` until it has been present and is gone. `known` is the identity that was last reported.
+/// Reports on the device at `path` until it has been present and is gone. `known` is the identity that was
+/// last reported.
 pub(crate) async fn watch(path: PathBuf, mut known: Option<String>, report: impl Fn(DeviceEvent)) {
     loop {
         match follow(&path, &mut known, &report).await {
@@ -82,7 +84,8 @@ async fn follow(
 /// What has happened on the path, ordered by how much doubt it casts on the device being the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
-    /// Permissions have changed, or an entry was created or atomically replaced, as udev does for a device that stays.
+    /// Permissions have changed, or an entry was created or atomically replaced, as udev does for a device
+    /// that stays.
     Touched,
     /// Events may have been missed.
     Unknown,
@@ -91,7 +94,8 @@ enum Change {
 }
 
 impl Change {
-    /// Returns whether two results of [`identify`], from before and after this change, are the same appearance of a device.
+    /// Returns whether two results of [`identify`], from before and after this change, are the same
+    /// appearance of a device.
     fn allows(self, before: &str, after: &str) -> bool {
         match self {
             Change::Touched => before.split(' ').next() == after.split(' ').next(),
@@ -101,8 +105,8 @@ impl Change {
     }
 }
 
-/// Returns the inode of a device node and, after a space, the time of its creation. Inode numbers are reused. A file system
-/// without creation times gives the time of the last change of attributes.
+/// Returns the inode of a device node and, after a space, the time of its creation. Inode numbers are reused.
+/// A file system without creation times gives the time of the last change of attributes.
 fn identify(node: &Metadata) -> String {
     let created = node.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let time = created.map_or_else(
@@ -174,7 +178,8 @@ impl Watcher {
     }
 }
 
-/// Resolves an absolute path. Each directory is watched before it is searched, so that no change can be missed.
+/// Resolves an absolute path. Each directory is watched before it is searched, so that no change can be
+/// missed.
 fn walk(inotify: &Inotify, path: &Path, names: &mut Names) -> io::Result<Metadata> {
     let events = AddWatchFlags::IN_CREATE
         | AddWatchFlags::IN_DELETE

@@ -1,4 +1,5 @@
-//! The `http` probe. It behaves like the kubelet's, and has a minimal client of its own because the small build has no other.
+//! The `http` probe. It behaves like the kubelet's, and has a minimal client of its own because the small
+//! build has no other.
 
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
@@ -22,7 +23,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of redirects that are followed.
 const MAX_REDIRECTS: usize = 10;
 
-/// Succeeds if a GET of `url` returns 2xx or 3xx, or exactly `status` if that is given. Redirects to the same host are followed.
+/// Succeeds if a GET of `url` returns 2xx or 3xx, or exactly `status` if that is given. Redirects to the same
+/// host are followed.
 pub(crate) async fn http(url: &str, status: Option<u16>, options: &HttpOptions) -> Result<(), NotReady> {
     let (what, got) = final_status(url, status, options).await?;
     if is_wanted(got, status) { Ok(()) } else { Err(NotReady::new(format!("{what}: status {got}"))) }
@@ -129,8 +131,8 @@ impl Target {
         self.path.split('?').next().unwrap_or_default()
     }
 
-    /// Resolves a `Location` header. Returns `None` if it points to another host or another scheme. `alias` is
-    /// the configured `Host` header, which the server uses as its own name.
+    /// Resolves a `Location` header. Returns `None` if it points to another host or another scheme. `alias`
+    /// is the configured `Host` header, which the server uses as its own name.
     fn redirected(&self, location: &str, alias: Option<&str>) -> Option<Target> {
         let scheme = if self.is_https { "https" } else { "http" };
         let authority = &self.authority;
@@ -206,7 +208,8 @@ async fn read_response(
     if follows(status) && response.head().await.is_ok() {
         location = response.header("location");
     }
-    // Closing now would give the service a broken pipe. The result does not wait, because a slow body is not a failure.
+    // Closing now would give the service a broken pipe. The result does not wait, because a slow body is not
+    // a failure.
     spawn(tokio::time::timeout(BODY_TIMEOUT, response.finish()));
     Ok((status, location))
 }

@@ -25,7 +25,8 @@ static CLIENTS: Mutex<BTreeMap<Option<PathBuf>, Slot>> = Mutex::new(BTreeMap::ne
 /// The clients are forgotten when there are this many, because applies and instances can name ever new files.
 const MAX_CLIENTS: usize = 1024;
 
-/// Performs the handshake. The certificate must be valid for `name`, unless the options skip its verification.
+/// Performs the handshake. The certificate must be valid for `name`, unless the options skip its
+/// verification.
 pub(super) async fn connect(
     name: &str,
     stream: TcpStream,

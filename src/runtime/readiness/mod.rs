@@ -72,7 +72,8 @@ impl NotReady {
     }
 }
 
-/// Appends the reason of the last failed attempt to the description of a probe: `tcp 127.0.0.1:80 (connection refused)`.
+/// Appends the reason of the last failed attempt to the description of a probe:
+/// `tcp 127.0.0.1:80 (connection refused)`.
 pub(crate) fn with_last_result(probe: String, why: Option<&str>) -> String {
     let Some(why) = why else { return probe };
     // A reason begins with the address or command, which the description already contains.

@@ -17,8 +17,9 @@ pub(crate) async fn tcp(address: &str) -> Result<(), NotReady> {
     connect(address).await.map(drop).map_err(|e| NotReady::from_io_error(address, &e))
 }
 
-/// Succeeds if a container accepts connections on `port`, which is published at `address`. A proxy of the container runtime may accept
-/// a connection there at any time, and closes it if the container refuses. `wrapper` is the service's main process.
+/// Succeeds if a container accepts connections on `port`, which is published at `address`. A proxy of the
+/// container runtime may accept a connection there at any time, and closes it if the container refuses.
+/// `wrapper` is the service's main process.
 pub(crate) async fn published_port(address: &str, wrapper: i32, port: u16) -> Result<(), NotReady> {
     /// How long a proxy is given to close the connection.
     const PROXY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
@@ -31,7 +32,8 @@ pub(crate) async fn published_port(address: &str, wrapper: i32, port: u16) -> Re
     if matches!(wrapped_by(wrapper), Wrapped::Starting) {
         return Err(NotReady::new(format!("{address}: the container has not started yet")));
     }
-    // The sockets of a container in a virtual machine or on another host are not visible, so the connection has to decide.
+    // The sockets of a container in a virtual machine or on another host are not visible, so the connection
+    // has to decide.
     match tokio::time::timeout(PROXY_TIMEOUT, stream.read(&mut [0])).await {
         Ok(Ok(0) | Err(_)) => {
             Err(NotReady::new(format!("{address}: nothing listens on port {port} of the container")))

@@ -1,8 +1,8 @@
 //! Operators' decisions that survive a reboot and a failover: `stop --save` and `apply --var --save`.
 //!
-//! The decisions of a failover group are in the cluster's store, and are read each time before the group starts.
-//! Those of any other tree are in a file in the state directory ([`files`]). The run state has a copy of both, so
-//! a new daemon takes over without waiting for a disk or for etcd.
+//! The decisions of a failover group are in the cluster's store, and are read each time before the group
+//! starts. Those of any other tree are in a file in the state directory ([`files`]). The run state has a copy
+//! of both, so a new daemon takes over without waiting for a disk or for etcd.
 
 mod files;
 mod repair;
@@ -104,7 +104,8 @@ impl Known {
         [self.local.get(tree), self.shared.get(tree)].into_iter().flatten().flatten()
     }
 
-    /// Describes each variable that was set with `--var` or is saved: its running value, and a saved value that differs.
+    /// Describes each variable that was set with `--var` or is saved: its running value, and a saved value
+    /// that differs.
     fn describe_variables(&self, source: &Source, hide: impl Fn(&str) -> String) -> Vec<String> {
         let running: BTreeMap<&str, &str> =
             source.vars.iter().map(|(name, value)| (&**name, &**value)).collect();
@@ -192,7 +193,8 @@ impl Saved {
         }
     }
 
-    /// Reads the file of a tree that is about to be added, because it may have been repaired since the run began.
+    /// Reads the file of a tree that is about to be added, because it may have been repaired since the run
+    /// began.
     pub(crate) fn reread(&self, tree: &str) {
         if let Some(directory) = &self.directory {
             let read = files::read(directory, tree);

@@ -17,7 +17,8 @@ use crate::util::input::hang;
 use crate::util::report::{Code, Failure};
 use crate::util::values::shell_quote;
 
-/// How long a daemon that is starting may search the history. It is short because services are waiting for it.
+/// How long a daemon that is starting may search the history. It is short because services are waiting for
+/// it.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two attempts to remove an ended stop from its file or from etcd.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -45,8 +46,8 @@ impl Saved {
         Err(Failure::new(Code::Config, message).hint(discard_hint(&file)))
     }
 
-    /// Returns the command that removes the saved variables with which a tree file cannot be loaded. `options` has
-    /// the other variables. Returns `None` if the saved variables are not at fault.
+    /// Returns the command that removes the saved variables with which a tree file cannot be loaded.
+    /// `options` has the other variables. Returns `None` if the saved variables are not at fault.
     pub(crate) fn repair_hint(&self, file: &Path, options: &Options) -> Option<String> {
         let directory = self.directory.as_deref().filter(|_| self.is_used())?;
         let tree = tree::load(file, options).ok()?.0.tree.id;
@@ -74,7 +75,8 @@ impl Saved {
         ))
     }
 
-    /// Drops the stops that an operator has ended with `start` under a release that does not know saved stops.
+    /// Drops the stops that an operator has ended with `start` under a release that does not know saved
+    /// stops.
     pub(super) fn drop_ended_stops(&mut self, history: Option<&Path>, run: &Path) {
         let known = self.known.load_full();
         let saved_at = |path: String| Some((path.clone(), from_rfc3339(&known.stop(&path)?.at)?));
@@ -121,7 +123,8 @@ impl Handle {
         whole.into_iter().chain(damaged).collect()
     }
 
-    /// Reports the decisions that could not be read when this daemon started, and removes the ended stops for good.
+    /// Reports the decisions that could not be read when this daemon started, and removes the ended stops for
+    /// good.
     pub(in crate::runtime) async fn tidy_saved(self) {
         for text in self.unreadable_decisions() {
             let tree = self.plan_headers().first().map(|plan| plan.name().to_owned()).unwrap_or_default();

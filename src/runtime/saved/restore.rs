@@ -22,8 +22,8 @@ impl Handle {
         saved.filter(|(name, value)| running.get(name) == Some(value)).map(|(name, _)| name).collect()
     }
 
-    /// Makes the next start use the running values of these variables. Returns a note for the operator, unless
-    /// there is nothing to change.
+    /// Makes the next start use the running values of these variables. Returns a note for the operator,
+    /// unless there is nothing to change.
     pub(in crate::runtime) async fn restore_saved(
         &self,
         tree: &str,

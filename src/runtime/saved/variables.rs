@@ -40,8 +40,8 @@ impl Handle {
         self.saved.store.get_or_init(|| store);
     }
 
-    /// Reads the decisions of a group that is about to start here, and applies its variables. It retries until the
-    /// store responds, because the group must not start without them.
+    /// Reads the decisions of a group that is about to start here, and applies its variables. It retries
+    /// until the store responds, because the group must not start without them.
     pub(crate) async fn load_saved(&self, group: &str) -> Result<(), String> {
         let Some(store) = self.saved.store.get() else { return Ok(()) };
 

@@ -41,8 +41,8 @@ pub(in crate::runtime) struct LogRecord {
     /// The sd_notify states that have changed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::runtime) notified: Vec<NotifiedState>,
-    /// What generations have been sent to make them stop. The first record of a log has this list even if it is empty,
-    /// unless an older release wrote it.
+    /// What generations have been sent to make them stop. The first record of a log has this list even if it
+    /// is empty, unless an older release wrote it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::runtime) stops: Option<Vec<(u64, StopSent)>>,
     /// All operations that wait for busy services, if they have changed.

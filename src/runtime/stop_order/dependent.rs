@@ -7,7 +7,8 @@ use woodward_engine::Time;
 
 use crate::runtime::directory::{Claim, Intent, Offer, Phase};
 
-/// Intents without a new ping lapse after this time. An etcd that hangs neither ends a watch nor expires an offer.
+/// Intents without a new ping lapse after this time. An etcd that hangs neither ends a watch nor expires an
+/// offer.
 pub(super) const LAPSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of one external child.

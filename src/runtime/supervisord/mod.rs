@@ -1,5 +1,5 @@
-//! Reports what happens to the programs of a `supervisord.conf` as supervisord does: in its activity log, and to
-//! event listeners. Nothing here affects supervision.
+//! Reports what happens to the programs of a `supervisord.conf` as supervisord does: in its activity log, and
+//! to event listeners. Nothing here affects supervision.
 //!
 //! `process`, `pool` and `protocol` are pure. This file routes between them, and `listener` has the pipes.
 
@@ -76,8 +76,8 @@ struct Tracked {
 
 struct Listener {
     pool: GroupId,
-    /// The listener gets the events below this serial number: none until it is `RUNNING`, and no new ones once it
-    /// is `STOPPING`.
+    /// The listener gets the events below this serial number: none until it is `RUNNING`, and no new ones
+    /// once it is `STOPPING`.
     limit: Option<u64>,
     /// The event that it is processing.
     event: Option<Notification>,

@@ -26,7 +26,8 @@ pub(super) struct Pool {
 }
 
 impl Pool {
-    /// Buffers an event for the pool called `name`. Returns the serial numbers of the events that it displaces.
+    /// Buffers an event for the pool called `name`. Returns the serial numbers of the events that it
+    /// displaces.
     pub fn push(&mut self, name: &str, serial: u64, event: &str, payload: &[u8]) -> Vec<u64> {
         let header = format!(
             "ver:3.0 server:{} serial:{serial} pool:{name} poolserial:{} eventname:{event} len:{}\n",

@@ -67,8 +67,8 @@ pub(super) struct Process {
     pub pid: i32,
     /// The number of failed starts in a row.
     tries: u32,
-    /// An exit in the state `STARTING`. The engine reports next if that was a failed start. Otherwise the run was
-    /// long enough, and [`Input::StayedUp`] is about to arrive.
+    /// An exit in the state `STARTING`. The engine reports next if that was a failed start. Otherwise the run
+    /// was long enough, and [`Input::StayedUp`] is about to arrive.
     unjudged_exit: Option<Exit>,
 }
 

@@ -19,8 +19,8 @@ pub(super) enum State {
 
 pub(super) struct Protocol {
     pub state: State,
-    /// Whether an earlier daemon has talked to the listener. Its real state is then not known, so it is assumed
-    /// to be ready, and messages that are out of turn are skipped.
+    /// Whether an earlier daemon has talked to the listener. Its real state is then not known, so it is
+    /// assumed to be ready, and messages that are out of turn are skipped.
     is_adopted: bool,
     unparsed: Vec<u8>,
 }

@@ -55,8 +55,8 @@ impl Goal {
         Goal { target: Target::Down, ..Goal::start(path, before) }
     }
 
-    /// Returns the goal of restarting `path` together with `siblings`. A restart leaves stopped children down,
-    /// and also siblings that are parked or held.
+    /// Returns the goal of restarting `path` together with `siblings`. A restart leaves stopped children
+    /// down, and also siblings that are parked or held.
     pub(crate) fn restart(path: &str, siblings: &[String], before: &[ChildState]) -> Goal {
         let mut goal = Goal::start(path, before);
         goal.affected.subtrees.extend(siblings.iter().cloned());

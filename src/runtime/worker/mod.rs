@@ -70,7 +70,8 @@ pub(super) enum WorkerEvent {
     KeeperBusy(Time),
     /// The keeper has executed a hook or a stop command, this long after the request.
     LaunchedLate(Duration),
-    /// The service is to get its stop signal. The dispatcher sends it, in the same turn in which it records that.
+    /// The service is to get its stop signal. The dispatcher sends it, in the same turn in which it records
+    /// that.
     StopSignalDue,
     /// The service's `stop.input` has been typed.
     StopInputTyped,

@@ -25,7 +25,8 @@ pub(super) struct ProbeOutput {
 }
 
 impl ProbeOutput {
-    /// Returns the capture and the descriptor that the probe writes to. `log` is the service's own output pipe.
+    /// Returns the capture and the descriptor that the probe writes to. `log` is the service's own output
+    /// pipe.
     pub(super) fn new(log: Option<Arc<OwnedFd>>) -> io::Result<(ProbeOutput, Arc<OwnedFd>)> {
         let (reader, writer) = io::pipe()?;
         let writer = File::from(OwnedFd::from(writer));
@@ -83,7 +84,8 @@ impl Drop for ProbeOutput {
             Some(b'\n') => {}
             Some(_) => self.bytes.push(b'\n'),
         }
-        // The service's descriptor blocks and the daemon must not, so the pipe is opened again. If it is full, the output is lost.
+        // The service's descriptor blocks and the daemon must not, so the pipe is opened again. If it is
+        // full, the output is lost.
         let name = format!("/proc/self/fd/{}", log.as_raw_fd());
         let pipe = OpenOptions::new().write(true).custom_flags(libc::O_NONBLOCK).open(name);
         let _ = pipe.and_then(|mut pipe| pipe.write(&self.bytes));

@@ -61,7 +61,8 @@ pub(super) fn start_readiness_probe(
                 let last = &LastObservation::default();
                 let attempt = || async move {
                     readiness::file(path, FileStamp::MISSING, contains.as_deref()).await?;
-                    // A stale file must not make the child ready again right after it has failed its health check.
+                    // A stale file must not make the child ready again right after it has failed its health
+                    // check.
                     match check {
                         Some(Check::Fresh { path, max_age }) => {
                             readiness::still_fresh(path, *max_age, last).await

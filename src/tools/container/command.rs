@@ -48,7 +48,8 @@ impl Container {
             );
             own.extend(group.map(|group| format!("--cgroup-parent={group}")));
             if !own.iter().any(|word| word.starts_with("--pids-limit=")) {
-                // podman's default is 2048. Where it cannot use the pids controller, asking for any limit would fail.
+                // podman's default is 2048. Where it cannot use the pids controller, asking for any limit
+                // would fail.
                 let can_limit =
                     nix::unistd::geteuid().is_root() || !matches!(Controller::Pids.home(), Home::Nowhere);
                 own.push(format!("--pids-limit={}", if can_limit { MAX_PIDS } else { 0 }));

@@ -1,10 +1,12 @@
 //! Keeps the files of a container from one start to the next (`container.keep`).
 //!
 //! * docker starts the same container again.
-//! * podman fixes the cgroup of a container when it creates it, and the service's cgroup changes. It also cannot always restart a
-//!   container whose monitor was killed. So the files are committed to a local image, from which the next container is created.
+//! * podman fixes the cgroup of a container when it creates it, and the service's cgroup changes. It also
+//!   cannot always restart a container whose monitor was killed. So the files are committed to a local image,
+//!   from which the next container is created.
 //!
-//! A label holds a checksum of the configuration. If that changes, the service starts from its image again, as under Compose.
+//! A label holds a checksum of the configuration. If that changes, the service starts from its image again,
+//! as under Compose.
 
 use std::time::Duration;
 
@@ -28,8 +30,9 @@ impl Container {
         self.keep.is_some() && self.engine == Engine::Docker
     }
 
-    /// Prepares a start with the files of the previous one. Returns the arguments of `run`, and whether the existing container is
-    /// to be started instead. A failed query is an error, so that it never discards the files.
+    /// Prepares a start with the files of the previous one. Returns the arguments of `run`, and whether the
+    /// existing container is to be started instead. A failed query is an error, so that it never discards the
+    /// files.
     pub(super) async fn resume(
         &self,
         own: &[String],
@@ -65,7 +68,8 @@ impl Container {
             }
         } else {
             if is_ours {
-                // The last cleanup did not finish. Like a pull, a large commit must not count toward the start timeout.
+                // The last cleanup did not finish. Like a pull, a large commit must not count toward the
+                // start timeout.
                 announcing_pull(&self.saved_image(), self.put_away()).await?;
             }
             match self.inspect_saved_image(&label(KEEP_LABEL)).await? {
@@ -96,7 +100,8 @@ impl Container {
         Ok(Some(output.trim().to_owned()).filter(|checksum| !checksum.is_empty()))
     }
 
-    /// Stops the existing container and keeps its files. Returns `false`, and does nothing, if it was not created with `keep`.
+    /// Stops the existing container and keeps its files. Returns `false`, and does nothing, if it was not
+    /// created with `keep`.
     pub(super) async fn put_away(&self) -> Result<bool, String> {
         if with_retries(|| self.kept_checksum()).await?.is_none() {
             return Ok(false);
@@ -124,7 +129,8 @@ impl Container {
         format!("localhost/woodward-kept:{readable}-{:08x}", crc32fast::hash(self.name.as_bytes()))
     }
 
-    /// Returns the value of a Go template expression for the saved image, or `None` if there is no such image.
+    /// Returns the value of a Go template expression for the saved image, or `None` if there is no such
+    /// image.
     async fn inspect_saved_image(&self, expression: &str) -> Result<Option<String>, String> {
         let format = format!("--format={{{{{expression}}}}}");
         match self.query(&["image", "inspect", &format, &self.saved_image()]).await {
@@ -133,8 +139,8 @@ impl Container {
         }
     }
 
-    /// Returns a checksum of everything that a container is created from. Its inputs must never change between releases, because
-    /// an upgrade would then discard users' files.
+    /// Returns a checksum of everything that a container is created from. Its inputs must never change
+    /// between releases, because an upgrade would then discard users' files.
     async fn checksum(&self, own: &[String], run: &RunArguments) -> Result<String, String> {
         let mut parts = [own.to_vec(), run.arguments()].concat();
         parts.extend(self.keep.clone());
@@ -142,7 +148,8 @@ impl Container {
         parts.extend(run.values("--env").filter_map(|name| std::env::var(name).ok()));
         let mut objects = vec![("image", run.image())];
         if self.is_reused() {
-            // docker refers to these objects by ID, so the container cannot start once one of them has been replaced.
+            // docker refers to these objects by ID, so the container cannot start once one of them has been
+            // replaced.
             let shared = run.values("--network").chain(run.values("--pid")).chain(run.values("--ipc"));
             objects.extend(shared.filter_map(|mode| Some(("container", mode.strip_prefix("container:")?))));
             let networks = run.values("--network").filter_map(|network| {
@@ -158,12 +165,14 @@ impl Container {
         Ok(format!("{:08x}", crc32fast::hash(parts.join("\0").as_bytes())))
     }
 
-    /// Resolves when the container whose network this one shares has exited, and returns its name. Its next run has a new network.
+    /// Resolves when the container whose network this one shares has exited, and returns its name. Its next
+    /// run has a new network.
     pub(super) async fn network_lost(&self, run: &RunArguments) -> String {
         let Some(other) = network_owner(run).filter(|_| self.keep.is_some()) else {
             return std::future::pending().await;
         };
-        // podman cannot restart the other container until this one has stopped, so a failed query must not end the watch.
+        // podman cannot restart the other container until this one has stopped, so a failed query must not
+        // end the watch.
         while self.wait_for_exit_of(other).await.is_err_and(|why| !is_unknown_container(&why)) {
             tokio::time::sleep(WATCH_RETRY).await;
         }

@@ -1,5 +1,5 @@
-//! Detects that the kernel has killed a process of the container for exceeding its memory limit. The service's own cgroup does not
-//! show this if the container runtime has set the limit.
+//! Detects that the kernel has killed a process of the container for exceeding its memory limit. The
+//! service's own cgroup does not show this if the container runtime has set the limit.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -15,8 +15,8 @@ pub(super) fn report() {
     let _ = Manager::find().map(|manager| manager.tell(&format!("BUSERROR={OUT_OF_MEMORY}")));
 }
 
-/// Returns a future that resolves when the first process has exited, to whether there was a kill. The cgroup has to be read at that
-/// moment, because the runtime then removes it.
+/// Returns a future that resolves when the first process has exited, to whether there was a kill. The cgroup
+/// has to be read at that moment, because the runtime then removes it.
 pub(super) fn watch(first: i32, process: Option<ContainerProcess>) -> impl Future<Output = bool> {
     let watched = process.and_then(|process| process.cgroup("memory")).zip(Process::open(first).ok());
     async move {

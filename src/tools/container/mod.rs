@@ -190,12 +190,14 @@ struct Container {
     name: String,
     /// Whether the container has a terminal (`--tty`).
     has_tty: bool,
-    /// Set if the container's files are kept. The text stands for the configuration that is not among the arguments.
+    /// Set if the container's files are kept. The text stands for the configuration that is not among the
+    /// arguments.
     keep: Option<String>,
 }
 
 impl Container {
-    /// Returns whether the runtime's client runs for as long as the container. podman passes on the output of a terminal only then.
+    /// Returns whether the runtime's client runs for as long as the container. podman passes on the output of
+    /// a terminal only then.
     fn stays_attached(&self) -> bool {
         self.engine == Engine::Docker || self.has_tty
     }
@@ -279,8 +281,8 @@ fn owner_id(group: Option<&str>) -> String {
     }
 }
 
-/// Returns the IDs that this service may have given its container. The second one is used if no cgroup could be delegated, and
-/// for a container that outlasts the cgroup.
+/// Returns the IDs that this service may have given its container. The second one is used if no cgroup could
+/// be delegated, and for a container that outlasts the cgroup.
 fn owner_ids(group: Option<&str>) -> Vec<String> {
     [owner_id(group), owner_id(None)].into_iter().filter(|id| !id.is_empty()).collect()
 }

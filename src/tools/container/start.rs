@@ -37,9 +37,9 @@ enum StartOutcome {
 }
 
 impl Container {
-    /// Returns `words` with named volumes, or how this process exits if the container is not to be started. Pulling an image can
-    /// take long, so a request to stop interrupts it. Other signals are kept in `early`. The flag is set if an existing container
-    /// is to be started again.
+    /// Returns `words` with named volumes, or how this process exits if the container is not to be started.
+    /// Pulling an image can take long, so a request to stop interrupts it. Other signals are kept in `early`.
+    /// The flag is set if an existing container is to be started again.
     pub(super) async fn prepare(
         &self,
         words: &[String],
@@ -81,8 +81,9 @@ impl Container {
         }
     }
 
-    /// Runs `command` to start the container. Returns the process to wait for, or how this process exits if the
-    /// container is not running. If an old container is in the way, it is removed and the start is repeated once.
+    /// Runs `command` to start the container. Returns the process to wait for, or how this process exits if
+    /// the container is not running. If an old container is in the way, it is removed and the start is
+    /// repeated once.
     pub(super) async fn start(
         &self,
         command: &[String],
@@ -97,7 +98,8 @@ impl Container {
             networks::release_name_server();
 
             return Ok(match outcome {
-                // An attached client exits only when the container has, so the container has already finished.
+                // An attached client exits only when the container has, so the container has already
+                // finished.
                 StartOutcome::RuntimeExited if self.stays_attached() => ControlFlow::Break(UnitExit::Success),
                 StartOutcome::RuntimeExited => ControlFlow::Continue(self.inherited_process().await),
                 StartOutcome::Attached => {
@@ -122,8 +124,8 @@ impl Container {
         }
     }
 
-    /// Removes an old container that has this name, such as one that the runtime still lists after a power loss.
-    /// Returns whether there was one. Fails if it is running and has another owner.
+    /// Removes an old container that has this name, such as one that the runtime still lists after a power
+    /// loss. Returns whether there was one. Fails if it is running and has another owner.
     async fn remove_old_container(&self, group: Option<&str>) -> Result<bool, Failure> {
         let Ok(Some(is_removable)) = self.is_removable(&[owner_id(group)]).await else { return Ok(false) };
         if !is_removable {

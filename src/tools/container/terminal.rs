@@ -9,7 +9,8 @@ use nix::sys::termios::{SetArg, cfmakeraw, tcgetattr, tcsetattr};
 
 use crate::os::sidecar;
 
-/// Replaces standard input with a pseudo-terminal that receives the original input. Runtimes refuse `--interactive --tty` otherwise.
+/// Replaces standard input with a pseudo-terminal that receives the original input. Runtimes refuse
+/// `--interactive --tty` otherwise.
 pub(super) fn relay_input() -> io::Result<()> {
     let terminal = nix::pty::openpty(None, None)?;
     fcntl(&terminal.master, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;

@@ -1,8 +1,9 @@
 //! Keeps the data of a container across restarts.
 //!
-//! Each start creates a new container, and the runtime would give it new, empty anonymous volumes: one for each `VOLUME` of the
-//! image and for each `--volume=/path`. This module replaces them with named volumes. The name depends only on the name of the
-//! container and the mount point, so the next container finds the data. Runtimes never remove a named volume with its container.
+//! Each start creates a new container, and the runtime would give it new, empty anonymous volumes: one for
+//! each `VOLUME` of the image and for each `--volume=/path`. This module replaces them with named volumes.
+//! The name depends only on the name of the container and the mount point, so the next container finds the
+//! data. Runtimes never remove a named volume with its container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -62,7 +63,8 @@ const PULL_OPTIONS: &[&str] = &[
 const READABLE_LENGTH: usize = 64;
 
 impl Container {
-    /// Returns the arguments of `run` with a named volume in place of each anonymous one. Pulls the image if it is missing.
+    /// Returns the arguments of `run` with a named volume in place of each anonymous one. Pulls the image if
+    /// it is missing.
     pub(crate) async fn with_named_volumes(&self, arguments: &[String]) -> Result<Vec<String>, String> {
         let mut run = RunArguments::parse(arguments);
         let mut mounted = run.name_anonymous_volumes(&self.name);
@@ -105,7 +107,8 @@ impl Container {
                 let pull = ["pull", "--quiet"].into_iter().chain(options.iter().map(String::as_str));
                 let pull: Vec<&str> = pull.chain([image]).collect();
                 match announcing_pull(image, self.query(&pull)).await {
-                    // podman prints the ID, which is the only way to refer to an image that came from an archive.
+                    // podman prints the ID, which is the only way to refer to an image that came from an
+                    // archive.
                     Ok(id) if self.engine == Engine::Podman => {
                         inspect(id.lines().last().unwrap_or(image)).await?
                     }
@@ -124,7 +127,8 @@ impl Container {
         Ok(volumes.unwrap_or_default().keys().map(|path| normalize(path)).collect())
     }
 
-    /// Reports the anonymous volumes of a leftover container, which another tool or an older release has created.
+    /// Reports the anonymous volumes of a leftover container, which another tool or an older release has
+    /// created.
     pub(crate) async fn report_anonymous_volumes(&self) {
         let format = "--format={{range .Mounts}}{{println .Name .Destination}}{{end}}";
         let mounts = self.query(&["container", "inspect", format, &self.name]).await.unwrap_or_default();
@@ -145,7 +149,8 @@ impl Container {
 
 /// Waits for a pull, and keeps the service manager from counting it toward the start timeout.
 pub(super) async fn announcing_pull<T>(image: &str, pull: impl Future<Output = T>) -> T {
-    /// The time that systemd is to allow after each message. woodward allows the service's `ready.within` instead.
+    /// The time that systemd is to allow after each message. woodward allows the service's `ready.within`
+    /// instead.
     const EXTENSION: Duration = Duration::from_secs(60);
     let Some(manager) = Manager::find() else { return pull.await };
     let notice = format!("STATUS={PULLING}{image}\nEXTEND_TIMEOUT_USEC={}", EXTENSION.as_micros());
@@ -332,7 +337,8 @@ fn normalize(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// Returns the name of the volume at a mount point. It must never change, because it is how users' data is found.
+/// Returns the name of the volume at a mount point. It must never change, because it is how users' data is
+/// found.
 fn volume_name(container: &str, path: &str) -> String {
     let readable = path.chars().skip(1).take(READABLE_LENGTH);
     let readable: String = readable.map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();

@@ -117,7 +117,8 @@ fn wait_and_report(
         format!("woodward is running in the background, pid {pid}; its log is {}\n", log.path.display());
 
     let found = loop {
-        // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do this.
+        // Nothing comes up on a standby node, so that ends the wait too. The Pacemaker agent must not do
+        // this.
         let mut standby = None;
         let waited = wait_until_up(&[], &target, Proof::Uptime, Some(monitor), || {
             try_exit_code(pid).or_else(|| {
@@ -172,7 +173,8 @@ fn print_revision_notes(log: &Log<'_>) {
     }
 }
 
-/// Prints what the daemon cannot read or keep. It has also logged this, but the operator does not see its log.
+/// Prints what the daemon cannot read or keep. It has also logged this, but the operator does not see its
+/// log.
 fn print_storage_warnings(target: &Target) {
     let Ok(client) = target.client() else { return };
     for text in client.endpoints().iter().flat_map(|endpoint| client.storage_warnings(endpoint)) {
@@ -180,8 +182,8 @@ fn print_storage_warnings(target: &Target) {
     }
 }
 
-/// Returns where the failover groups run if this node has joined its cluster, and everything that is not up here is in a
-/// group that is up on another node.
+/// Returns where the failover groups run if this node has joined its cluster, and everything that is not up
+/// here is in a group that is up on another node.
 fn describe_standby(target: &Target) -> Option<String> {
     let client = target.client().ok()?;
     let endpoint = client.endpoints().first()?;
@@ -199,8 +201,8 @@ fn describe_standby(target: &Target) -> Option<String> {
     (!places.is_empty()).then(|| format!("this node is a standby: {}", places.join(", ")))
 }
 
-/// Handles an early exit of woodward, and passes on its exit code. Explains the services that failed or, if there are none,
-/// prints the last lines of the log.
+/// Handles an early exit of woodward, and passes on its exit code. Explains the services that failed or, if
+/// there are none, prints the last lines of the log.
 fn report_early_exit(code: i32, log: &Log<'_>, diagnosis: &mut Diagnosis) -> Result<Code, Failure> {
     let Log { path: log, before, shown } = *log;
     if code != 0

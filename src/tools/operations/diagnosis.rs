@@ -1,7 +1,8 @@
 //! Explains to the user of `run -d` why a start fails or takes long: which service, why, and its last lines.
 //!
-//! Two common causes are recognized: a probed port that belongs to another process, and a service that buffers the line that
-//! `ready.log` waits for. Both are only reported. A probe may rightly reach a proxy, so supervision is not affected.
+//! Two common causes are recognized: a probed port that belongs to another process, and a service that
+//! buffers the line that `ready.log` waits for. Both are only reported. A probe may rightly reach a proxy, so
+//! supervision is not affected.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -27,7 +28,8 @@ use crate::util::report::{Code, Failure, print_stderr};
 
 /// A start that takes longer than this is examined, and then again at this interval.
 const SLOW: Duration = Duration::from_secs(3);
-/// How long a service whose probe reaches another process is given to listen itself, or to report that it cannot.
+/// How long a service whose probe reaches another process is given to listen itself, or to report that it
+/// cannot.
 const BIND_TIME: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of services that are explained. Later failures usually follow from the first ones.
@@ -166,7 +168,8 @@ impl Diagnosis {
         }
     }
 
-    /// Explains the failures of a woodward that has exited. Returns the final error, or `None` if no service has failed.
+    /// Explains the failures of a woodward that has exited. Returns the final error, or `None` if no service
+    /// has failed.
     pub(super) fn explain_exit(&mut self, log: &Path) -> Option<Failure> {
         self.explain_failures();
         let events = self.events();
@@ -187,8 +190,8 @@ impl Diagnosis {
         Some(Failure::new(Code::Failed, message).hint(hint))
     }
 
-    /// Checks that the probes of the services that are up have reached those services. Returns false, after a warning, if that
-    /// is in doubt. Fails if a service also reports that its address is in use.
+    /// Checks that the probes of the services that are up have reached those services. Returns false, after a
+    /// warning, if that is in doubt. Fails if a service also reports that its address is in use.
     pub(super) fn check_ports(&mut self, target: &Target) -> Result<bool, Failure> {
         let end = clock::now() + BIND_TIME;
         loop {
@@ -235,7 +238,8 @@ impl Diagnosis {
         up.filter_map(|row| Some((row, self.foreign_port(&row.path, rows)?))).take(MAX_EXPLAINED).collect()
     }
 
-    /// Returns the port that the service's probe reaches if it was taken before the start, or belongs to another service.
+    /// Returns the port that the service's probe reaches if it was taken before the start, or belongs to
+    /// another service.
     fn foreign_port(&self, path: &str, rows: &[Row]) -> Option<ForeignPort> {
         let address = own_address(self.worker(path)?)?;
         let all = Listeners::now();
@@ -283,7 +287,8 @@ impl Diagnosis {
         self.worker(path).is_some_and(|worker| matches!(worker.ready, Some(Probe::Log(_))))
     }
 
-    /// Returns the events since the start began. They are read from files, because the daemon may have exited.
+    /// Returns the events since the start began. They are read from files, because the daemon may have
+    /// exited.
     fn events(&self) -> Vec<FactLine> {
         let Places { history, run, .. } = &self.places;
         let mut is_older = |fact: &FactLine| fact.at < self.began;
@@ -303,7 +308,8 @@ impl ForeignPort {
     }
 }
 
-/// Returns the address that a service's readiness probe connects to, if the service's own processes should listen on it.
+/// Returns the address that a service's readiness probe connects to, if the service's own processes should
+/// listen on it.
 fn own_address(worker: &WorkerPlan) -> Option<SocketAddr> {
     let is_plain = worker.listen.is_empty()
         && worker.container.is_none()
@@ -312,7 +318,8 @@ fn own_address(worker: &WorkerPlan) -> Option<SocketAddr> {
     Address::parse(&probed_address(worker.ready.as_ref().filter(|_| is_plain)?)?).ok()
 }
 
-/// Returns the last failure of each service that has not become ready since, in the order of their first failures.
+/// Returns the last failure of each service that has not become ready since, in the order of their first
+/// failures.
 fn failures(events: &[FactLine]) -> Vec<&FactLine> {
     let supervisors: HashSet<&str> = events.iter().filter_map(|fact| parent(&fact.path)).collect();
     let mut last: HashMap<&str, (usize, Option<&FactLine>)> = HashMap::new();

@@ -55,8 +55,8 @@ pub(crate) struct Wait<'a> {
 }
 
 impl Wait<'_> {
-    /// Waits for the verdict, also across restarts of a daemon. If the time is over or `is_interrupted` returns
-    /// true, returns what is up at that moment.
+    /// Waits for the verdict, also across restarts of a daemon. If the time is over or `is_interrupted`
+    /// returns true, returns what is up at that moment.
     pub(crate) fn run(&self, mut is_interrupted: impl FnMut() -> bool) -> Result<UpCheck, Failure> {
         if self.limit == Some(Duration::ZERO) {
             return query_daemons(self.paths, self.target);

@@ -142,7 +142,8 @@ impl MainProcess {
     }
 }
 
-/// Returns the main processes of a daemon's services. If it does not answer, the shutdown request reports that.
+/// Returns the main processes of a daemon's services. If it does not answer, the shutdown request reports
+/// that.
 fn running_services(client: &Client, endpoint: &Endpoint) -> Vec<MainProcess> {
     let report = client.status(endpoint, "").unwrap_or_default();
     report.rows.iter().filter_map(|row| Some(MainProcess::new(&row.path, row.pid?))).collect()

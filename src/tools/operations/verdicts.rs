@@ -1,5 +1,5 @@
-//! Gets the verdict on a start from the daemons. For a daemon that is too old to give one, the same judge runs
-//! in this process.
+//! Gets the verdict on a start from the daemons. For a daemon that is too old to give one, the same judge
+//! runs in this process.
 
 use std::borrow::Cow;
 use std::collections::HashSet;

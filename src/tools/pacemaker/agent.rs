@@ -565,8 +565,8 @@ impl Agent {
     }
 }
 
-/// Maps the conditions of a running tree to the result of `monitor`. The result is at worst "degraded", because Pacemaker
-/// must not recover a tree while woodward is still within its restart limits.
+/// Maps the conditions of a running tree to the result of `monitor`. The result is at worst "degraded",
+/// because Pacemaker must not recover a tree while woodward is still within its restart limits.
 fn monitor_outcome(report: &Report) -> Outcome {
     let now = clock::wall();
     let zone = clock::zone(clock::wall());

@@ -1,4 +1,5 @@
-//! Implements `woodward units log-file`, with which generated units create a log file before systemd opens it.
+//! Implements `woodward units log-file`, with which generated units create a log file before systemd opens
+//! it.
 
 use std::path::PathBuf;
 

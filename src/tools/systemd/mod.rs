@@ -1,7 +1,7 @@
 //! Working with a live systemd: installing and packaging units, and the helper programs that units run.
 //!
-//! [`crate::units`] only renders and parses unit files. The helper programs are hidden commands of the woodward
-//! binary, so each defines its own arguments.
+//! [`crate::units`] only renders and parses unit files. The helper programs are hidden commands of the
+//! woodward binary, so each defines its own arguments.
 
 pub mod admission;
 pub mod attend;

@@ -1,7 +1,7 @@
 //! Implements `woodward units pipe`, which gives a command pipes as standard output and standard error.
 //!
-//! The command replaces this process. A sidecar forwards the output to the unit's own destinations, as it does
-//! for `woodward ready --log`.
+//! The command replaces this process. A sidecar forwards the output to the unit's own destinations, as it
+//! does for `woodward ready --log`.
 
 use std::ffi::OsString;
 use std::io;

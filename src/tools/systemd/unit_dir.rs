@@ -130,7 +130,8 @@ impl UnitDir {
         stop: impl FnOnce() -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         if steps.iter().any(|step| step.what == What::New) {
-            // The mode stays as it is until the files are replaced, because `stop` may still refuse the change.
+            // The mode stays as it is until the files are replaced, because `stop` may still refuse the
+            // change.
             let mut both = after.clone().and(tree, &self.manifest);
             if let Some((owned, before)) = both.trees.get_mut(tree).zip(self.manifest.trees.get(tree)) {
                 owned.mode.clone_from(&before.mode);

@@ -293,7 +293,8 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
     }
 }
 
-/// Warns and returns false if the file system does not respond. Otherwise returns whether `path` is missing or does not fit.
+/// Warns and returns false if the file system does not respond. Otherwise returns whether `path` is missing
+/// or does not fit.
 pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -> bool) -> bool {
     match hang::stat(path) {
         Err(error) if hang::is_unanswered(&error) => {
@@ -304,7 +305,8 @@ pub fn lacks(report: &mut Report, span: Span, path: &Path, fits: fn(&FileStat) -
     }
 }
 
-/// The results of searching for programs during one reading. Most services of a large tree share their program.
+/// The results of searching for programs during one reading. Most services of a large tree share their
+/// program.
 #[derive(Default)]
 pub struct Programs(HashMap<Search, Result<bool, PathBuf>>);
 
@@ -318,7 +320,8 @@ struct Search {
 }
 
 impl Programs {
-    /// Like [`lacks`], for a program of a service. A program that only other users may execute is not missing.
+    /// Like [`lacks`], for a program of a service. A program that only other users may execute is not
+    /// missing.
     pub fn is_missing(&mut self, report: &mut Report, span: Span, plan: &WorkerPlan, program: &str) -> bool {
         let path = if program.contains('/') {
             ""

@@ -121,8 +121,8 @@ impl Reader {
         &mut self.vars.report
     }
 
-    /// Checks the size of a tree in a quick pass that plans no service, so that an oversized tree is refused before
-    /// it has used much time or memory. If a limit is exceeded, the report is stopped.
+    /// Checks the size of a tree in a quick pass that plans no service, so that an oversized tree is refused
+    /// before it has used much time or memory. If a limit is exceeded, the report is stopped.
     pub fn check_size(&mut self, root: &Table, level: &Level) {
         let mut trial = Reader::new(self.vars.clone(), BTreeMap::new());
         trial.count_children(root, level);

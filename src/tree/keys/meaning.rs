@@ -1,5 +1,5 @@
-//! The columns that every key of a service has: what an apply does with it, and what it means with `unit` and with
-//! `container`. The tests in `tests/config/keys.rs` check each column against the key's sample.
+//! The columns that every key of a service has: what an apply does with it, and what it means with `unit` and
+//! with `container`. The tests in `tests/config/keys.rs` check each column against the key's sample.
 
 use std::fmt;
 
@@ -50,7 +50,8 @@ pub enum Unit {
 pub enum Container {
     /// The key takes effect on the host.
     OnHost,
-    /// The key takes effect in the container, and its paths refer to files there. `plan/container.rs` passes it on.
+    /// The key takes effect in the container, and its paths refer to files there. `plan/container.rs` passes
+    /// it on.
     Inside,
     /// The key describes the container itself.
     Configures,
@@ -103,8 +104,8 @@ pub fn find_of_service(name: &str) -> Option<ServiceKey> {
     with_inner_keys(find(AT_WORKER, outer)?)?.find(|found| found.table.map(|_| found.key.name) == inner)
 }
 
-/// Returns the keys of a service with their entries in one column. A key that has the same entry as its table is
-/// left out, because the table stands for it.
+/// Returns the keys of a service with their entries in one column. A key that has the same entry as its table
+/// is left out, because the table stands for it.
 pub fn column<T: PartialEq>(entry: fn(Meaning) -> T) -> impl Iterator<Item = (ServiceKey, T)> {
     let all = of_service().map(move |key| (key, entry(key.meaning)));
     all.filter(move |(key, own)| key.table.and_then(|table| table.meaning).map(entry).as_ref() != Some(own))

@@ -1,5 +1,5 @@
-//! The one description of every key of a tree file. The reader, the hints, the JSON schema, the comparison of plans,
-//! the reference's table of what an apply does and the tests of keys are all derived from these rows.
+//! The one description of every key of a tree file. The reader, the hints, the JSON schema, the comparison of
+//! plans, the reference's table of what an apply does and the tests of keys are all derived from these rows.
 //!
 //! This module uses no other module, because `plan` reads it and the black-box tests include its source.
 
@@ -150,7 +150,8 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
 }
 
 impl Key {
-    /// Sets what an apply does with a change of the key, and what the key means with `unit` and with `container`.
+    /// Sets what an apply does with a change of the key, and what the key means with `unit` and with
+    /// `container`.
     const fn means(self, apply: Apply, unit: Unit, container: Container) -> Key {
         Key { meaning: Some(Meaning { apply, unit, container }), ..self }
     }

@@ -2,8 +2,8 @@
 
 use super::{Apply, Container, Key, Kind, Unit, key};
 
-/// What a key of `ready` or `health` has to do with probes. A table may have at most one probe, which replaces
-/// any inherited probe and its options.
+/// What a key of `ready` or `health` has to do with probes. A table may have at most one probe, which
+/// replaces any inherited probe and its options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// The key is not tied to one probe.

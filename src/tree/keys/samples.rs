@@ -47,7 +47,8 @@ pub struct Change {
     pub after: String,
 }
 
-/// Returns a change for every key of a service, apart from the tables, which are covered by the keys inside them.
+/// Returns a change for every key of a service, apart from the tables, which are covered by the keys inside
+/// them.
 pub fn changes() -> Vec<Change> {
     let is_table = |kind| matches!(kind, Kind::Table(_) | Kind::Tables(_) | Kind::TextOrTable(_));
     let change = |key: ServiceKey| {
@@ -89,7 +90,8 @@ pub fn service(lines: &str) -> String {
     format!("{id}{command}{lines}")
 }
 
-/// Returns a tree whose second child has these lines. It reads a file `env` next to it for `environment_file`.
+/// Returns a tree whose second child has these lines. It reads a file `env` next to it for
+/// `environment_file`.
 pub fn tree(lines: &str) -> String {
     let order = if lines.starts_with("after =") { "dependencies" } else { "listed" };
     format!(

@@ -1,5 +1,5 @@
-//! The keys inside the tables of a service, apart from `ready` and `health`. A key without [`Key::means`] has the
-//! meaning of its table.
+//! The keys inside the tables of a service, apart from `ready` and `health`. A key without [`Key::means`] has
+//! the meaning of its table.
 
 use super::{Apply, Container, Key, Keys, Kind, Unit, key};
 

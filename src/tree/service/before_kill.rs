@@ -9,7 +9,8 @@ use crate::tree::syntax::value::Table;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the hook of a service. The proxy process of a systemd unit has none, even if `[defaults]` sets one.
+/// Returns the hook of a service. The proxy process of a systemd unit has none, even if `[defaults]` sets
+/// one.
 pub fn read(settings: &DecodedTable) -> Option<Box<BeforeKill>> {
     let table = settings.table("before_kill").filter(|_| settings.get("unit").is_none())?;
     let within = table.duration("within").unwrap_or(DEFAULT_TIMEOUT);

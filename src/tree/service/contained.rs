@@ -24,8 +24,8 @@ use crate::util::input::hang;
 /// The `container` keys that crun and runc do not support.
 const NOT_FOR_OCI_RUNTIMES: &[&str] = &["ports", "options"];
 
-/// Returns whether a service inherits the `container` of the defaults. A default without `image` or `rootfs` only
-/// completes the table of a service that has one. `own` is the service's table without inherited keys.
+/// Returns whether a service inherits the `container` of the defaults. A default without `image` or `rootfs`
+/// only completes the table of a service that has one. `own` is the service's table without inherited keys.
 pub fn inherits(default: &Value, own: &Table) -> bool {
     let Some(default) = default.table() else { return true };
     let is_command = !own.has("unit") && !matches!(own.text("kind"), Some("task" | "external"));

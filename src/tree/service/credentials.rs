@@ -23,7 +23,8 @@ pub fn read(settings: &DecodedTable) -> Vec<(String, PathBuf)> {
     all
 }
 
-/// Checks the key. If the service has credentials, also removes woodward's own `CREDENTIALS_DIRECTORY` from its environment.
+/// Checks the key. If the service has credentials, also removes woodward's own `CREDENTIALS_DIRECTORY` from
+/// its environment.
 pub fn check(vars: &mut Variables, settings: &DecodedTable, environment: &mut Environment, path: &str) {
     let Some(span) = settings.span("credentials").filter(|_| !pairs(settings).is_empty()) else { return };
     for (name, source) in pairs(settings) {

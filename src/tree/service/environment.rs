@@ -66,7 +66,8 @@ impl Environment {
         Some(from)
     }
 
-    /// Returns the name, value and source of each variable that is set on top of the inherited ones, sorted by name.
+    /// Returns the name, value and source of each variable that is set on top of the inherited ones, sorted
+    /// by name.
     pub fn added(&self) -> impl Iterator<Item = (&str, (&str, EnvSource))> {
         self.added.iter().map(|(name, (value, from))| (name.as_str(), (value.as_str(), *from)))
     }
@@ -183,7 +184,8 @@ pub fn is_session_variable(name: &str) -> bool {
 }
 
 impl Environments {
-    /// Returns an environment with a selection of the variables in `own`, which is the environment of woodward.
+    /// Returns an environment with a selection of the variables in `own`, which is the environment of
+    /// woodward.
     pub(super) fn inherit(&mut self, own: &BTreeMap<String, String>, selection: Selection) -> Environment {
         self.inherited.take_if(|(last, _)| *last != selection);
         let (_, environment) = self.inherited.get_or_insert_with(|| {
@@ -217,8 +219,8 @@ impl Environments {
         }
     }
 
-    /// Returns the values from all files that are to be masked. Short values, such as `true` or a port, would match
-    /// unrelated text, so they are masked only if they have the name of a secret.
+    /// Returns the values from all files that are to be masked. Short values, such as `true` or a port, would
+    /// match unrelated text, so they are masked only if they have the name of a secret.
     pub fn secrets(&self) -> std::collections::BTreeSet<String> {
         let pairs = self.files.values().flat_map(|contents| &contents.pairs);
         let secrets = pairs.filter(|(name, value)| value.len() >= if is_secret_name(name) { 4 } else { 8 });

@@ -7,7 +7,8 @@
 //! * `class` is a preset for `every`, taken from the Grid paper. If both are set at different levels, the
 //!   innermost one wins.
 //! * A watchdog is not probed, so `every`, `retry_every`, `timeout` and `misses` do not apply to it.
-//! * A memory mark is independent of the probe, and shares only `every`, `misses`, `start_after` and `action` with it.
+//! * A memory mark is independent of the probe, and shares only `every`, `misses`, `start_after` and `action`
+//!   with it.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -75,7 +76,8 @@ fn interval(table: &DecodedTable) -> Duration {
     table.duration("every").or(class.map(|(_, every)| *every)).unwrap_or(EVERY)
 }
 
-/// Returns the memory mark. An inherited mark does not apply to children that have no long-running process of their own.
+/// Returns the memory mark. An inherited mark does not apply to children that have no long-running process of
+/// their own.
 fn memory_mark(settings: &DecodedTable) -> Option<MemoryMark> {
     let table = settings.table("health")?;
     let TypedValue::Size(bytes) = table.get("memory")? else { return None };

@@ -1,5 +1,5 @@
-//! Reads and checks the keys `headers`, `ca_file` and `insecure_skip_verify` of an `http` probe, and `operation` of a
-//! `corbaloc` probe.
+//! Reads and checks the keys `headers`, `ca_file` and `insecure_skip_verify` of an `http` probe, and
+//! `operation` of a `corbaloc` probe.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -48,7 +48,8 @@ pub fn decode_headers(vars: &mut Variables, value: &Value, context: &Context<'_>
     Some(TypedValue::Pairs(headers))
 }
 
-/// Checks the `operation` of a `ready` or `health` table, and its TLS keys against its URL and against each other.
+/// Checks the `operation` of a `ready` or `health` table, and its TLS keys against its URL and against each
+/// other.
 pub fn check(vars: &mut Variables, table: &DecodedTable) {
     if let (Some(name), Some(span)) = (table.text("operation"), table.span("operation"))
         && (name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_'))

@@ -140,7 +140,8 @@ pub fn worker(
     (if is_external { external::specification(child) } else { child }, after)
 }
 
-/// Returns the engine's specification of a service, without its `after`. `own` is its table without inherited keys.
+/// Returns the engine's specification of a service, without its `after`. `own` is its table without inherited
+/// keys.
 fn specification(
     id: &str,
     own: &Table,

@@ -28,7 +28,8 @@ pub struct Files {
     overlay: Option<Arc<dyn Overlay>>,
 }
 
-/// Stands in front of the disk, so that a tree can be read as it would be in another place. Paths are absolute.
+/// Stands in front of the disk, so that a tree can be read as it would be in another place. Paths are
+/// absolute.
 pub(crate) trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
     /// Returns the contents of a file.
     fn read(&self, path: &Path) -> io::Result<Vec<u8>>;
@@ -131,8 +132,8 @@ impl Files {
         !self.snapshot_only && self.overlay.is_none()
     }
 
-    /// Records `text` in place of the file that it was converted from. The snapshot then needs no conversion, and none of the
-    /// files that the conversion has read.
+    /// Records `text` in place of the file that it was converted from. The snapshot then needs no conversion,
+    /// and none of the files that the conversion has read.
     pub(crate) fn record_converted(&self, path: &Path, text: &str) {
         let key = from_path(&self.key(path));
         self.lock().files.insert(key, Content::Text(text.to_owned()));
@@ -151,7 +152,8 @@ impl Files {
 
         if self.snapshot_only {
             let seen = self.lock().layers.get(&from_path(&key)).cloned().unwrap_or_default();
-            // A relative path was recorded in the daemon's working directory, which another reader may not have.
+            // A relative path was recorded in the daemon's working directory, which another reader may not
+            // have.
             let beside = |layer: PathBuf| match layer.file_name() {
                 Some(name) if layer.is_relative() && is_toml(&layer) => path.with_extension("d").join(name),
                 _ => layer,

@@ -1,4 +1,5 @@
-//! Recognizes the files of other tools that `woodward import` can convert. Some are also converted while they are read.
+//! Recognizes the files of other tools that `woodward import` can convert. Some are also converted while they
+//! are read.
 
 use std::collections::BTreeMap;
 use std::path::Path;

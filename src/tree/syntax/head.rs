@@ -39,8 +39,8 @@ pub(crate) fn follow_pointer(file: &Path) -> PathBuf {
     read_text(file).and_then(|text| target_in(file, &text)).unwrap_or_else(|| file.to_owned())
 }
 
-/// Returns the ID of the tree in a file. The file must be valid only if the ID has variables, or if a layer may
-/// replace it.
+/// Returns the ID of the tree in a file. The file must be valid only if the ID has variables, or if a layer
+/// may replace it.
 pub(crate) fn tree_id(file: &Path, options: &Options) -> Option<String> {
     let planned = || Some(tree::load(file, options).ok()?.0.tree.id.to_string());
     if options.files.layers(&follow_pointer(file)).is_empty() {

@@ -150,8 +150,8 @@ pub fn merge(base: &mut Table, over: Table) {
     }
 }
 
-/// Returns the entries of a service after its own table has been merged into the `defaults`. Only the keys that both
-/// have are copied.
+/// Returns the entries of a service after its own table has been merged into the `defaults`. Only the keys
+/// that both have are copied.
 pub fn inherit<'t>(
     defaults: impl Iterator<Item = &'t TableEntry>,
     own: &'t Table,

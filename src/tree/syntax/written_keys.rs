@@ -1,5 +1,5 @@
-//! Records the value and position of each key of each child, for the output of `plan FILE PATH` and the preview of an
-//! apply.
+//! Records the value and position of each key of each child, for the output of `plan FILE PATH` and the
+//! preview of an apply.
 
 use std::collections::HashMap;
 
@@ -26,7 +26,8 @@ pub struct WrittenKey {
 /// The tables whose defaults apply even if the table is not written.
 const IMPLICIT_TABLES: &[&str] = &["backoff", "ready", "stop"];
 
-/// The keys of all children of a tree. They are formatted on demand, because an apply shows only the few that change.
+/// The keys of all children of a tree. They are formatted on demand, because an apply shows only the few that
+/// change.
 #[derive(Default)]
 pub(crate) struct TreeKeys {
     pub(in crate::tree) children: Vec<ChildKeys>,

@@ -101,8 +101,8 @@ fn header(report: &ClusterReport, style: Style) -> String {
     out
 }
 
-/// Returns why this node can run no group and what has to happen first. Returns `None` if the node has a lease or is about
-/// to get one, or if the cluster is paused.
+/// Returns why this node can run no group and what has to happen first. Returns `None` if the node has a
+/// lease or is about to get one, or if the cluster is paused.
 pub(crate) fn outage(sheet: &Sheet) -> Option<(&'static str, String)> {
     match () {
         () if sheet.term.is_some() || sheet.pause.is_some() => None,

@@ -3,7 +3,8 @@
 //! The columns are the tree with marks and IDs (0-29), `pid` (right-aligned to 35), `for` (to 43), `restarts`
 //! (to 53) and the reason (55-79). Text that is too long for its column continues on the next line, so it
 //! never exceeds the page width. A wide terminal widens the reason column. In a narrow one the columns move
-//! left, and a reason that does not fit goes below its row. In a pipe or a file, every child has exactly one line.
+//! left, and a reason that does not fit goes below its row. In a pipe or a file, every child has exactly one
+//! line.
 
 use std::collections::HashMap;
 use std::io::IsTerminal;
@@ -59,7 +60,8 @@ pub struct Page<'a> {
     pub style: Style,
 }
 
-/// Returns the width of the terminal. Lines in a pipe or a file have no limit, so that `grep` finds whole rows.
+/// Returns the width of the terminal. Lines in a pipe or a file have no limit, so that `grep` finds whole
+/// rows.
 pub fn columns() -> usize {
     if !std::io::stdout().is_terminal() {
         return UNLIMITED;
@@ -102,7 +104,8 @@ pub fn colour(condition: Condition) -> Colour {
     }
 }
 
-/// Returns the text beside a row: its [`reason`], and its condition wherever the state alone would be misleading.
+/// Returns the text beside a row: its [`reason`], and its condition wherever the state alone would be
+/// misleading.
 pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> String {
     let why = reason(row, now, zone);
     let labelled = || format!("{}: {}", verdict.condition.name(), clause(&verdict.reason));
@@ -343,7 +346,8 @@ impl Page<'_> {
         PID_END.min(self.columns.saturating_sub(FOR + RESTARTS + 1))
     }
 
-    /// Returns where the pid column ends. In a narrow terminal it follows the longest name, to leave space for the reasons.
+    /// Returns where the pid column ends. In a narrow terminal it follows the longest name, to leave space
+    /// for the reasons.
     fn pid_end(&self, entries: &[TableRow]) -> usize {
         if (WIDTH..UNLIMITED).contains(&self.columns) {
             return PID_END;

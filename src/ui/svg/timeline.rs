@@ -1,4 +1,5 @@
-//! Draws an incident as a timeline: one row of bars for each child involved, and below them the events in words.
+//! Draws an incident as a timeline: one row of bars for each child involved, and below them the events in
+//! words.
 
 use std::time::Duration;
 
@@ -49,7 +50,8 @@ fn phase(fact: &FactLine) -> Option<Phase> {
     })
 }
 
-/// The path of a child, and its phases with the times at which they begin. `None` is a gap where events were omitted.
+/// The path of a child, and its phases with the times at which they begin. `None` is a gap where events were
+/// omitted.
 type Lane<'a> = (&'a str, Vec<(u64, Option<Phase>)>);
 
 fn lanes(why: &Why) -> Vec<Lane<'_>> {

@@ -1,7 +1,7 @@
 //! Draws a plan as a supervision tree that grows from left to right.
 //!
-//! Each depth has a column, and each service has a row. The children of a supervisor are in start order. To the right of a
-//! column are the lanes in which arrows lead from a child to the siblings in its `after` key.
+//! Each depth has a column, and each service has a row. The children of a supervisor are in start order. To
+//! the right of a column are the lanes in which arrows lead from a child to the siblings in its `after` key.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ const PADDING: usize = 12;
 const LANE_WIDTH: usize = 14;
 /// The space between the lanes of one column and the boxes of the next.
 const GAP: usize = 44;
-/// Arrows leave a box this far above its middle and arrive this far below, so that a chain needs only one lane.
+/// Arrows leave a box this far above its middle and arrive this far below, so that a chain needs only one
+/// lane.
 const ARROW_OFFSET: usize = 9;
 /// A supervisor of more rows is drawn beside its first child, so that it is found without scrolling.
 const MAX_CENTERED_ROWS: usize = 24;
@@ -30,7 +31,8 @@ struct Node {
     /// The start wave among its siblings, unless it is the root or a template.
     wave: Option<usize>,
     is_supervisor: bool,
-    /// Whether the box stands for something that is not a single process here: a template or an external child.
+    /// Whether the box stands for something that is not a single process here: a template or an external
+    /// child.
     is_dashed: bool,
     depth: usize,
     /// The middle of the box.
@@ -55,7 +57,8 @@ struct Layout {
     rows: usize,
 }
 
-/// Draws a tree: its supervisors with their strategies and restart limits, the start order, and the dependencies.
+/// Draws a tree: its supervisors with their strategies and restart limits, the start order, and the
+/// dependencies.
 pub fn plan(plan: &Plan) -> String {
     let mut layout = Layout::default();
     layout.add(&plan.tree.id, describe_supervisor(&plan.tree.root), Some(&plan.tree.root), 0);
@@ -160,7 +163,8 @@ impl Layout {
         }
         let in_order: Vec<usize> = order.iter().map(|&at| indexes[at]).collect();
 
-        // Going upwards gives the short arrows the inner lanes. Each lane is in use from the stored position downwards.
+        // Going upwards gives the short arrows the inner lanes. Each lane is in use from the stored position
+        // downwards.
         let mut lanes: Vec<usize> = Vec::new();
         for &index in in_order.iter().rev() {
             let Some(bottom) = self.nodes[index].dependents.iter().map(|&other| self.nodes[other].y).max()

@@ -187,8 +187,8 @@ impl Board {
         }
     }
 
-    /// Returns the children that need attention, the most urgent first. A supervisor that is only degraded by one of them is
-    /// left out.
+    /// Returns the children that need attention, the most urgent first. A supervisor that is only degraded by
+    /// one of them is left out.
     fn troubled(&self) -> Vec<&ChildRow> {
         let listed: HashSet<&str> = self.problems.iter().map(|problem| problem.path.as_str()).collect();
         let is_problem = |child: &&ChildRow| {

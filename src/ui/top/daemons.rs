@@ -30,7 +30,8 @@ pub struct DaemonPoller<'p> {
     by_socket: BTreeMap<PathBuf, DaemonState>,
     /// The previous CPU time of each path and generation, and when it was sampled. Both are in microseconds.
     cpu_samples: HashMap<(String, u64), (u64, u64)>,
-    /// The trees that gave up and whose daemon has exited, with the trees that were running when the history was read.
+    /// The trees that gave up and whose daemon has exited, with the trees that were running when the history
+    /// was read.
     failed: Option<(Vec<String>, Vec<ChildRow>)>,
     /// The problems of the trees without a daemon, from the same reading of the history.
     absent_problems: ProblemList,

@@ -18,10 +18,12 @@ use crate::util::values::durations::compact;
 
 /// The most problems that are listed below the table of all services.
 const MAX_PINNED: usize = 3;
-/// The columns between the name and the reason, each with its width and its rank. A narrow terminal keeps the low ranks.
+/// The columns between the name and the reason, each with its width and its rank. A narrow terminal keeps the
+/// low ranks.
 const COLUMNS: [(&str, usize, usize); 5] =
     [("pid", 7, 4), ("cpu%", 5, 1), ("memory", 6, 2), ("for", 7, 0), ("restarts", 8, 3)];
-/// The room that the reason gets before any of those columns is shown, if the terminal is at least [`WIDE`] columns wide.
+/// The room that the reason gets before any of those columns is shown, if the terminal is at least [`WIDE`]
+/// columns wide.
 const REASON_WIDTH: usize = 20;
 const WIDE: usize = 60;
 
@@ -121,7 +123,8 @@ fn draw_output(frame: &mut Frame<'_>, area: Rect, board: &Board, path: &str) {
     frame.render_widget(Paragraph::new(lines.collect::<Vec<_>>()), area);
 }
 
-/// Splits text into rows of at most `width` columns. Unlike wrapping at words, this keeps indentation and alignment.
+/// Splits text into rows of at most `width` columns. Unlike wrapping at words, this keeps indentation and
+/// alignment.
 fn split_at_width(text: &str, width: usize) -> Vec<String> {
     let mut rows = Vec::new();
     let mut row = String::new();
@@ -228,7 +231,8 @@ fn columns<T>(name: T, figures: [T; 5], reason: T, fits: [bool; 5]) -> Vec<T> {
     [name].into_iter().chain(figures).chain([reason]).collect()
 }
 
-/// Cuts a label that is wider than the whole terminal. Its beginning is dropped, because similar names differ at their ends.
+/// Cuts a label that is wider than the whole terminal. Its beginning is dropped, because similar names differ
+/// at their ends.
 fn shorten(label: &str, width: usize, marks: style::Style) -> String {
     if style::width(label) <= width {
         return label.to_owned();

@@ -46,7 +46,8 @@ pub fn perform(place: &DaemonLocator, action: &Action, unicode: bool) -> Vec<Str
     text.unwrap_or_else(|problem| problem.error).lines().map(str::to_owned).collect()
 }
 
-/// Returns whether the daemon regards the child as a scheduled job. Fails unless the daemon offers the action.
+/// Returns whether the daemon regards the child as a scheduled job. Fails unless the daemon offers the
+/// action.
 fn check_offered(place: &DaemonLocator, action: &Action) -> Result<bool, Problem> {
     let client = place.client()?;
     let (endpoint, path) = client.locate(&action.path)?;

@@ -30,7 +30,8 @@ const LEADING_KEYS: &[&str] = &[
     "ExecStopPost",
 ];
 
-/// Moves the description and the commands to the top of their sections. Lines with the same key keep their order.
+/// Moves the description and the commands to the top of their sections. Lines with the same key keep their
+/// order.
 pub fn sort_lines(unit: &mut Unit) {
     let rank = |key: &str| LEADING_KEYS.iter().position(|leading| *leading == key).unwrap_or(usize::MAX);
 

@@ -1,8 +1,9 @@
 //! Renders an external child as a unit that runs no service.
 //!
-//! `woodward ready --external` waits for the child's probe without a time limit, and then runs its health check. When the check
-//! fails, systemd's watchdog restarts the unit, and its restart group with it. That restart is not counted. The unit of a device
-//! runs `woodward ready --device`, which exits when the device is gone.
+//! `woodward ready --external` waits for the child's probe without a time limit, and then runs its health
+//! check. When the check fails, systemd's watchdog restarts the unit, and its restart group with it. That
+//! restart is not counted. The unit of a device runs `woodward ready --device`, which exits when the device
+//! is gone.
 
 use std::borrow::Cow;
 
@@ -12,7 +13,8 @@ use crate::plan::{Plan, Probe, WorkerPlan};
 use crate::units::readiness::DEVICE;
 use crate::units::{Error, Options};
 
-/// Fails if the tree follows a provider through etcd. In `auto` mode, a daemon then runs that child's supervisor.
+/// Fails if the tree follows a provider through etcd. In `auto` mode, a daemon then runs that child's
+/// supervisor.
 pub fn refuse_providers(plan: &Plan) -> Result<(), Error> {
     let has_provider = |worker: &&WorkerPlan| External::of(worker).is_some_and(|it| it.provider.is_some());
     plan.workers.iter().find(has_provider).map_or(Ok(()), |worker| {

@@ -1,5 +1,5 @@
-//! Writes and reads a child's restart settings as options of `woodward units admit`. Each option is named after
-//! its key in the tree file.
+//! Writes and reads a child's restart settings as options of `woodward units admit`. Each option is named
+//! after its key in the tree file.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Renders a scheduled job as a service without restarts and a timer that starts it.
 //!
-//! The job takes no part in its supervisor's restart limit or strategy, and no sibling is ordered after it. The
-//! supervisor wants the timer, which stops and restarts with every supervisor above it.
+//! The job takes no part in its supervisor's restart limit or strategy, and no sibling is ordered after it.
+//! The supervisor wants the timer, which stops and restarts with every supervisor above it.
 
 use std::time::Duration;
 
@@ -92,8 +92,8 @@ pub fn render(
     rendering.units.extend([service, timer].into_iter().chain(log_files));
 }
 
-/// Returns the command that skips a run while `other` is down. The status of `systemctl is-active` could be in
-/// the job's `SuccessExitStatus=`, which would let it run.
+/// Returns the command that skips a run while `other` is down. The status of `systemctl is-active` could be
+/// in the job's `SuccessExitStatus=`, which would let it run.
 fn active_check(supervisor: &Node<'_>, job: &Worker, other: &str, options: &Options) -> String {
     let words: Vec<String> = gate::skip_option(job).into_iter().chain([escape::word(other)]).collect();
 

@@ -74,7 +74,8 @@ impl Writer<'_> {
         }
     }
 
-    /// Writes the CPU and I/O scheduling. A user manager gets these lines too, because it fails the start if Linux refuses them.
+    /// Writes the CPU and I/O scheduling. A user manager gets these lines too, because it fails the start if
+    /// Linux refuses them.
     fn add_scheduling(&mut self) {
         let scheduling = self.plan.identity.scheduling;
         if let Some(cpu) = scheduling.cpu {

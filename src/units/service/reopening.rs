@@ -1,7 +1,7 @@
 //! Lets commands open `/dev/stdout` and `/dev/stderr`.
 //!
-//! Under woodward a service's output is a pipe, which can be opened again. Under systemd it is a socket, which
-//! cannot, or a file that belongs to root. A command that names such a path therefore runs through
+//! Under woodward a service's output is a pipe, which can be opened again. Under systemd it is a socket,
+//! which cannot, or a file that belongs to root. A command that names such a path therefore runs through
 //! `woodward units pipe`. Other commands do not, because the pipe costs a process.
 
 use std::borrow::Cow;
@@ -18,8 +18,8 @@ fn names_a_stream(text: &str) -> bool {
     PATHS.iter().any(|path| text.match_indices(path).any(ends_there))
 }
 
-/// Returns the plan with the pipe in front of each command that needs it. If a variable names such a path, all
-/// commands need it.
+/// Returns the plan with the pipe in front of each command that needs it. If a variable names such a path,
+/// all commands need it.
 pub(in crate::units) fn with_pipes<'p>(plan: &'p WorkerPlan, options: &Options) -> Cow<'p, WorkerPlan> {
     let by_variable = plan.environment.iter().any(|(_, value)| names_a_stream(value));
     let mut piped = plan.clone();

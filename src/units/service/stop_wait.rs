@@ -6,7 +6,8 @@ use std::time::Duration;
 use super::command::SHELL;
 use crate::plan::WorkerPlan;
 
-/// Runs its arguments, and then waits up to `$0` seconds. `MAINPID` is unset if the service has already exited.
+/// Runs its arguments, and then waits up to `$0` seconds. `MAINPID` is unset if the service has already
+/// exited.
 const SCRIPT: &str = r#"[ -n "$MAINPID" ] && "$@" && PATH=/usr/bin:/bin timeout "$0" tail -s 0.1 --pid="$MAINPID" -f /dev/null"#;
 
 /// Returns the stop command of a service, followed by its `stop.wait`.

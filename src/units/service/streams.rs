@@ -11,8 +11,8 @@ use crate::units::{Deviation, escape};
 /// journald's own limit.
 pub(in crate::units) const NO_RATE_LIMIT: &str = "1us";
 
-/// Returns the log file of `output` if it is in one of the service's `directories`. systemd would try to open it before
-/// that directory exists.
+/// Returns the log file of `output` if it is in one of the service's `directories`. systemd would try to open
+/// it before that directory exists.
 fn log_in_own_directory<'p>(plan: &WorkerPlan, output: &'p Output) -> Option<&'p PathBuf> {
     match output {
         Output::File { file, .. } if plan.directories.iter().any(|directory| file.starts_with(directory)) => {
@@ -42,8 +42,8 @@ fn creation(file: &Path) -> String {
     format!("[ -e {file} ] || (umask 027; {SCRIPT_PATH}; mkdir -p {directory} && : >>{file}); ")
 }
 
-/// Returns the shell statements that create and open the log files that systemd cannot open, and the tree key that
-/// makes them necessary.
+/// Returns the shell statements that create and open the log files that systemd cannot open, and the tree key
+/// that makes them necessary.
 pub(super) fn redirection(plan: &WorkerPlan) -> Option<(String, &'static str)> {
     let quoted = |output| Some(escape::shell(&log_in_own_directory(plan, output)?.display().to_string()));
     let errors = plan.error_output.as_ref().map(|errors| &errors.output);

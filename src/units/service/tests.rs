@@ -6,7 +6,8 @@ use crate::units::{self, Mode, Options};
 /// The keys that do not affect how a unit runs. Only woodward shows a `runbook`.
 /// A unit writes to its destination itself, so it always waits for it.
 /// External children, `health.memory` and `limit.min_uptime` are refused as native units,
-/// the deviations of `max_size` and of a `busy` probe also cover their options, and the other keys are resolved when the tree is planned.
+/// the deviations of `max_size` and of a `busy` probe also cover their options, and the other keys are
+/// resolved when the tree is planned.
 const KEYS_WITHOUT_UNIT_LINES: &[&str] = &[
     "each",
     "only",

@@ -15,7 +15,8 @@ use crate::util::values::encoding;
 /// The longest line that is quoted in a diagnostic. Every error on a line holds its own copy of that line.
 const MAX_EXCERPT: usize = 64 << 10;
 
-/// Returns the message of a TOML syntax error, with the parser's recursion limit named like woodward's own limits.
+/// Returns the message of a TOML syntax error, with the parser's recursion limit named like woodward's own
+/// limits.
 pub(crate) fn toml_message(error: &toml::de::Error) -> String {
     match error.message() {
         message if message.contains("recurs") => Exceeded(limits::TOML_NESTING).to_string(),
@@ -201,8 +202,8 @@ impl Report {
         self.add(severity, None, message.into())
     }
 
-    /// Reports an input that is over a limit, and stops the reading. Later diagnostics would be mere consequences, so
-    /// they are dropped.
+    /// Reports an input that is over a limit, and stops the reading. Later diagnostics would be mere
+    /// consequences, so they are dropped.
     pub(crate) fn exceeded(&mut self, span: Option<Span>, exceeded: Exceeded) {
         self.add(Severity::Error, span, exceeded.to_string());
         self.stopped = true;

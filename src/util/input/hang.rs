@@ -1,11 +1,12 @@
-//! File system calls on paths that a user has chosen. Any such call can block for ever, for example on a dead NFS server.
+//! File system calls on paths that a user has chosen. Any such call can block for ever, for example on a dead
+//! NFS server.
 //!
-//! [`cached_stat`] answers from the kernel's caches without blocking, which covers the restart of an ordinary service.
-//! Every other call runs on a thread of its own: [`within`] waits for that thread up to a timeout, and [`in_background`]
-//! lets the daemon's event loop go on meanwhile.
+//! [`cached_stat`] answers from the kernel's caches without blocking, which covers the restart of an ordinary
+//! service. Every other call runs on a thread of its own: [`within`] waits for that thread up to a timeout,
+//! and [`in_background`] lets the daemon's event loop go on meanwhile.
 //!
-//! The root file system and `/run` are used directly. They hold woodward's program and run state, so it cannot work
-//! without them anyway.
+//! The root file system and `/run` are used directly. They hold woodward's program and run state, so it
+//! cannot work without them anyway.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -26,12 +27,14 @@ use crate::util::sync::Locked;
 
 /// How long a check that can only produce a warning waits for a file system.
 pub(crate) const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long the event loop waits for a background call. Calls on a healthy file system thus finish in the order given.
+/// How long the event loop waits for a background call. Calls on a healthy file system thus finish in the
+/// order given.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// Linux 5.12: fail with `EAGAIN` instead of asking a file system. See openat2(2).
 const RESOLVE_CACHED: ResolveFlag = ResolveFlag::from_bits_retain(0x20);
-/// `AT_STATX_DONT_SYNC`: use the cached attributes of a remote file. Linux accepts it in `fstatat` as in `statx`.
+/// `AT_STATX_DONT_SYNC`: use the cached attributes of a remote file. Linux accepts it in `fstatat` as in
+/// `statx`.
 const DONT_SYNC: AtFlags = AtFlags::from_bits_retain(0x4000);
 
 /// The file system on which a call for some path would block.
@@ -88,7 +91,8 @@ pub(crate) fn is_safe(path: &Path) -> bool {
     let Some((_, next)) = last_cached(path).filter(|(stat, _)| is_essential(stat.st_dev)) else {
         return false;
     };
-    // Mount points are always cached, so the next step stays on this file system unless it is a symbolic link.
+    // Mount points are always cached, so the next step stays on this file system unless it is a symbolic
+    // link.
     next.is_none_or(|next| match fstatat(AT_FDCWD, next, DONT_SYNC | AtFlags::AT_SYMLINK_NOFOLLOW) {
         Ok(stat) => next == path && stat.st_mode & libc::S_IFMT != libc::S_IFLNK,
         Err(_) => true,
@@ -104,7 +108,8 @@ fn blocker(path: &Path) -> Blocker {
     }
 }
 
-/// Returns the attributes of a file if that is possible without blocking, and otherwise [`ErrorKind::WouldBlock`].
+/// Returns the attributes of a file if that is possible without blocking, and otherwise
+/// [`ErrorKind::WouldBlock`].
 pub(crate) fn cached_stat(path: &Path) -> io::Result<FileStat> {
     lookup(path, true).unwrap_or_else(|| {
         if is_safe(path) { blocking_stat(path) } else { Err(ErrorKind::WouldBlock.into()) }
@@ -144,8 +149,9 @@ fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// Makes a call for `path`, and gives up after `timeout`. While one call on a file system has been stuck for that long,
-/// further calls on it fail at once, so a thousand paths on one hung mount cost one timeout and one thread.
+/// Makes a call for `path`, and gives up after `timeout`. While one call on a file system has been stuck for
+/// that long, further calls on it fail at once, so a thousand paths on one hung mount cost one timeout and
+/// one thread.
 pub(crate) fn within<T: Send + 'static>(
     path: &Path,
     timeout: Duration,
@@ -220,8 +226,9 @@ impl Drop for Overdue {
 
 /// Makes a call on a thread of its own, however long it takes.
 ///
-/// Calls with the same `purpose` and `paths` run one after the other, so retrying a hung call needs no further thread.
-/// Once a path leads to another file system, for example after `umount -l`, new calls no longer wait for the hung one.
+/// Calls with the same `purpose` and `paths` run one after the other, so retrying a hung call needs no
+/// further thread. Once a path leads to another file system, for example after `umount -l`, new calls no
+/// longer wait for the hung one.
 pub(crate) async fn in_background<T: Send + 'static>(
     purpose: &str,
     paths: &[&Path],

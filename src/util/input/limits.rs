@@ -1,4 +1,5 @@
-//! The limits on all input. `docs/reference/limits.md` lists them, and a test compares that page with this file.
+//! The limits on all input. `docs/reference/limits.md` lists them, and a test compares that page with this
+//! file.
 
 use std::fmt;
 use std::io;

@@ -1,4 +1,5 @@
-//! Access to input that woodward does not control: it may be endless, or on a file system that never responds.
+//! Access to input that woodward does not control: it may be endless, or on a file system that never
+//! responds.
 
 pub(crate) mod hang;
 pub(crate) mod limits;

@@ -1,5 +1,5 @@
-//! Writes the daemon's messages to standard error without waiting for the reader. A blocked daemon would stop supervising,
-//! and the keeper would kill it.
+//! Writes the daemon's messages to standard error without waiting for the reader. A blocked daemon would stop
+//! supervising, and the keeper would kill it.
 //!
 //! A thread exists only while there is something to write.
 
@@ -64,7 +64,8 @@ pub(super) fn queue(text: &str) -> bool {
     true
 }
 
-/// Starts the thread unless it is running. If the host has no thread to spare, the text stays queued for the next attempt.
+/// Starts the thread unless it is running. If the host has no thread to spare, the text stays queued for the
+/// next attempt.
 fn start_thread(queue: &mut Queue) {
     if !queue.has_thread && !queue.text.is_empty() {
         queue.has_thread =
@@ -92,7 +93,8 @@ fn write_all() {
     }
 }
 
-/// Waits until the queued messages are written, for at most [`FLUSH_TIMEOUT`]. Call this before the process exits.
+/// Waits until the queued messages are written, for at most [`FLUSH_TIMEOUT`]. Call this before the process
+/// exits.
 pub(crate) fn flush() {
     let mut queue = QUEUE.locked();
     start_thread(&mut queue);

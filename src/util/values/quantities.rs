@@ -211,8 +211,8 @@ pub fn octal(text: &str) -> Result<u32, Misread> {
     number.ok_or_else(|| Misread::new(format!("\"{text}\" is not a valid umask")))
 }
 
-/// Parses CPU numbers and ranges that are separated by commas or spaces, as in systemd's `CPUAffinity=`. Returns the CPUs
-/// in ascending order.
+/// Parses CPU numbers and ranges that are separated by commas or spaces, as in systemd's `CPUAffinity=`.
+/// Returns the CPUs in ascending order.
 pub(crate) fn cpus(text: &str) -> Result<Vec<usize>, Misread> {
     /// The size of a `cpu_set_t`.
     const LIMIT: usize = 1024;

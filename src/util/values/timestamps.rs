@@ -10,8 +10,8 @@ const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The last instant of the year 9999.
 const LATEST: Duration = Duration::new(253_402_300_799, 999_999_999);
 
-/// Returns the date and time in UTC. A time after the year 9999 becomes the last instant of that year, because
-/// RFC 3339 cannot express it.
+/// Returns the date and time in UTC. A time after the year 9999 becomes the last instant of that year,
+/// because RFC 3339 cannot express it.
 pub(crate) fn utc(since_epoch: Duration) -> DateTime {
     EPOCH.saturating_add(since_epoch)
 }
@@ -66,7 +66,8 @@ fn push_digits(text: &mut String, number: i32, count: u32) {
     text.push(char::from(b'0' + (number % 10) as u8));
 }
 
-/// Parses a timestamp in UTC into milliseconds since the Unix epoch. Returns `None` if it is invalid or earlier.
+/// Parses a timestamp in UTC into milliseconds since the Unix epoch. Returns `None` if it is invalid or
+/// earlier.
 pub(crate) fn parse(text: &str) -> Option<u64> {
     const SHAPE: &[u8] = b"0000-00-00T00:00:00";
     let text = text.strip_suffix('Z').or_else(|| text.strip_suffix("+00:00"))?;

@@ -60,7 +60,8 @@ pub struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker blocks it.
+    /// Starts the messages about waiting. The command reports its own timeout, unless a daemon or Pacemaker
+    /// blocks it.
     pub(super) fn start_wait(&self, action: &str) -> WaitMonitor {
         let timeout = Timeout { timeout: Some(self.timeout + PROPAGATION_TIME) };
         let watch =

@@ -17,8 +17,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// A group that another node has not begun to stop after this time is probably delayed there.
 const REMOTE_HINT_DELAY: Duration = Duration::from_secs(5);
 
-/// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover of `groups`.
-/// Returns `None` if `within` passes first.
+/// Polls the cluster status until `done` returns a value, and lets Ctrl-C cancel a waiting handover of
+/// `groups`. Returns `None` if `within` passes first.
 pub(super) fn follow_handover<T>(
     member: &mut Connection,
     groups: &[String],

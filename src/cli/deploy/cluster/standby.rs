@@ -84,7 +84,8 @@ pub fn explain_not_found(client: &Client, asked: &str, problem: Problem) -> Fail
     }
 }
 
-/// Fails if one of `paths` is in a group that does not run on this node. `lead` words the start of the message.
+/// Fails if one of `paths` is in a group that does not run on this node. `lead` words the start of the
+/// message.
 pub fn refuse_on_standby(
     client: &Client,
     paths: &[&str],

@@ -1,5 +1,5 @@
-//! `woodward cluster stop` and `woodward cluster start`: take a failover group down on all nodes, and bring it
-//! back.
+//! `woodward cluster stop` and `woodward cluster start`: take a failover group down on all nodes, and bring
+//! it back.
 
 use std::time::Duration;
 
@@ -125,7 +125,8 @@ fn stop_here(args: &StopArgs, group: String) -> Result<Code, Failure> {
     local::send_all(&options, &local::ChildRequest { command: "stop", selection: &selection, query })
 }
 
-/// Runs `cluster start` for `woodward start`. Returns `None` unless `group` is a failover group that is on no node.
+/// Runs `cluster start` for `woodward start`. Returns `None` unless `group` is a failover group that is on no
+/// node.
 pub(in crate::cli) fn start_unplaced_group(
     group: &str,
     request: local::RequestArgs,

@@ -109,7 +109,8 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     }
 
     let started = change.iter_mut().try_for_each(|change| change.finish(&wait));
-    // The JSON report follows the start, because it goes to standard output, and a closed pipe ends the program.
+    // The JSON report follows the start, because it goes to standard output, and a closed pipe ends the
+    // program.
     if args.json {
         report.print(rendered, true)?;
     }

@@ -23,8 +23,8 @@ pub(super) struct Dropped {
 }
 
 impl RenderArgs {
-    /// Adds the options that the tree was installed with. If `may_be_new` is false, the tree is also recognized
-    /// by its file, because its id may depend on one of those options.
+    /// Adds the options that the tree was installed with. If `may_be_new` is false, the tree is also
+    /// recognized by its file, because its id may depend on one of those options.
     pub(super) fn with_kept_options(
         &self,
         place: &UnitDir,

@@ -90,8 +90,8 @@ impl RenderArgs {
         self.render_all(self.mode.is_none().then_some(place), &Packaged::default())
     }
 
-    /// Renders the tree for a comparison with `dir`: as `units apply` would if that is systemd's directory, and otherwise as
-    /// `units generate` would.
+    /// Renders the tree for a comparison with `dir`: as `units apply` would if that is systemd's directory,
+    /// and otherwise as `units generate` would.
     pub fn render_for_comparison(&self, dir: &Path) -> Result<Rendered, Failure> {
         let is_installed =
             Manager::new(self.scope(), None).unit_directory().is_ok_and(|own| own == absolute(dir));

@@ -1,6 +1,7 @@
 //! `woodward units switch` (hidden): applies the units of a package that was installed or upgraded.
 //!
-//! It performs the same [`Change`] as [`super::apply`], but the package manager has already replaced the files.
+//! It performs the same [`Change`] as [`super::apply`], but the package manager has already replaced the
+//! files.
 
 use std::fs;
 use std::path::{Path, PathBuf};

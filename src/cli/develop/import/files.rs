@@ -1,5 +1,5 @@
-//! `woodward import supervisord`, `procfile`, `compose` and `crontab`: convert another supervisor's file to a tree file.
-//! The conversion is in [`crate::import`].
+//! `woodward import supervisord`, `procfile`, `compose` and `crontab`: convert another supervisor's file to a
+//! tree file. The conversion is in [`crate::import`].
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

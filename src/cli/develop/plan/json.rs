@@ -47,7 +47,8 @@ fn add_children(plan: &Plan, supervisor: &Supervisor, path: &str, out: &mut Vec<
     let is_temporary = |at: usize| children[at].restart == Restart::Temporary || children[at].is_job();
 
     for (at, child) in children.iter().enumerate() {
-        // The crash of a temporary child affects no sibling. A temporary sibling is stopped and not started again.
+        // The crash of a temporary child affects no sibling. A temporary sibling is stopped and not started
+        // again.
         let group = groups[at].iter().copied().filter(|_| !is_temporary(at));
         let (stops, restarts): (Vec<usize>, Vec<usize>) = group.partition(|other| is_temporary(*other));
         let mut entry = json!({

@@ -1,7 +1,8 @@
 //! Decides which revisions of several hosts are one release, and how each tree leaves it.
 //!
-//! A release can have several rollout IDs, because a command that selects only a canary or a late host does not
-//! see the ID that the other hosts have. A *ledger* is the revisions of one tree on one host, newest first.
+//! A release can have several rollout IDs, because a command that selects only a canary or a late host does
+//! not see the ID that the other hosts have. A *ledger* is the revisions of one tree on one host, newest
+//! first.
 
 #[cfg(test)]
 mod tests;
@@ -167,8 +168,8 @@ impl<'l> Release<'l> {
     }
 }
 
-/// Returns whether two rollouts with a common digest are one release. They are not if a host has merely caught
-/// up with the earlier one while the later one changed something else.
+/// Returns whether two rollouts with a common digest are one release. They are not if a host has merely
+/// caught up with the earlier one while the later one changed something else.
 fn is_continuation<'l>(earlier: &Changes<'l>, later: &Changes<'l>) -> bool {
     let is_late = later.keys().all(|change| earlier.contains_key(change));
     let was_canary =
@@ -176,7 +177,8 @@ fn is_continuation<'l>(earlier: &Changes<'l>, later: &Changes<'l>) -> bool {
     is_late || was_canary
 }
 
-/// If the rollout `id` has given a tree a release that it had before, returns the time of the one it replaced.
+/// If the rollout `id` has given a tree a release that it had before, returns the time of the one it
+/// replaced.
 fn returned_from(ledger: &[Revision], id: &str) -> Option<u64> {
     let applied = ledger.iter().find(|it| it.cause == "apply" && it.rollout.as_deref() == Some(id))?;
     let replaced = fallback(ledger, applied).filter(|it| it.cause == "apply")?;

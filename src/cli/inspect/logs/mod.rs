@@ -207,8 +207,8 @@ fn from_histories(args: &Args, filter: &Filter, known: Vec<LastKnown>, paths: &[
     print(args, filter, search, &mut Printer::new(args.json, paths), false);
 }
 
-/// Prints the result of a search, or its last lines, followed by its warnings. If the command `succeeds` whatever the
-/// search finds, a closed pipe ends it, because the rest of the search may take minutes.
+/// Prints the result of a search, or its last lines, followed by its warnings. If the command `succeeds`
+/// whatever the search finds, a closed pipe ends it, because the rest of the search may take minutes.
 fn print(args: &Args, filter: &Filter, mut search: Search<'_>, printer: &mut Printer, succeeds: bool) {
     let Some(most) = args.lines.or((!filter.has_range()).then_some(DEFAULT_LINES)) else {
         let warnings = search.run(|entry| {

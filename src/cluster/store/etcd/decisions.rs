@@ -1,7 +1,8 @@
-//! The saved stops and variables of failover groups, in keys like `/woodward/CLUSTER/saved/site/stop/site/motor`.
+//! The saved stops and variables of failover groups, in keys like
+//! `/woodward/CLUSTER/saved/site/stop/site/motor`.
 //!
-//! The keys are not part of the cluster state, whose reader ignores them. They share its prefix so that an etcd user
-//! who is restricted to that prefix can read them, without which no group could start.
+//! The keys are not part of the cluster state, whose reader ignores them. They share its prefix so that an
+//! etcd user who is restricted to that prefix can read them, without which no group could start.
 
 use serde_json::{Value, json};
 

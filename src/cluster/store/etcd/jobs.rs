@@ -16,15 +16,16 @@ impl Etcd {
         format!("{}.jobs/{path}", self.0.prefix.first().trim_end_matches('/'))
     }
 
-    /// Returns the value of a job's key and the revision of its last write. Both are empty if it does not exist.
+    /// Returns the value of a job's key and the revision of its last write. Both are empty if it does not
+    /// exist.
     pub(crate) async fn read_job(&self, path: &str) -> Result<(Vec<u8>, u64), StoreError> {
         let request = json!({ "key": base64(self.job_key(path).as_bytes()) });
         let answer = self.0.range(request.to_string().into()).await?;
         Ok(answer.kvs.into_iter().next().map(|entry| (entry.value, entry.mod_revision)).unwrap_or_default())
     }
 
-    /// Writes a job's key, and returns `false` instead if it has changed since `revision`. That condition makes it
-    /// safe to try one member after another.
+    /// Writes a job's key, and returns `false` instead if it has changed since `revision`. That condition
+    /// makes it safe to try one member after another.
     pub(crate) async fn write_job(
         &self,
         path: &str,

@@ -65,8 +65,8 @@ pub(crate) enum KeyEvent {
 }
 
 impl Etcd {
-    /// Declares that this client is used only for plain keys below `root`. If etcd denies access to them, the error
-    /// names `root`, and the caller has to log it.
+    /// Declares that this client is used only for plain keys below `root`. If etcd denies access to them, the
+    /// error names `root`, and the caller has to log it.
     pub(crate) fn use_for_keys_below(&self, root: &str) {
         self.0.common.key_root.get_or_init(|| root.to_owned());
     }
@@ -123,8 +123,8 @@ impl Etcd {
         })
     }
 
-    /// Reports the keys below `prefix`, which must end with a slash, and then every change to them. It sends no
-    /// further requests, and returns only with the error that ended the watch.
+    /// Reports the keys below `prefix`, which must end with a slash, and then every change to them. It sends
+    /// no further requests, and returns only with the error that ended the watch.
     pub(crate) async fn follow_prefix(&self, prefix: &str, mut report: impl FnMut(KeyEvent)) -> StoreError {
         let first = base64(prefix.as_bytes());
         let end = base64(format!("{}0", prefix.strip_suffix('/').unwrap_or(prefix)).as_bytes());
@@ -206,7 +206,8 @@ impl Etcd {
         {
             *why = format!("{refusal} (its user needs read and write below {root})");
         } else if matches!(response, Err(StoreError::Refused { .. })) {
-            // etcd may have been replaced. Their owners write these keys again, so no operator has to confirm it.
+            // etcd may have been replaced. Their owners write these keys again, so no operator has to confirm
+            // it.
             self.0.common.cluster.store(0, Ordering::Release);
         }
         response

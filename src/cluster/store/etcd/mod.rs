@@ -240,7 +240,8 @@ impl Etcd {
         if places.is_empty() {
             return Err(OpenError::Nobody);
         }
-        // This is only a warning, because clusters that were set up this way must keep working after an upgrade.
+        // This is only a warning, because clusters that were set up this way must keep working after an
+        // upgrade.
         if let Some((member, _)) = places.iter().find(|(_, place)| user.is_some() && place.is_exposed()) {
             tracing::warn!(
                 "the etcd password is sent unencrypted to {member}; use https:// in the `etcd` setting"
@@ -671,7 +672,8 @@ impl Store for Etcd {
 
     fn watch_nodes(&self, after: u64, nodes: &BTreeSet<Name>) -> UnboundedReceiver<Watched> {
         let (news, receiver) = unbounded_channel();
-        // Each range has its own stream, because the gateway does not reliably read a second request from one.
+        // Each range has its own stream, because the gateway does not reliably read a second request from
+        // one.
         for range in self.0.prefix.ranges(nodes.iter()) {
             spawn(watch::run(self.0.clone(), after, Some(range), news.clone()));
         }

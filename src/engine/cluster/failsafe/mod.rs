@@ -1,15 +1,19 @@
 //! Failsafe mode: extends a lease without the store, while every node that could take over promises not to.
 //!
-//! * A node publishes, in its epoch key, its address and the list of nodes of each failsafe group. Only the nodes
-//!   on the owner's published list may claim that group, unless an operator has confirmed that the owner is off.
-//! * While its heartbeats are not confirmed, the owner asks every other node on the list of every group that it
-//!   runs. A promise counts for `hold` from when the question was *sent*, and the lease ends with the earliest one.
-//! * A node that promises does not claim the group, end the owner's term or fence the owner for `wait`, counted
-//!   **on its own clock** from when it answered. A new daemon has forgotten its promises, so it also waits.
+//! * A node publishes, in its epoch key, its address and the list of nodes of each failsafe group. Only the
+//!   nodes on the owner's published list may claim that group, unless an operator has confirmed that the
+//!   owner is off.
+//! * While its heartbeats are not confirmed, the owner asks every other node on the list of every group that
+//!   it runs. A promise counts for `hold` from when the question was *sent*, and the lease ends with the
+//!   earliest one.
+//! * A node that promises does not claim the group, end the owner's term or fence the owner for `wait`,
+//!   counted **on its own clock** from when it answered. A new daemon has forgotten its promises, so it also
+//!   waits.
 //! * A node that does not want to promise does not answer.
 //!
-//! A listed node whose promises have run out therefore knows that they no longer extend the owner's lease. The
-//! conditions of its takeover prove the same for heartbeats, and a lease that has expired is never revived.
+//! A listed node whose promises have run out therefore knows that they no longer extend the owner's lease.
+//! The conditions of its takeover prove the same for heartbeats, and a lease that has expired is never
+//! revived.
 //!
 //! The released types of events and effects cannot grow, so messages pass through methods of their own.
 //!
@@ -30,8 +34,9 @@ use crate::time::Time;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The name of the entry in [`Member::versions`] that has a node's address. With the name of a group appended, the
-/// entry lists that group's nodes. No tree has a slash in its name, and earlier releases preserve such entries.
+/// The name of the entry in [`Member::versions`] that has a node's address. With the name of a group
+/// appended, the entry lists that group's nodes. No tree has a slash in its name, and earlier releases
+/// preserve such entries.
 const ENTRY: &str = "failsafe/";
 
 /// The failsafe configuration of this node.
@@ -80,7 +85,8 @@ pub struct Message {
 pub struct Saved {
     /// For each group that may run on promises, the nodes that must give them, each with its address.
     pub standbys: BTreeMap<Name, Vec<(Name, Name)>>,
-    /// A write that changes the published lists may be in flight, so it is not known who may claim the groups.
+    /// A write that changes the published lists may be in flight, so it is not known who may claim the
+    /// groups.
     pub is_changing: bool,
     /// The deadline may rest on promises.
     pub is_extended: bool,
@@ -125,7 +131,8 @@ pub(super) struct Failsafe {
     received: BTreeMap<(Name, Name), Promise>,
     /// The latest promise of this node, by group and owner.
     given: BTreeMap<(Name, Name), Promise>,
-    /// The revisions of the epoch key and the heartbeat key with which this node last tried to end a node's term.
+    /// The revisions of the epoch key and the heartbeat key with which this node last tried to end a node's
+    /// term.
     claims: BTreeMap<Name, [u64; 2]>,
     /// When the last message from each node arrived.
     contacts: BTreeMap<Name, Time>,
@@ -169,8 +176,8 @@ impl Cluster {
         self.failsafe.inbox.push(message);
     }
 
-    /// Returns the messages to send after a call of [`Cluster::handle`], each with its address. They may be lost,
-    /// delayed or repeated.
+    /// Returns the messages to send after a call of [`Cluster::handle`], each with its address. They may be
+    /// lost, delayed or repeated.
     pub fn take_failsafe_messages(&mut self) -> Vec<(Name, Message)> {
         std::mem::take(&mut self.failsafe.outbox)
     }

@@ -23,7 +23,8 @@ impl Cluster {
         lists.chain([(ENTRY.into(), address.clone())]).collect()
     }
 
-    /// Returns the nodes whose promises `owner` needs for a group, each with its address, or why it cannot get them.
+    /// Returns the nodes whose promises `owner` needs for a group, each with its address, or why it cannot
+    /// get them.
     pub(super) fn standbys_of(&self, owner: &Name, group: &Name) -> Result<Vec<(Name, Name)>, String> {
         let address_of = |node: &Name| {
             let member =
@@ -57,8 +58,9 @@ impl Cluster {
         self.failsafe.saved.standbys = standbys.collect();
     }
 
-    /// Returns whether this node may now replace its membership record with `new`, and prepares for that. Promises
-    /// do not count while a change of the lists is in flight, so such a change waits until the store responds.
+    /// Returns whether this node may now replace its membership record with `new`, and prepares for that.
+    /// Promises do not count while a change of the lists is in flight, so such a change waits until the store
+    /// responds.
     pub(in crate::cluster) fn begin_announcement(&mut self, new: &Member) -> bool {
         let lists = |member: &Member| -> Vec<(Name, Name)> {
             member.versions.iter().filter(|(name, _)| name.starts_with(ENTRY)).cloned().collect()
@@ -77,7 +79,8 @@ impl Cluster {
         self.failsafe.saved.is_changing
     }
 
-    /// Records that this node's epoch key has a new revision, which voids every write that is still in flight.
+    /// Records that this node's epoch key has a new revision, which voids every write that is still in
+    /// flight.
     pub(in crate::cluster) fn settle_lists(&mut self) {
         self.failsafe.saved.is_changing = false;
     }
@@ -109,7 +112,8 @@ impl Cluster {
         valid.map(|((_, standby), _)| standby)
     }
 
-    /// Makes the next questions due. They need a later time than the last ones, or they would count as replays.
+    /// Makes the next questions due. They need a later time than the last ones, or they would count as
+    /// replays.
     pub(in crate::cluster) fn notify_standbys(&mut self) {
         self.failsafe.notify_at = Some(self.now + Duration::from_millis(1));
     }
@@ -118,7 +122,8 @@ impl Cluster {
         self.active_term().is_some_and(|standing| !standing.is_heard(self.now, self.config.timing.hold))
     }
 
-    /// Returns whether promises could extend the lease. One lease covers all groups, so each of them must allow it.
+    /// Returns whether promises could extend the lease. One lease covers all groups, so each of them must
+    /// allow it.
     fn may_ask(&self) -> bool {
         let standbys = &self.failsafe.saved.standbys;
         !standbys.is_empty()
@@ -179,7 +184,8 @@ impl Cluster {
         self.extend_lease_by_promises(effects);
     }
 
-    /// Stops the groups of a node that is shutting down. It cannot hand them over, but its lease then expires.
+    /// Stops the groups of a node that is shutting down. It cannot hand them over, but its lease then
+    /// expires.
     fn stop_groups_to_leave(&mut self, effects: &mut Vec<Effect>) {
         if self.leaving.is_some() {
             self.release_retained_groups(self.now);
@@ -234,7 +240,8 @@ impl Cluster {
         self.failsafe.extended.and_then(|_| self.promised_until())
     }
 
-    /// Returns whether the deadline rests on promises. No group may start then, because they were given for others.
+    /// Returns whether the deadline rests on promises. No group may start then, because they were given for
+    /// others.
     pub(in crate::cluster) fn is_lease_promised(&self) -> bool {
         self.failsafe.extended.is_some()
     }

@@ -18,7 +18,8 @@ impl Cluster {
             let epoch = question.epoch;
             let sent = question.sent;
             let last = self.failsafe.given.get(&key);
-            // A replayed question must not renew the promise, or it could block the takeover from a dead owner.
+            // A replayed question must not renew the promise, or it could block the takeover from a dead
+            // owner.
             if last.is_some_and(|last| last.epoch == epoch && last.sent >= sent)
                 || !self.may_promise(&question)
             {
@@ -26,7 +27,8 @@ impl Cluster {
             }
             let until = last.map_or(self.now, |last| last.until).max(self.now + question.wait);
             self.failsafe.given.insert(key, Promise { epoch, sent, until });
-            // A store that has not reached this token has lost data, which a new daemon could not know otherwise.
+            // A store that has not reached this token has lost data, which a new daemon could not know
+            // otherwise.
             self.observe_revision(epoch.0);
         }
         self.failsafe.outbox.push((question.address.clone(), Message { is_promise: true, ..question }));
@@ -99,8 +101,9 @@ impl Cluster {
         at.is_some_and(|at| at <= self.now)
     }
 
-    /// Returns from when this node may end the term of `node` or fence it, or `None` if it never may. A node that
-    /// can claim none of the groups has not been asked, so it cannot tell whether `node` runs on promises.
+    /// Returns from when this node may end the term of `node` or fence it, or `None` if it never may. A node
+    /// that can claim none of the groups has not been asked, so it cannot tell whether `node` runs on
+    /// promises.
     pub(in crate::cluster) fn takeover_time(&self, node: &Name) -> Option<Time> {
         let promised = self.promises_end(|_, owner| owner == node);
         let member = self.register.member(node);
@@ -112,8 +115,8 @@ impl Cluster {
         known.filter_map(|group| self.claim_time(group)).min().map(|at| at.max(promised))
     }
 
-    /// Returns whether a group that is assigned to this node may start now. The node that assigned it may be of an
-    /// earlier release, which knows nothing about this node's promises.
+    /// Returns whether a group that is assigned to this node may start now. The node that assigned it may be
+    /// of an earlier release, which knows nothing about this node's promises.
     pub(in crate::cluster) fn may_start(&mut self, i: usize) -> bool {
         let group = &self.config.groups[i].name;
         let is_checked = self

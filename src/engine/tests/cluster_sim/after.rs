@@ -127,8 +127,8 @@ fn check_placement(world: &mut World, without: Option<usize>, best: bool) {
 
 /// Checks that the preview named every group that was `running` on the dead node, and where it went.
 ///
-/// Groups with `with` or `apart` rules are left out: fencing delays some takeovers, which changes the order in
-/// which those groups are placed.
+/// Groups with `with` or `apart` rules are left out: fencing delays some takeovers, which changes the order
+/// in which those groups are placed.
 fn check_preview(world: &mut World, running: &[Name], foreseen: &[Foreseen], after: u64) {
     let first_owner = |group: &Name| {
         let later = world.store.past.iter().filter(|(revision, _)| *revision > after);
@@ -148,7 +148,8 @@ fn check_preview(world: &mut World, running: &[Name], foreseen: &[Foreseen], aft
     }
 }
 
-/// Kills a node and checks that its groups are taken over as previewed, then boots it and checks the failback.
+/// Kills a node and checks that its groups are taken over as previewed, then boots it and checks the
+/// failback.
 fn check_node_failure(world: &mut World, at: &mut u64) {
     let n = (world.plan.seed % world.hosts.len() as u64) as usize;
     let mut foreseen = Vec::new();

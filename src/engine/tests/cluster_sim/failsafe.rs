@@ -250,7 +250,8 @@ fn the_status_names_what_makes_the_mode_unavailable() {
 #[test]
 fn tokens_do_not_go_backwards_if_the_store_returns_from_an_older_backup() {
     let to = Request::Move { group: name("g0"), to: Some(name("n2")), order: Order::default() };
-    // The backup is from before the move, and only the promises tell the new daemon of n1 about the later token.
+    // The backup is from before the move, and only the promises tell the new daemon of n1 about the later
+    // token.
     let faults =
         [(0, 0, Ask(0, to)), (3000, 10_000, Restored), (3001, 25_000, Away(1)), (6000, 100, Power(0))];
     let mut world = run(&scenario(1, &["n1 n2"], &faults), 12_000);
@@ -286,7 +287,8 @@ fn a_stop_during_an_outage_stays_in_effect() {
     let later = [(100, Tear(2)), (100, Death(0)), (100, Death(1)), (5000, Power(1)), (30_000, Power(0))];
     for (lasts, what) in later {
         for (outage, delay) in [(StoreAway, 100), (StoreAway, 5000), (Away(0), 5000)] {
-            // A standby that has rebooted cannot learn of the stop from an owner without a lease or the store.
+            // A standby that has rebooted cannot learn of the stop from an owner without a lease or the
+            // store.
             if what == Power(1) && outage == Away(0) {
                 continue;
             }

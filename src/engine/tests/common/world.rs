@@ -720,7 +720,8 @@ impl World {
                 match fact.what {
                     What::Stopping { .. } => drop(self.ending.insert(path)),
                     What::Starting => self.starting = fact.generation,
-                    // The restarts of a release that is parked on trial no longer count against its supervisor.
+                    // The restarts of a release that is parked on trial no longer count against its
+                    // supervisor.
                     What::LimitExceeded { .. } if self.engine.trial(fact.path) != Trial::None => {
                         self.windows.remove(path.rsplit_once('/').map_or("", |(above, _)| above));
                     }

@@ -135,7 +135,8 @@ fn a_crash_of_the_dependency_counts_once_in_every_order_of_the_exits() {
                 let exits = order.map(|at| exits[at]);
                 let inputs = [&["boot", "q ready"][..], &exits, &["q ready", "at 9000"]].concat();
                 let first = order.iter().position(|&at| at == 0).expect("q exits");
-                // A charge that was made by the previous daemon stays, so the daemon dies outside that moment.
+                // A charge that was made by the previous daemon stays, so the daemon dies outside that
+                // moment.
                 for crash in [2, 3 + first, 5, 6, usize::MAX] {
                     let stage = run_with_crash(&tree, &inputs, crash);
                     let case = format!("{tree}\n{inputs:?}, crash at {crash}");

@@ -4,7 +4,8 @@ use woodward_engine::view::State;
 
 use crate::play::{ScriptRunner, check, check_apply};
 
-/// Plays a script and returns the rows below the root as `name state`, followed by `manual` where that is set.
+/// Plays a script and returns the rows below the root as `name state`, followed by `manual` where that is
+/// set.
 #[track_caller]
 fn rows_after(tree: &str, script: &str) -> String {
     let engine = check_apply(tree, &[], script).engine;

@@ -116,8 +116,9 @@ impl Cgroups {
         (!Group::new(root.clone()).is_empty()).then_some(Cgroups { root, name })
     }
 
-    /// Writes the location file again, from the cgroup of a process of the service `path`. Returns the generation for which
-    /// that cgroup was created, or `None` if the process is not in a cgroup of this service.
+    /// Writes the location file again, from the cgroup of a process of the service `path`. Returns the
+    /// generation for which that cgroup was created, or `None` if the process is not in a cgroup of this
+    /// service.
     pub fn restore_location(state: &Path, path: &str, pid: i32) -> Option<u64> {
         let group = group_of(&pid.to_string())?;
         group.rmatch_indices("/woodward-").find_map(|(at, _)| {

@@ -132,7 +132,8 @@ impl NotifyServer {
         NotifyServer::open_confined(os, file, false, on_unauthorized)
     }
 
-    /// Like [`NotifyServer::open`]. If `is_confined` is set, no socket is created in root's default directory.
+    /// Like [`NotifyServer::open`]. If `is_confined` is set, no socket is created in root's default
+    /// directory.
     pub(crate) fn open_confined(
         os: &Os,
         file: &Path,
@@ -200,7 +201,8 @@ impl NotifyServer {
         self.shared.subscribers.lock().insert(path.into(), subscriber);
     }
 
-    /// Also reports whether the generation that is being listened to is busy. `on_busy` must not call the server.
+    /// Also reports whether the generation that is being listened to is busy. `on_busy` must not call the
+    /// server.
     pub(crate) fn listen_for_busy(&self, path: &str, on_busy: impl Fn(bool) + Send + 'static) {
         if let Some(subscriber) = self.shared.subscribers.lock().get_mut(path) {
             subscriber.on_busy = Some(Box::new(on_busy));

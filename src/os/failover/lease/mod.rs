@@ -60,8 +60,8 @@ pub struct Lease {
 pub struct Held {
     /// The most recent term.
     pub term: Term,
-    /// When the term expired and its processes were killed, on the clock of [`crate::os::clock::lasting`]. `None`
-    /// while the term is active.
+    /// When the term expired and its processes were killed, on the clock of [`crate::os::clock::lasting`].
+    /// `None` while the term is active.
     pub fired: Option<Time>,
     /// The term's deadline, or `None` if it was never armed.
     pub deadline: Option<Time>,

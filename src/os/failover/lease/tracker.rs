@@ -1,5 +1,5 @@
-//! The daemon's copy of the lease state. It turns the keeper's reports into events, and kills the bound groups
-//! if the keeper dies or does not respond.
+//! The daemon's copy of the lease state. It turns the keeper's reports into events, and kills the bound
+//! groups if the keeper dies or does not respond.
 
 use std::collections::BTreeMap;
 use std::fs::File;

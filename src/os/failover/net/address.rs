@@ -180,7 +180,8 @@ pub(crate) fn remove(address: &Address) -> Result<(), NetError> {
     Ok(())
 }
 
-/// Deletes one address. The kernel keeps its secondaries only with `promote_secondaries`, so that is enabled meanwhile.
+/// Deletes one address. The kernel keeps its secondaries only with `promote_secondaries`, so that is enabled
+/// meanwhile.
 fn delete(
     kernel: &NetlinkSocket,
     address: &Address,
@@ -313,7 +314,8 @@ fn parse_link(body: &[u8]) -> Option<(Device, String)> {
     Some((device, name))
 }
 
-/// Reads `promote_secondaries` from a device's `IFLA_AF_SPEC`, where the IPv4 settings are an array of 32-bit values.
+/// Reads `promote_secondaries` from a device's `IFLA_AF_SPEC`, where the IPv4 settings are an array of 32-bit
+/// values.
 fn promotes(families: &[u8]) -> Option<bool> {
     let (_, inet) = attributes(families).find(|(family, _)| i32::from(*family) == libc::AF_INET)?;
     let (_, settings) = attributes(inet).find(|(kind, _)| *kind == IFLA_INET_CONF)?;

@@ -221,7 +221,8 @@ impl Presence {
         self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.admit(member))
     }
 
-    /// Puts a group that is already running behind the gate. The gate is opened first, so that no packet is dropped.
+    /// Puts a group that is already running behind the gate. The gate is opened first, so that no packet is
+    /// dropped.
     pub(crate) fn admit_open(&self, left: Duration) -> Result<(), NetError> {
         self.gate.as_ref().map_or(Ok(()), |(gate, member)| gate.open(member, left))?;
         self.admit()

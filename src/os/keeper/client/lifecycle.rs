@@ -31,8 +31,8 @@ impl Slot {
         self.pending_main_pid.is_none() || !matches!(state, State::Ended(_))
     }
 
-    /// Moves the slot to the reported state, without any I/O. Returns the events of the start and of the exit,
-    /// or `None` if the report changes nothing.
+    /// Moves the slot to the reported state, without any I/O. Returns the events of the start and of the
+    /// exit, or `None` if the report changes nothing.
     fn transition(&mut self, state: State, pid: i32) -> Option<[Option<ProcessEvent>; 2]> {
         use ProcessEvent::{Exited, Failed, Started};
         use SlotState::{Requested, Running};

@@ -1,7 +1,7 @@
 //! The keeper client: a slot table that mirrors the keeper's, and one task that reads the channel.
 //!
-//! Calls on [`crate::os::Os`] send their requests immediately, or queue them while the channel is full. The task
-//! delivers the keeper's reports and local events, such as a missing program or an emptied cgroup. It
+//! Calls on [`crate::os::Os`] send their requests immediately, or queue them while the channel is full. The
+//! task delivers the keeper's reports and local events, such as a missing program or an emptied cgroup. It
 //! delivers them in order and without holding the lock, so a sink may call back into the client.
 //!
 //! ```text

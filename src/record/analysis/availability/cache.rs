@@ -1,8 +1,9 @@
 //! Keeps the timelines between queries, so that each query reads only the events since the previous one.
 //!
-//! The state of a service at the start of a period can depend on an event of any age, so the first query reads the
-//! whole history, block by block. So does the first query after the oldest file was deleted or the clock was set,
-//! because both change the past. The result is therefore the same as that of reading everything each time.
+//! The state of a service at the start of a period can depend on an event of any age, so the first query
+//! reads the whole history, block by block. So does the first query after the oldest file was deleted or the
+//! clock was set, because both change the past. The result is therefore the same as that of reading
+//! everything each time.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -25,7 +26,8 @@ use crate::util::sync::Locked;
 /// The timelines up to a position in the history.
 pub(in crate::record) struct Cache {
     builder: TimelineBuilder,
-    /// The first event. Together with the inodes, it shows whether the history still begins in the same place.
+    /// The first event. Together with the inodes, it shows whether the history still begins in the same
+    /// place.
     first: Mark,
     /// The inode of each file that was read, and the number of bytes that were read from it.
     read: Vec<(u64, u64)>,
@@ -37,8 +39,8 @@ impl std::fmt::Debug for Cache {
     }
 }
 
-/// Returns the timelines of a running daemon, and their end. They may lack the time before `since`. Returns `None` if the
-/// history is empty or unreadable, or lacks a change of the clock.
+/// Returns the timelines of a running daemon, and their end. They may lack the time before `since`. Returns
+/// `None` if the history is empty or unreadable, or lacks a change of the clock.
 pub(crate) async fn timelines(
     record: &Record,
     trees: Vec<String>,
@@ -77,8 +79,9 @@ fn read_timelines(record: &Record, trees: &[String], since: Option<u64>) -> Opti
     Some((builder.finish(now, true), now))
 }
 
-/// Brings a cache up to the end of `files`. Also returns whether it has all events, which it does not if some are later than `now`.
-/// `elsewhere` returns the events from other histories. Only those from before the first event of `files` are used.
+/// Brings a cache up to the end of `files`. Also returns whether it has all events, which it does not if some
+/// are later than `now`. `elsewhere` returns the events from other histories. Only those from before the
+/// first event of `files` are used.
 fn advance(
     earlier: Option<Cache>,
     files: &Files,
@@ -139,8 +142,8 @@ fn advance(
     Ok(builder.map(|builder| (Cache { builder, first, read }, is_complete)))
 }
 
-/// Returns the corrections that [`steady`] makes to the times after `read`. Each applies from the event that is given
-/// with it, and the first applies from the beginning.
+/// Returns the corrections that [`steady`] makes to the times after `read`. Each applies from the event that
+/// is given with it, and the first applies from the beginning.
 fn corrections(files: &Files, read: &[(u64, u64)]) -> io::Result<Vec<(Option<Mark>, i64)>> {
     // All times are replaced by this one, so that the correction is the difference from it.
     const BASE: u64 = 1 << 62;
@@ -160,7 +163,8 @@ fn corrections(files: &Files, read: &[(u64, u64)]) -> io::Result<Vec<(Option<Mar
     Ok(marks.into_iter().zip(shifts).collect())
 }
 
-/// Calls `each` with the JSON of every intact event after the position `read`, until it returns `Break`. Returns the new position.
+/// Calls `each` with the JSON of every intact event after the position `read`, until it returns `Break`.
+/// Returns the new position.
 fn forwards(
     files: &Files,
     read: &[(u64, u64)],

@@ -178,7 +178,8 @@ impl Forest<'_> {
         } else {
             self.time_down(at)
         };
-        // A supervisor is up for a while after each restart, although the service that makes it give up is not.
+        // A supervisor is up for a while after each restart, although the service that makes it give up is
+        // not.
         let culprit_down = self.time_culprit_down(child).filter(|_| is_troubled);
         let down = down.max(culprit_down).unwrap_or_default();
 
@@ -224,7 +225,8 @@ impl Forest<'_> {
             State::Stopping if child.delayed.is_some() => None,
             State::Starting if child.cause() == Some(&Cause::ExternalStopped) => None,
             State::Up => failing.filter(|_| age < STEADY_AFTER && !is_supervisor),
-            // Nothing explains these states, but a change of a neighbour shows that an operation makes progress.
+            // Nothing explains these states, but a change of a neighbour shows that an operation makes
+            // progress.
             State::Starting | State::Stopping if is_supervisor => Some(age.min(node.quiet_for)),
             State::Waiting | State::Stopped
                 if !child.cause().is_some_and(Cause::is_failure) || child.state == State::Waiting =>

@@ -1,6 +1,7 @@
 //! The fields of a status row in one structure, from which default values can be left out.
 //!
-//! `#[serde(flatten)]` would avoid repeating the fields, but it buffers every row, which makes reading several times slower.
+//! `#[serde(flatten)]` would avoid repeating the fields, but it buffers every row, which makes reading
+//! several times slower.
 
 use serde::{Deserialize, Serialize};
 

@@ -91,7 +91,8 @@ pub(crate) struct Count {
 }
 
 impl Count {
-    /// Returns what one row adds to a count. Supervisors and services that wait for a manual start add nothing.
+    /// Returns what one row adds to a count. Supervisors and services that wait for a manual start add
+    /// nothing.
     pub(crate) fn for_row(kind: Kind, state: State, manual: bool) -> Count {
         let counts = kind != Kind::Supervisor && !manual;
         Count { up: usize::from(counts && matches!(state, State::Up | State::Done)), total: counts.into() }
@@ -168,7 +169,8 @@ fn plain_verdict(state: State) -> &'static Verdict {
     if state == State::Done { &COMPLETED } else { &RUNNING }
 }
 
-/// The verdicts for a set of rows. Healthy services take no memory here, since there may be ten thousand of them.
+/// The verdicts for a set of rows. Healthy services take no memory here, since there may be ten thousand of
+/// them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Conditions(HashMap<String, Verdict>);
 
@@ -192,7 +194,8 @@ impl Conditions {
         (Conditions(forest.into_verdicts()), faults)
     }
 
-    /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does not exist.
+    /// Returns the verdict at `path`. Returns `None` for a healthy service and for a path that does not
+    /// exist.
     pub(crate) fn at(&self, path: &str) -> Option<&Verdict> {
         self.0.get(path)
     }
@@ -203,7 +206,8 @@ impl Conditions {
     }
 }
 
-/// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped or finished its work.
+/// Returns why a tree failed, given its `tree_ended` event. Returns `None` if the tree was stopped or
+/// finished its work.
 pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
     let has_failed = end.meaning() == Meaning::TreeEnd { is_failure: true };
     has_failed.then(|| end.word("cause").unwrap_or_else(|| end.outcome()))

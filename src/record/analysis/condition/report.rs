@@ -74,8 +74,8 @@ impl Serialize for Status<'_> {
     }
 }
 
-/// The additional fields in the row of a root, of a service with a runbook, or of an external child. The `kind` of an
-/// external child is `service`, which earlier clients can read.
+/// The additional fields in the row of a root, of a service with a runbook, or of an external child. The
+/// `kind` of an external child is `service`, which earlier clients can read.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct ExternalStatus {
@@ -109,7 +109,8 @@ pub(crate) enum Encoding {
 
 /// Returns the response of `/v1/status` for the subtree `top`.
 ///
-/// `rows` is called twice and must yield the same rows both times. That way a large view is never in memory as a whole.
+/// `rows` is called twice and must yield the same rows both times. That way a large view is never in memory
+/// as a whole.
 pub(crate) fn json_array<'a, I>(
     rows: impl Fn() -> I,
     top: &str,

@@ -21,7 +21,8 @@ impl Forest<'_> {
                 at = self.explained_by(at).unwrap_or(at);
             }
 
-            // The chain ends at an earlier chain, at a root, or in a cycle of rows that contradict each other.
+            // The chain ends at an earlier chain, at a root, or in a cycle of rows that contradict each
+            // other.
             let end = chain.iter().copied().skip_while(|&link| link != at);
             let root = end.min().or(roots[at]);
             chain.drain(..).for_each(|link| roots[link] = root);

@@ -1,7 +1,8 @@
 //! The rules that turn rows into conditions. `docs/concepts/states.md` lists them for operators.
 //!
-//! The first pass goes down the tree, because a child that is down with its supervisor shares that supervisor's condition.
-//! The second pass goes up, because a running supervisor is only as well as its children.
+//! The first pass goes down the tree, because a child that is down with its supervisor shares that
+//! supervisor's condition. The second pass goes up, because a running supervisor is only as well as its
+//! children.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -33,7 +34,8 @@ pub(super) struct Node<'a> {
     pub(super) active_before: Option<usize>,
     /// The latest child that is parked.
     pub(super) parked_child: Option<usize>,
-    /// The latest child that is starting, stopping or backing off, so that waiting children may get their turn.
+    /// The latest child that is starting, stopping or backing off, so that waiting children may get their
+    /// turn.
     pub(super) active_child: Option<usize>,
     /// The first child that is waiting.
     pub(super) waiting_child: Option<usize>,
@@ -64,8 +66,9 @@ pub(crate) enum Input {
     Children(String),
 }
 
-/// Returns the rows that the rules below read for the verdict of `row`, apart from its supervisor and the descendants that
-/// it reports on. A verdict is the same in every part of a tree that has these rows and their own inputs.
+/// Returns the rows that the rules below read for the verdict of `row`, apart from its supervisor and the
+/// descendants that it reports on. A verdict is the same in every part of a tree that has these rows and
+/// their own inputs.
 pub(crate) fn inputs(row: &ChildState) -> impl Iterator<Item = Input> + use<> {
     let for_state = match (row.state, row.cause()) {
         (State::Waiting, Some(Cause::WaitingFor { path })) => Some(Input::Row(path.clone())),
@@ -298,7 +301,8 @@ impl<'a> Forest<'a> {
         }
 
         if let Some(cause) = give_up_cause(row) {
-            // While a nested supervisor stops its children, its parent has not yet decided whether to restart it.
+            // While a nested supervisor stops its children, its parent has not yet decided whether to restart
+            // it.
             let is_final = row.state == State::Stopped || node.parent.is_none();
             return Verdict::new(if is_final { Failed } else { Degraded }, sentence("It gave up", &cause));
         }

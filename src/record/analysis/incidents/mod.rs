@@ -1,7 +1,8 @@
 //! Condenses the events of a time range into incidents, for `woodward incidents` and the web console.
 //!
-//! The engine numbers each crash and its consequences. An incident in this module is what an operator would tell the next
-//! shift: it lasts until everything that went down is up again, so a crash loop and the commands that ended it are one entry.
+//! The engine numbers each crash and its consequences. An incident in this module is what an operator would
+//! tell the next shift: it lasts until everything that went down is up again, so a crash loop and the
+//! commands that ended it are one entry.
 
 mod builder;
 #[cfg(test)]
@@ -219,8 +220,8 @@ fn has_failed(row: &ChildState) -> bool {
     matches!(row.state, State::Parked | State::Backoff) || row.job_failure().is_some()
 }
 
-/// Returns the events in memory that concern the children that are down now. They explain an open incident that began before
-/// the time range, without reading the history before the range.
+/// Returns the events in memory that concern the children that are down now. They explain an open incident
+/// that began before the time range, without reading the history before the range.
 fn events_of_failed(record: &Record, children: &[ChildState]) -> Vec<FactLine> {
     let mut numbers = Vec::new();
     for row in children.iter().filter(|row| has_failed(row)) {

@@ -8,7 +8,8 @@ fn event(at: u64, number: u64, path: &str, generation: u64, kind: &str) -> FactL
     FactLine { seq: at, ..FactLine::note(at, number, path, generation, kind, kind.to_owned()) }
 }
 
-/// Returns a crash and the restart that ends it 100 ms later. The time also serves as incident and generation number.
+/// Returns a crash and the restart that ends it 100 ms later. The time also serves as incident and generation
+/// number.
 fn crash(at: u64, path: &str) -> [FactLine; 2] {
     let ended = event(at, at, path, at, "ended").with("reason", "crash");
     [FactLine { text: "ended: exit 1".to_owned(), ..ended }, event(at + 100, at, path, at + 1, "ready")]

@@ -1,7 +1,8 @@
 //! Reads the end of the history, back to a given time. Older parts of the history are not read.
 //!
-//! The files are read backwards instead of being bisected, because timestamps jump when the clock is set. Each jump is
-//! recorded after the events that it affects, so a reader that goes backwards knows the correction for every event.
+//! The files are read backwards instead of being bisected, because timestamps jump when the clock is set.
+//! Each jump is recorded after the events that it affects, so a reader that goes backwards knows the
+//! correction for every event.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -15,7 +16,8 @@ use crate::record::steady::JUMP_FIELD;
 
 /// The events from a given time on, and the last event before it.
 pub(super) struct Window {
-    /// The JSON of each event and the correction of its time, newest first. Events are decoded only when they are needed.
+    /// The JSON of each event and the correction of its time, newest first. Events are decoded only when they
+    /// are needed.
     events: Vec<(Box<[u8]>, i64)>,
 }
 

@@ -349,8 +349,8 @@ impl<'a> Chain<'a> {
         }
     }
 
-    /// Returns the last failed start of a service at or below the path, or of the service that caused the incident, unless
-    /// that service has come up since.
+    /// Returns the last failed start of a service at or below the path, or of the service that caused the
+    /// incident, unless that service has come up since.
     fn unresolved_start_failure(&self) -> Option<&'a FactLine> {
         let cause = self.cause()?;
         let is_failed_start = |fact: &FactLine| match fact.meaning() {
@@ -396,12 +396,14 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// Returns whether an event adds evidence to an incident. It may be recorded after later incidents have begun.
+/// Returns whether an event adds evidence to an incident. It may be recorded after later incidents have
+/// begun.
 fn is_evidence(fact: &FactLine) -> bool {
     fact.has_kind(EventKind::CoreDump) || fact.has_kind(EventKind::Evidence)
 }
 
-/// If the tree `path` gave up and has not been started since, returns the failure below it that made it give up.
+/// If the tree `path` gave up and has not been started since, returns the failure below it that made it give
+/// up.
 fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLine> {
     let last_run =
         || run.iter().rev().take_while(|fact| !(fact.path == path && fact.has_kind(EventKind::Starting)));
@@ -426,7 +428,8 @@ fn was_killed(exit: &FactLine) -> bool {
     exit.number("exit_signal") == Some(libc::SIGKILL as u64)
 }
 
-/// If `incident` is the end of a hold, returns the exit at or below `path` whose restart the hold has delayed.
+/// If `incident` is the end of a hold, returns the exit at or below `path` whose restart the hold has
+/// delayed.
 fn exit_under_hold<'a>(run: &'a [FactLine], path: &str, incident: u64) -> Option<&'a FactLine> {
     let first = run.iter().position(|fact| fact.incident == incident)?;
     if run[first].meaning() != Meaning::Command(Command::Release) {

@@ -97,7 +97,8 @@ pub(super) fn next(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
     })
 }
 
-/// Returns what an operator must start to bring a failed child back. Nothing starts below a failed supervisor.
+/// Returns what an operator must start to bring a failed child back. Nothing starts below a failed
+/// supervisor.
 fn path_to_start<'a>(known: &Present<'a>, row: &ChildState) -> Option<&'a str> {
     let has_failed = |row: &ChildState| known.conditions.get(row).condition == Condition::Failed;
     let root = known.root_cause().filter(|_| has_failed(row))?;

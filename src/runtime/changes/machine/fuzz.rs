@@ -1,5 +1,5 @@
-//! The properties that the fuzz target checks for the machine. Unlike the search in `tests`, it has many trees and long
-//! histories.
+//! The properties that the fuzz target checks for the machine. Unlike the search in `tests`, it has many
+//! trees and long histories.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,7 +97,8 @@ impl World {
         }
     }
 
-    /// Answers the change that has its turn. `choice` is 0 for a removal, 1 for a refusal, and otherwise a release.
+    /// Answers the change that has its turn. `choice` is 0 for a removal, 1 for a refusal, and otherwise a
+    /// release.
     fn answer(&mut self, tree: &str, choice: u8) {
         match self.turn.take() {
             Some(Effect::Check(id) | Effect::Prepare(id) | Effect::Commit(id)) if choice == 1 => {

@@ -60,7 +60,8 @@ pub(crate) enum Fault {
         code: u8,
         error: String,
     },
-    /// A service did not come up. `why` describes its present state, and `history` is still true after a rollback.
+    /// A service did not come up. `why` describes its present state, and `history` is still true after a
+    /// rollback.
     NotUp {
         why: String,
         history: String,
@@ -158,7 +159,8 @@ impl Revision {
 /// The revisions of a tree, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Ledger {
-    /// The revision whose configuration is in effect, even if it has failed. It is `None` if the tree was removed.
+    /// The revision whose configuration is in effect, even if it has failed. It is `None` if the tree was
+    /// removed.
     pub in_effect: Option<u64>,
     pub revisions: Vec<Revision>,
 }

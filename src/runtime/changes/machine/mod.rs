@@ -1,7 +1,8 @@
-//! The pure state machine that decides what happens to each change: events in, effects out, no I/O and no clock.
+//! The pure state machine that decides what happens to each change: events in, effects out, no I/O and no
+//! clock.
 //!
-//! A *change* is one request. It creates a *revision* for each tree whose configuration it alters. Changes take turns
-//! from `Checking` to `Committing`, so their preparations never overlap.
+//! A *change* is one request. It creates a *revision* for each tree whose configuration it alters. Changes
+//! take turns from `Checking` to `Committing`, so their preparations never overlap.
 //!
 //! ```text
 //! change    Queued ─► Checking ─► Preparing ─► Committing ─► Waiting ─► finished
@@ -10,7 +11,8 @@
 //!                                                               └─► Superseded
 //! ```
 //!
-//! The caller stores the machine after each step, before it carries out the effects. Clients have no part in it.
+//! The caller stores the machine after each step, before it carries out the effects. Clients have no part in
+//! it.
 
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
@@ -28,8 +30,8 @@ pub(crate) use undo::Undo;
 
 pub(crate) type Verdict = Result<(), Fault>;
 
-/// How many removed trees keep their revisions. Without a limit, a site that deploys trees under ever new names would
-/// fill the daemon's memory and the disk.
+/// How many removed trees keep their revisions. Without a limit, a site that deploys trees under ever new
+/// names would fill the daemon's memory and the disk.
 const KEPT_REMOVED: usize = 20;
 
 /// What a client demands of a change, besides its content.
@@ -118,8 +120,8 @@ pub(crate) struct Change {
 /// What a change would do to a tree, as read from its files.
 #[derive(Clone, Debug)]
 pub(crate) enum Candidate {
-    /// `differs` is whether the plan differs from the running one, and `retries` whether applying it would start or stop
-    /// a service nevertheless.
+    /// `differs` is whether the plan differs from the running one, and `retries` whether applying it would
+    /// start or stop a service nevertheless.
     Configure {
         configuration: Configuration,
         differs: bool,
@@ -140,7 +142,8 @@ pub(crate) enum Subject {
 /// An input of the machine.
 #[derive(Clone, Debug)]
 pub(crate) enum Event {
-    /// A daemon has started with these trees. `is_cold` is false if it continues the configuration of an earlier daemon.
+    /// A daemon has started with these trees. `is_cold` is false if it continues the configuration of an
+    /// earlier daemon.
     Started {
         trees: Vec<(String, Configuration)>,
         origin: Origin,
@@ -167,7 +170,8 @@ pub(crate) enum Event {
     Committed {
         id: u64,
     },
-    /// The check, the preparation or the commit has failed. `invalid` is a configuration that could not be read.
+    /// The check, the preparation or the commit has failed. `invalid` is a configuration that could not be
+    /// read.
     Refused {
         id: u64,
         fault: Fault,
@@ -201,11 +205,13 @@ pub(crate) enum Event {
 pub(crate) enum Effect {
     /// Read and validate the change. The answer is `Checked` or `Refused`.
     Check(u64),
-    /// Run its commands and one-shots. The answer is `Prepared` or `Refused`, and comes only when they have exited.
+    /// Run its commands and one-shots. The answer is `Prepared` or `Refused`, and comes only when they have
+    /// exited.
     Prepare(u64),
     /// Kill the one-shot that it is running, and start no other.
     Abort(u64),
-    /// Hand its trees to the engine, answer with `Switched` and watch each, then answer with `Committed` or `Refused`.
+    /// Hand its trees to the engine, answer with `Switched` and watch each, then answer with `Committed` or
+    /// `Refused`.
     Commit(u64),
     /// Watch a revision that has no watcher. The answer is `Observed`.
     Watch(String, u64),
@@ -450,7 +456,8 @@ impl Machine {
         }
     }
 
-    /// Makes a revision the one in effect, or none if the tree is removed. Whatever waits for the tree is superseded.
+    /// Makes a revision the one in effect, or none if the tree is removed. Whatever waits for the tree is
+    /// superseded.
     fn put_into_effect(&mut self, tree: &str, number: Option<u64>) {
         let Some(ledger) = self.ledgers.get_mut(tree) else { return };
         let fallback = number.and_then(|number| ledger.fallback_for(ledger.get(number)?));
@@ -471,7 +478,8 @@ impl Machine {
         }
     }
 
-    /// Gives a revision its outcome, unless it has one, and passes it to the changes that follow the revision.
+    /// Gives a revision its outcome, unless it has one, and passes it to the changes that follow the
+    /// revision.
     fn conclude(&mut self, tree: &str, number: u64, stage: Stage, verdict: Verdict) {
         let Some(revision) = self.revision_mut(tree, number).filter(|revision| revision.is_under_way())
         else {
@@ -490,7 +498,8 @@ impl Machine {
         self.revert_if_ordered(tree, number);
     }
 
-    /// Queues the rollback of a failed revision ahead of all other changes, if a change that follows it has ordered one.
+    /// Queues the rollback of a failed revision ahead of all other changes, if a change that follows it has
+    /// ordered one.
     fn revert_if_ordered(&mut self, tree: &str, number: u64) {
         let has_failed = self.revision(tree, number).is_some_and(|revision| {
             revision.stage == Stage::Failed && revision.fault.as_ref().is_some_and(Fault::is_revertible)
@@ -685,8 +694,8 @@ impl Machine {
         }
     }
 
-    /// Continues a change of the previous daemon as far as it has taken effect. An automatic rollback starts over instead
-    /// of being refused.
+    /// Continues a change of the previous daemon as far as it has taken effect. An automatic rollback starts
+    /// over instead of being refused.
     fn recover<'t>(
         &mut self,
         change: &Change,

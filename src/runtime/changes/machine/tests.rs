@@ -1,7 +1,8 @@
 //! Searches every order of events against the rules for changes.
 //!
-//! The model has one tree. A release is a name: `bad` never comes up, `broken` fails its migration, and `hang` never
-//! becomes ready. The world keeps its own record of what has run, and the rules are checked against that record.
+//! The model has one tree. A release is a name: `bad` never comes up, `broken` fails its migration, and
+//! `hang` never becomes ready. The world keeps its own record of what has run, and the rules are checked
+//! against that record.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -258,7 +259,8 @@ impl World {
         self.feed(Event::Submit(order));
     }
 
-    /// Returns the worlds that the daemon and the clients can reach in one step, and those that a disturbance leads to.
+    /// Returns the worlds that the daemon and the clients can reach in one step, and those that a disturbance
+    /// leads to.
     fn successors(&self) -> (Vec<World>, Vec<World>) {
         let after = |step: &dyn Fn(&mut World)| {
             let mut next = self.clone();
@@ -408,7 +410,8 @@ fn a_cold_start_creates_a_revision_only_if_it_differs_from_the_live_one() {
     );
 }
 
-/// Plays steps such as `v1`, `to 2`, `undo v1` and `recovers` after revision 1. A step that ends in `!` fails.
+/// Plays steps such as `v1`, `to 2`, `undo v1` and `recovers` after revision 1. A step that ends in `!`
+/// fails.
 fn ledger_after(steps: &str) -> Ledger {
     let mut machine = live_machine();
     for step in steps.split(", ") {

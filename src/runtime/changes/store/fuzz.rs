@@ -19,7 +19,8 @@ pub(in crate::runtime::changes) fn machine(json: &[u8]) -> Option<Machine> {
     Some(machine)
 }
 
-/// Checks that the files of a revision keep their identity when they are stored, and that no secret is left for the disk.
+/// Checks that the files of a revision keep their identity when they are stored, and that no secret is left
+/// for the disk.
 pub(in crate::runtime::changes) fn snapshot(json: &[u8]) {
     let Ok(snapshot) = serde_json::from_slice::<Snapshot>(json) else { return };
     let stored = serde_json::to_vec(&snapshot).expect("JSON");

@@ -68,8 +68,8 @@ impl Snapshot {
         format!("{:016x}-{:016x}", fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())), fnv1a(places))
     }
 
-    /// Returns a digest of the files that all nodes of a failover group should share. It leaves out files that
-    /// are named after `host`, and environment files outside the directory of the tree file.
+    /// Returns a digest of the files that all nodes of a failover group should share. It leaves out files
+    /// that are named after `host`, and environment files outside the directory of the tree file.
     #[cfg(feature = "full")]
     pub(in crate::runtime) fn shared_files_digest(&self, host: &str) -> u64 {
         let directory = self.source.file.parent().unwrap_or(&self.source.file);
@@ -145,13 +145,14 @@ impl Snapshot {
         names.into_iter().filter(|name| own.get(*name) != other.get(*name)).cloned().collect()
     }
 
-    /// Returns a copy with the environment files as they are on disk, and with the secret variables that are in
-    /// effect. It blocks on the file system.
+    /// Returns a copy with the environment files as they are on disk, and with the secret variables that are
+    /// in effect. It blocks on the file system.
     pub(in crate::runtime) fn with_current_secrets(&self, applied: &Applied) -> Snapshot {
         let running = applied.snapshot(&self.source.id).unwrap_or_else(|| self.clone());
         let mut copy = self.clone();
 
-        // An optional file may have been created since. A file that no longer exists keeps its stored contents.
+        // An optional file may have been created since. A file that no longer exists keeps its stored
+        // contents.
         let disk = Files::default();
         for (path, _) in self.environment_files().chain(running.environment_files()) {
             drop(disk.read(&to_path(path)));
@@ -186,8 +187,8 @@ impl Snapshot {
         copy
     }
 
-    /// Fills in what was withheld, from the disk and from the `running` variables. Returns the names of those files and
-    /// variables.
+    /// Fills in what was withheld, from the disk and from the `running` variables. Returns the names of those
+    /// files and variables.
     pub(in crate::runtime) fn restore_secrets(&mut self, running: &[(String, String)]) -> Vec<String> {
         let disk = Files::default();
         // Reading the tree reports a file that is missing and needed.

@@ -1,7 +1,7 @@
 //! Continues a generation that an earlier daemon started, at the step that it had reached.
 //!
-//! The keeper knows the generation's latest hook (see [`Hook`]), and the state log knows whether the stop signal was sent.
-//! No hook is therefore cut off or repeated, and a service gets one stop signal.
+//! The keeper knows the generation's latest hook (see [`Hook`]), and the state log knows whether the stop
+//! signal was sent. No hook is therefore cut off or repeated, and a service gets one stop signal.
 //!
 //! The number of a hook's process names its step, and the keeper keeps its exit until the next step
 //! (`os/keeper/hooks.rs`). The state log also records the signal for the processes that a main process
@@ -85,7 +85,8 @@ impl Adoption {
 }
 
 impl WorkerState {
-    /// Creates the worker for a generation that an earlier daemon started. `is_ready` is whether it had become ready.
+    /// Creates the worker for a generation that an earlier daemon started. `is_ready` is whether it had
+    /// become ready.
     pub(in crate::runtime) fn adopted(
         context: Arc<WorkerContext>,
         child: Arc<Child>,

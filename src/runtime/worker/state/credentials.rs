@@ -1,4 +1,5 @@
-//! Installs the credentials of a generation before its first process starts, and removes them after its last one has exited.
+//! Installs the credentials of a generation before its first process starts, and removes them after its last
+//! one has exited.
 
 use std::sync::Arc;
 
@@ -25,8 +26,8 @@ pub(super) enum Credentials {
 }
 
 impl WorkerState {
-    /// Reads and installs the credentials, unless that has been done for this start. Returns `None` if a file system has not
-    /// responded yet; the step is then repeated when it has.
+    /// Reads and installs the credentials, unless that has been done for this start. Returns `None` if a file
+    /// system has not responded yet; the step is then repeated when it has.
     pub(super) fn install_credentials(self: &Arc<WorkerState>) -> Option<Result<(), SpawnError>> {
         let plan = &self.child.plan;
         if plan.credentials.is_empty() {

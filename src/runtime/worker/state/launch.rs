@@ -249,7 +249,8 @@ impl WorkerState {
         program
     }
 
-    /// Returns the pipe for the output of a failed probe, which is a diagnostic like the service's own standard error.
+    /// Returns the pipe for the output of a failed probe, which is a diagnostic like the service's own
+    /// standard error.
     pub(in crate::runtime::worker) fn diagnostics_pipe(&self) -> Option<Arc<OwnedFd>> {
         match self.child.plan.error_output {
             Some(_) => self.child.stream.as_ref().and_then(Stream::errors),

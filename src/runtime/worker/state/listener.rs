@@ -44,8 +44,8 @@ impl WorkerState {
         }
     }
 
-    /// Sends a listener its stop signal when it has processed the last events of the other programs. Returns false
-    /// for any other service.
+    /// Sends a listener its stop signal when it has processed the last events of the other programs. Returns
+    /// false for any other service.
     pub(super) fn drain_listener(self: &Arc<WorkerState>) -> bool {
         if !self.child.plan.is_event_listener() {
             return false;

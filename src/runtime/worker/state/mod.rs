@@ -191,7 +191,8 @@ struct Rare {
     not_ready: Option<String>,
     /// Until this time, internal hooks are protected from a kill. See [`crate::plan::container::TIDYING`].
     cleanup_deadline: Option<Time>,
-    /// Whether the next kill only repeats one that an earlier daemon carried out before the `after_stop` hooks began.
+    /// Whether the next kill only repeats one that an earlier daemon carried out before the `after_stop`
+    /// hooks began.
     is_repeating_kill: bool,
     /// The part of `stop.wait` that passed under an earlier daemon.
     stop_waited: Duration,
@@ -463,8 +464,8 @@ impl WorkerState {
         self.update(|progress| progress.goal = progress.goal.max(Goal::Stop));
     }
 
-    /// Requests an orderly stop without waking the worker, if its next step would be to launch the stop command.
-    /// Returns whether it did, in which case the caller must queue the worker.
+    /// Requests an orderly stop without waking the worker, if its next step would be to launch the stop
+    /// command. Returns whether it did, in which case the caller must queue the worker.
     pub(in crate::runtime) fn prepare_stop_command(&self) -> bool {
         if self.plan().stop.command.is_none() {
             return false;

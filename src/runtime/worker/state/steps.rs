@@ -296,7 +296,8 @@ impl WorkerState {
         os.command_over(path, generation);
     }
 
-    /// Lets the keeper forget a finished `after_ready` hook or stop command. Call this when the state log has the next step.
+    /// Lets the keeper forget a finished `after_ready` hook or stop command. Call this when the state log has
+    /// the next step.
     pub(in crate::runtime) fn release_recorded_hook(&self) {
         if matches!(self.step(), Step::Serving | Step::Signalled) {
             self.context.os.release_hook(&self.child.path, self.generation.0);
@@ -366,7 +367,8 @@ impl WorkerState {
             matches!(&helper, Helper::Finished(Err(error)) if matches!(**error, SpawnError::NoRight));
         let has_succeeded = matches!(helper, Helper::Finished(Ok(ExitStatus::Code(0))));
         if is_refused || (self.context.groups.is_expired(&self.child.path) && !has_succeeded) {
-            // The remaining hooks stay on record, and the cluster runs them when no process of the group is left.
+            // The remaining hooks stay on record, and the cluster runs them when no process of the group is
+            // left.
             return Some(Step::KillingLeftovers);
         }
 
@@ -491,8 +493,8 @@ impl WorkerState {
         }
     }
 
-    /// Returns whether an adopted hook has exited without a known status, as it can after the death of a keeper. It then
-    /// runs again, because a start must not fail for that.
+    /// Returns whether an adopted hook has exited without a known status, as it can after the death of a
+    /// keeper. It then runs again, because a start must not fail for that.
     fn is_result_lost(&self, end: &Result<ExitStatus, Box<SpawnError>>) -> bool {
         matches!(end, Ok(ExitStatus::Unknown)) && self.lock().helpers == 0
     }
@@ -502,7 +504,8 @@ impl WorkerState {
         (aim, self.take_helper())
     }
 
-    /// Returns the state of the helper process, such as a hook. Taking its result makes the helper idle again.
+    /// Returns the state of the helper process, such as a hook. Taking its result makes the helper idle
+    /// again.
     fn take_helper(&self) -> Helper {
         let mut progress = self.lock();
         match progress.helper {

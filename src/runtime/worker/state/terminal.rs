@@ -67,8 +67,8 @@ impl WorkerState {
         self.context.os.drop_kept(&self.terminal_name());
     }
 
-    /// Types the service's `stop.input`, and returns whether it did. The stop signal follows after half of the
-    /// stop timeout, so that a service which ignores its input can still exit in order.
+    /// Types the service's `stop.input`, and returns whether it did. The stop signal follows after half of
+    /// the stop timeout, so that a service which ignores its input can still exit in order.
     pub(super) fn type_stop_input(self: &Arc<WorkerState>) -> bool {
         let plan = self.plan();
         let Some(input) = plan.stop_input() else { return false };

@@ -1,9 +1,9 @@
 //! Sends the configured alerts when a native unit stays down.
 //!
 //! The helper that parks a service, or closes a supervisor that gave up, starts the transient unit
-//! `woodward-alert-UNIT`. It runs `woodward units alert` outside the service's cgroup and environment, feeds the
-//! daemon's [`Monitor`] with this one problem, and exits when the problem is over. Because the name is taken
-//! until then, a retry that fails again sends no second alert.
+//! `woodward-alert-UNIT`. It runs `woodward units alert` outside the service's cgroup and environment, feeds
+//! the daemon's [`Monitor`] with this one problem, and exits when the problem is over. Because the name is
+//! taken until then, a retry that fails again sends no second alert.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

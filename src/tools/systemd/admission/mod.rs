@@ -239,8 +239,8 @@ fn has_run_failed() -> bool {
     !["", "success", "exec-condition"].contains(&&*env_var("SERVICE_RESULT"))
 }
 
-/// Keeps the service's `TimeoutStopSec=` from killing this command on a busy host. A supervisor that is marked
-/// as closing, but whose anchor was not killed, would leave its children running without restarts.
+/// Keeps the service's `TimeoutStopSec=` from killing this command on a busy host. A supervisor that is
+/// marked as closing, but whose anchor was not killed, would leave its children running without restarts.
 fn outlast_stop_timeout() {
     block_signals();
     extend_start_timeout(STOP_WAIT_TIMEOUT, "");

@@ -59,8 +59,8 @@ impl Supervisor {
         }
     }
 
-    /// Gives each unit on trial the restart limit of its stage. Any sibling may be the first to report a crash,
-    /// so this covers all of them.
+    /// Gives each unit on trial the restart limit of its stage. Any sibling may be the first to report a
+    /// crash, so this covers all of them.
     pub(super) fn review_trials(&self, account: &mut Account, looks: &BTreeMap<String, Look>, now: Time) {
         for (unit, look) in looks {
             let text = fs::read_to_string(file(&self.state_dir, unit)).ok().filter(|text| !text.is_empty());

@@ -1,8 +1,8 @@
 //! Keeps a unit from starting while a sibling that it waits for is not up.
 //!
-//! While the sibling is being retried, the unit stays *activating*. If the sibling is down for good, the start is
-//! skipped, so that no job is left that would hang a boot or a `systemctl start`. The unit then leaves a note,
-//! and the sibling's next admission starts it again.
+//! While the sibling is being retried, the unit stays *activating*. If the sibling is down for good, the
+//! start is skipped, so that no job is left that would hang a boot or a `systemctl start`. The unit then
+//! leaves a note, and the sibling's next admission starts it again.
 //!
 //! | file | meaning |
 //! |---|---|

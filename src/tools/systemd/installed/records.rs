@@ -256,7 +256,8 @@ fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Optio
     let crash = has_crashed.then(|| failure(unit));
     let phase = unit.get("SubState");
 
-    // A stopped unit leaves the active state before its process exits. A process that exits by itself is first.
+    // A stopped unit leaves the active state before its process exits. A process that exits by itself is
+    // first.
     let began = unit.number("InactiveExitTimestampMonotonic");
     let was_up = began > 0 && unit.number("ActiveEnterTimestampMonotonic") >= began;
     let has_exited = unit.get("RemainAfterExit") != "yes"

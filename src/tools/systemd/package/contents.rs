@@ -42,7 +42,8 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// Chooses the files for the tree file `source`. `plan` was read as if that were in the directory `there`.
+    /// Chooses the files for the tree file `source`. `plan` was read as if that were in the directory
+    /// `there`.
     pub(crate) fn choose(
         source: &Path,
         there: &Path,
@@ -115,7 +116,8 @@ impl Contents {
         )))
     }
 
-    /// Adds a file, or the files below a directory. Links are followed. `above` has the directories on the way.
+    /// Adds a file, or the files below a directory. Links are followed. `above` has the directories on the
+    /// way.
     fn add(&mut self, path: &Path, requested: &Path, above: &mut Vec<PathBuf>) -> Result<(), Failure> {
         if self.is_left_out(path, requested) {
             return Ok(());

@@ -110,7 +110,8 @@ impl<'c> NameIndex<'c> {
     }
 }
 
-/// Returns the digest of a file's `name`, content and right to be executed, and its text if it may be a script.
+/// Returns the digest of a file's `name`, content and right to be executed, and its text if it may be a
+/// script.
 fn read(file: &Path, name: &Path) -> io::Result<(u64, String)> {
     let about = file.metadata()?;
     let mut result = Ok(());

@@ -63,7 +63,8 @@ pub struct Package {
     pub install_directory: PathBuf,
 }
 
-/// Builds the package in the directory `output`. Returns the exit code and the output of the packaging script.
+/// Builds the package in the directory `output`. Returns the exit code and the output of the packaging
+/// script.
 pub fn build(package: Package, rendered: &Rendered, output: &Path) -> Result<(Code, String), Failure> {
     let Package {
         kind,

@@ -24,7 +24,8 @@ pub(super) struct References {
 }
 
 impl References {
-    /// Finds the references of a service. The tree's directory is `there` on the target, and `here` on this host.
+    /// Finds the references of a service. The tree's directory is `there` on the target, and `here` on this
+    /// host.
     pub(super) fn of(worker: &WorkerPlan, there: &Path, here: &Path) -> References {
         let base = worker.working_directory.as_deref().unwrap_or(Path::new("/"));
         let relative = |path: &Path| Some(normalize(base.join(path).strip_prefix(there).ok()?));

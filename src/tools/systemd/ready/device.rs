@@ -1,7 +1,8 @@
-//! The main process of a unit that stands for a device. It is ready while the device exists, and exits when the device is gone.
+//! The main process of a unit that stands for a device. It is ready while the device exists, and exits when
+//! the device is gone.
 //!
-//! systemd's device units would not do. They exist only for devices that udev tags, a job that waits for one times out, and
-//! `BindsTo=` does not start a unit again when its device is back.
+//! systemd's device units would not do. They exist only for devices that udev tags, a job that waits for one
+//! times out, and `BindsTo=` does not start a unit again when its device is back.
 
 use std::path::Path;
 

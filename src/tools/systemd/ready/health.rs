@@ -10,7 +10,8 @@
 //! * When the service does not respond, its dependencies (`$WOODWARD_RELIES_ON`) are queried. Checks are
 //!   paused while one of them is not up. The verdict is postponed while the status text of one shows that it
 //!   is failing its own checks.
-//! * systemd skips `ExecStop=` after a watchdog failure, so this process runs the stop command (`$WOODWARD_STOP_SCRIPT`).
+//! * systemd skips `ExecStop=` after a watchdog failure, so this process runs the stop command
+//!   (`$WOODWARD_STOP_SCRIPT`).
 //! * The unit needs no `WatchdogSec=`, so the service gets no `WATCHDOG_USEC` that it could mistake for its
 //!   own.
 //! * A check that only reports never arms the watchdog.
@@ -181,10 +182,12 @@ async fn trigger_watchdog(prober: &Prober, why: &str, misses: u32) -> ControlFlo
     ControlFlow::Continue(())
 }
 
-/// Runs the stop command of an unhealthy service, if it has one. systemd kills the command and the service after `TimeoutAbortSec=`.
+/// Runs the stop command of an unhealthy service, if it has one. systemd kills the command and the service
+/// after `TimeoutAbortSec=`.
 async fn run_stop_script(prober: &Prober) {
     let (Ok(script), Some(main)) = (std::env::var(STOP_SCRIPT), &prober.main) else { return };
-    // systemd must have recorded the failure before the service exits, or it would take the exit for a clean one.
+    // systemd must have recorded the failure before the service exits, or it would take the exit for a clean
+    // one.
     prober.wait_for_delivery();
     let command = ["/bin/sh".to_owned(), "-c".to_owned(), format!("export MAINPID={}; {script}", main.pid())];
     tokio::select! {

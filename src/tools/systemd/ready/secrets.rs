@@ -1,7 +1,8 @@
-//! Collects the secrets in a readiness or health check, because `systemctl status` shows its text to every user.
+//! Collects the secrets in a readiness or health check, because `systemctl status` shows its text to every
+//! user.
 //!
-//! They are the values of variables with a secret name, and whatever [`crate::util::secrets`] recognises in the check's arguments. The
-//! output of a failed check may repeat them in any form.
+//! They are the values of variables with a secret name, and whatever [`crate::util::secrets`] recognises in
+//! the check's arguments. The output of a failed check may repeat them in any form.
 
 use crate::plan::{Check, Health, Probe};
 use crate::tree::is_secret_name;

@@ -1,7 +1,7 @@
 //! Variables that list their allowed values: `mode = { default = "day", allowed = ["day", "night"] }`.
 //!
-//! Only the final value of a variable is checked, so the same rule holds for the file, its layers, an including file, the
-//! environment and `--var`.
+//! Only the final value of a variable is checked, so the same rule holds for the file, its layers, an
+//! including file, the environment and `--var`.
 
 use super::{Datum, Origin, Variable, Variables};
 use crate::tree::syntax::value::{Data, Table, TableEntry, Value};
@@ -13,8 +13,8 @@ pub fn default_value(written: &Value) -> &Value {
     written.table().and_then(|table| table.get("default")).unwrap_or(written)
 }
 
-/// Prepares the `[vars]` of a layer and of its base for merging. Where only one of the two lists a variable's allowed values,
-/// the plain value in the other becomes a `default`, so that neither replaces the other.
+/// Prepares the `[vars]` of a layer and of its base for merging. Where only one of the two lists a variable's
+/// allowed values, the plain value in the other becomes a `default`, so that neither replaces the other.
 pub fn align_declarations(one: &mut Table, other: &mut Table) {
     for entry in &mut one.entries {
         let Some(twin) = other.entries.iter_mut().find(|twin| twin.key == entry.key) else { continue };
@@ -30,7 +30,8 @@ pub fn align_declarations(one: &mut Table, other: &mut Table) {
 }
 
 impl Variables {
-    /// Checks the table that declares a variable. Returns its allowed values, or `None` after reporting an error.
+    /// Checks the table that declares a variable. Returns its allowed values, or `None` after reporting an
+    /// error.
     pub(super) fn read_allowed(&mut self, name: &str, table: &Table) -> Option<Vec<Datum>> {
         const KEYS: [&str; 2] = ["default", "allowed"];
         if let Some(entry) = table.entries.iter().find(|entry| !KEYS.contains(&&*entry.key)) {
@@ -59,7 +60,8 @@ impl Variables {
         values
     }
 
-    /// Returns whether a variable has an allowed value, and reports it if not. Each element of a list must be allowed.
+    /// Returns whether a variable has an allowed value, and reports it if not. Each element of a list must be
+    /// allowed.
     pub(super) fn check_allowed(&mut self, scope: usize, name: &str, variable: &Variable) -> bool {
         let Some(allowed) = self.allowed.get(&(scope, name.to_owned())) else { return true };
         let texts: Vec<String> = allowed.iter().map(Datum::to_string).collect();

@@ -1,5 +1,5 @@
-//! Decodes raw TOML values into typed values, according to the tables in [`crate::tree::keys`]. Decoding continues
-//! after an error.
+//! Decodes raw TOML values into typed values, according to the tables in [`crate::tree::keys`]. Decoding
+//! continues after an error.
 //!
 //! Each table is decoded twice:
 //!

@@ -1,7 +1,7 @@
 //! Asks the reader of tree files whether it accepts converted values.
 //!
-//! One value that is out of range would make the whole tree invalid, so its line is reported instead. The ranges
-//! are defined only in the reader.
+//! One value that is out of range would make the whole tree invalid, so its line is reported instead. The
+//! ranges are defined only in the reader.
 
 use std::path::Path;
 
@@ -10,8 +10,9 @@ use super::ledger::Ledger;
 use crate::tree::write::Node;
 use crate::tree::{self, Files, Severity};
 
-/// The tree keys that a service can run without, each with the unit keys that it is converted from. `user`, `group` and
-/// the sandbox are not among them, because a service must not get more privileges than its unit gives it.
+/// The tree keys that a service can run without, each with the unit keys that it is converted from. `user`,
+/// `group` and the sandbox are not among them, because a service must not get more privileges than its unit
+/// gives it.
 const OPTIONAL_KEYS: &[(&str, &[&str])] = &[
     ("pass_environment", &["PassEnvironment"]),
     ("success_exit_status", &["SuccessExitStatus"]),

@@ -203,8 +203,8 @@ impl<'g> Activation<'g> {
         units.into_iter().map(|at| self.graph.name(at)).collect::<Vec<_>>().join(", ")
     }
 
-    /// Turns each one-shot that only prepares one repeating service into a `before_start` hook of that service.
-    /// A hook has the user, environment and limits of its service, so these must be equal.
+    /// Turns each one-shot that only prepares one repeating service into a `before_start` hook of that
+    /// service. A hook has the user, environment and limits of its service, so these must be equal.
     fn convert_steps(
         &self,
         services: &mut BTreeMap<usize, ServiceImporter<'_>>,
@@ -293,8 +293,8 @@ impl<'g> Activation<'g> {
         optional
     }
 
-    /// Reports the starts that systemd makes and the tree does not. `starters` are the services that pull this
-    /// one in at each of their activations.
+    /// Reports the starts that systemd makes and the tree does not. `starters` are the services that pull
+    /// this one in at each of their activations.
     fn report_activations(&self, service: &mut ServiceImporter<'_>, starters: &Units) {
         let at = service.at;
         let names = self.names(starters.iter().copied());

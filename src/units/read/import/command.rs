@@ -216,7 +216,8 @@ pub fn strip_variables(argv: &[String]) -> Vec<String> {
         .map_or_else(|| argv.to_vec(), |(_, command)| command)
 }
 
-/// Removes `/usr/bin/env -- NAME=VALUE...` from a command, unless it sets a variable that `Environment=` cannot.
+/// Removes `/usr/bin/env -- NAME=VALUE...` from a command, unless it sets a variable that `Environment=`
+/// cannot.
 fn without_variables(mut words: Vec<String>) -> Vec<String> {
     let [env, dashes, rest @ ..] = &words[..] else { return words };
     let pairs: Vec<(&str, &str)> = rest.iter().map_while(|word| word.split_once('=')).collect();

@@ -185,7 +185,8 @@ impl Tree<'_> {
         node
     }
 
-    /// Returns whether a job runs only while another unit is up. Units from earlier versions use `Requisite=` for that.
+    /// Returns whether a job runs only while another unit is up. Units from earlier versions use `Requisite=`
+    /// for that.
     fn job_needs(&self, job: usize, other: usize) -> bool {
         let conditions = self.graph.units[job].loaded.commands("Service", "ExecCondition");
         conditions

@@ -1,8 +1,8 @@
 //! Tracks which lines of a unit the import has consumed, and reports all the others.
 //!
-//! A converter can mark a key as consumed only by reading it or by giving a reason that appears in the report.
-//! [`Ledger::close`] then reports every effective line that is left, so a converter cannot lose one by
-//! forgetting it.
+//! A converter can mark a key as consumed only by reading it or by giving a reason that appears in the
+//! report. [`Ledger::close`] then reports every effective line that is left, so a converter cannot lose one
+//! by forgetting it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,7 +84,8 @@ impl<'u> Ledger<'u> {
         self.left.push(Left::new(&self.unit.name.full, line, why));
     }
 
-    /// Returns whether a tree accepts the key and value that a line was converted to. If not, the line is reported.
+    /// Returns whether a tree accepts the key and value that a line was converted to. If not, the line is
+    /// reported.
     #[must_use]
     pub fn accepts(&mut self, line: &Assignment, key: &str, value: &str) -> bool {
         super::accepted::check(&[(key, value)]).map_err(|why| self.leave(line, why)).is_ok()

@@ -47,7 +47,8 @@ fn is_inside(graph: &UnitGraph, at: usize, members: &[usize]) -> bool {
     }
 }
 
-/// Consumes a unit's dependencies and its `[Install]` section, and reports those that the tree cannot express.
+/// Consumes a unit's dependencies and its `[Install]` section, and reports those that the tree cannot
+/// express.
 pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Ledger<'_>) {
     let loaded = &graph.units[at].loaded;
     let is_generated = generated::path(graph, at).is_some();

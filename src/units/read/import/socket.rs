@@ -28,8 +28,8 @@ const ADDRESS_KEYS: &[(&str, &str)] = &[
 const FILE_KEYS: &[(&str, &str)] =
     &[("SocketMode", "mode"), ("SocketUser", "user"), ("SocketGroup", "group")];
 
-/// Returns a service's `listen` entries and the indices of its socket units. What is reported about those units
-/// is added to the service's `report`.
+/// Returns a service's `listen` entries and the indices of its socket units. What is reported about those
+/// units is added to the service's `report`.
 pub fn listen(
     graph: &UnitGraph,
     at: usize,

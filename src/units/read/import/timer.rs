@@ -169,8 +169,8 @@ impl Timers {
         timers
     }
 
-    /// Returns the key of `schedule` that has the due times, with its value, and reports the triggers that it cannot
-    /// express. Each interval and delay comes with the name of its timer.
+    /// Returns the key of `schedule` that has the due times, with its value, and reports the triggers that it
+    /// cannot express. Each interval and delay comes with the name of its timer.
     fn choose_times(
         &mut self,
         calendars: &[String],
@@ -218,8 +218,8 @@ impl Timers {
         times
     }
 
-    /// Turns the tree keys of a service into those of a job. A service that has lost its only triggers is left to an
-    /// operator, because it must not run at a time that nobody chose.
+    /// Turns the tree keys of a service into those of a job. A service that has lost its only triggers is
+    /// left to an operator, because it must not run at a time that nobody chose.
     pub fn apply_to(&mut self, lines: &mut Vec<(String, String)>, graph: &UnitGraph, at: usize) {
         let Some(schedule) = self.schedule.take() else {
             if self.has_lost_trigger {

@@ -1,5 +1,5 @@
-//! Finds the native services whose environment files have changed. A unit only names these files, so comparing unit
-//! files does not show that.
+//! Finds the native services whose environment files have changed. A unit only names these files, so
+//! comparing unit files does not show that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,7 +13,8 @@ use crate::units::forecast::{Model, is_job};
 use crate::units::read::Loaded;
 use crate::util::report::Failure;
 
-/// The variables that systemd or a shell wrapper gives a service, apart from those with one of [`ADDED_PREFIXES`].
+/// The variables that systemd or a shell wrapper gives a service, apart from those with one of
+/// [`ADDED_PREFIXES`].
 const ADDED: &[&str] = &[
     "_",
     "HOME",
@@ -78,8 +79,8 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
         return false;
     }
 
-    // A package upgrade also rewrites the files that stay the same, so the process is asked. If it has exited, or has
-    // overwritten its environment, it counts as outdated.
+    // A package upgrade also rewrites the files that stay the same, so the process is asked. If it has
+    // exited, or has overwritten its environment, it counts as outdated.
     let running = fs::read(format!("/proc/{}/environ", state.get("MainPID"))).unwrap_or_default();
     let running = String::from_utf8_lossy(&running);
     let running: BTreeMap<&str, &str> = running.split('\0').filter_map(|pair| pair.split_once('=')).collect();
@@ -103,7 +104,8 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
     wanted.iter().any(is_missing) || running.keys().any(was_removed)
 }
 
-/// Returns when a file, or the link to it, was last changed. Unlike the modification time, this is not preserved by a copy.
+/// Returns when a file, or the link to it, was last changed. Unlike the modification time, this is not
+/// preserved by a copy.
 fn last_change(file: &str) -> Option<SystemTime> {
     let time = |about: fs::Metadata| {
         Some(UNIX_EPOCH + Duration::new(about.ctime().try_into().ok()?, about.ctime_nsec().try_into().ok()?))

@@ -51,8 +51,8 @@ impl Progress {
         Progress { directory, file, ..stored.unwrap_or_default() }
     }
 
-    /// Notes the text of each `running` unit whose file is about to change. Returns the `old` files, corrected
-    /// for the units that still run an even older text.
+    /// Notes the text of each `running` unit whose file is about to change. Returns the `old` files,
+    /// corrected for the units that still run an even older text.
     pub(super) fn update(
         &mut self,
         running: &[UnitProperties],

@@ -70,7 +70,8 @@ impl Change<'_> {
         rows
     }
 
-    /// Returns whether a running service has changed `keys` that systemd uses only when it starts the service.
+    /// Returns whether a running service has changed `keys` that systemd uses only when it starts the
+    /// service.
     fn awaits_restart(&self, fate: &Fate, keys: &[String]) -> bool {
         fate.what == What::Reread
             && self.active.contains(&fate.unit)

@@ -1,5 +1,5 @@
-//! The part of `units apply` that systemd cannot do. The file of a supervised unit does not describe its services, so their
-//! changes are applied by the unit's daemon, as a revision.
+//! The part of `units apply` that systemd cannot do. The file of a supervised unit does not describe its
+//! services, so their changes are applied by the unit's daemon, as a revision.
 
 use std::path::Path;
 
@@ -33,8 +33,8 @@ pub(super) struct Supervised {
 }
 
 impl Supervised {
-    /// Finds the daemon of an active unit, if both its `old` and its `new` file are those of a supervised unit.
-    /// `given` names the variables on the command line.
+    /// Finds the daemon of an active unit, if both its `old` and its `new` file are those of a supervised
+    /// unit. `given` names the variables on the command line.
     pub(super) fn find(
         manager: &Manager,
         old: &Loaded,
@@ -60,7 +60,8 @@ impl Supervised {
         let mut query =
             format!("file={}", encode(&absolute(&through_links(Path::new(&source))).to_string_lossy()));
 
-        // Sending an unchanged variable would replace the value that an operator has set with `woodward apply`.
+        // Sending an unchanged variable would replace the value that an operator has set with
+        // `woodward apply`.
         let is_sent = |(name, value): &(&String, &String)| {
             given.contains(name) || old.variables.get(*name) != Some(*value)
         };

@@ -1,5 +1,5 @@
-//! Logs in to an etcd member and keeps its auth token. Only one login runs at a time, and a refused password is
-//! not tried again at once.
+//! Logs in to an etcd member and keeps its auth token. Only one login runs at a time, and a refused password
+//! is not tried again at once.
 
 use std::sync::Arc;
 

@@ -102,7 +102,8 @@ pub(crate) fn build(facts: &[FactLine], now: u64, live: bool) -> Timelines {
 /// The number of recent incidents whose origins are kept even if no child's latest event belongs to them.
 const RECENT_INCIDENTS: u64 = 1024;
 
-/// Turns events into timelines, one event at a time. Its size grows with the outages, and not with the events.
+/// Turns events into timelines, one event at a time. Its size grows with the outages, and not with the
+/// events.
 pub(super) struct TimelineBuilder {
     begin: u64,
     /// The time of the latest event. It never decreases, even if the wall clock was set back.

@@ -88,8 +88,8 @@ impl TimelineBuilder {
         }
     }
 
-    /// Stops counting the children that only the problem of `root` has named. A job has no event when it stops
-    /// waiting, so it would otherwise stay down until its first run.
+    /// Stops counting the children that only the problem of `root` has named. A job has no event when it
+    /// stops waiting, so it would otherwise stay down until its first run.
     pub(super) fn forget_unstarted_followers(&mut self, root: &str) {
         for path in self.followers.get(root).into_iter().flatten() {
             if let Some(track) = self.tracks.get_mut(path).filter(|track| track.generation == 0) {

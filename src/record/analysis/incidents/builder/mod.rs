@@ -1,9 +1,10 @@
 //! Assigns events to incidents.
 //!
-//! Every service that is down belongs to exactly one incident, and an incident is open while it has such a service. A failure
-//! continues the incident in which its service is down, or the service's own incident if that ended less than [`QUIET_TIME`]
-//! ago. Any other failure begins a new incident, and so does a command that concerns nothing that is down. A failure that the
-//! engine then charges to a dependency is moved to the incident of that dependency.
+//! Every service that is down belongs to exactly one incident, and an incident is open while it has such a
+//! service. A failure continues the incident in which its service is down, or the service's own incident if
+//! that ended less than [`QUIET_TIME`] ago. Any other failure begins a new incident, and so does a command
+//! that concerns nothing that is down. A failure that the engine then charges to a dependency is moved to the
+//! incident of that dependency.
 
 mod host;
 mod problems;
@@ -21,8 +22,8 @@ use crate::record::meaning::{BLAME_DELAY, Command, Failure, Meaning};
 use crate::record::state::ChildState;
 use crate::record::view::{self, State};
 
-/// How long a service must stay up until its next failure is a new incident, in milliseconds. A command that was given at
-/// most this long before a failure is listed with the failure.
+/// How long a service must stay up until its next failure is a new incident, in milliseconds. A command that
+/// was given at most this long before a failure is listed with the failure.
 const QUIET_TIME: u64 = 60_000;
 /// How much older than the events the view can be, in milliseconds.
 const VIEW_LAG: u64 = 5000;
@@ -104,7 +105,8 @@ fn tree_of(path: &str) -> &str {
     path.split('/').next().unwrap_or(path)
 }
 
-/// Appends to a list of limited length. A full list loses its middle, because its beginning and end explain the most.
+/// Appends to a list of limited length. A full list loses its middle, because its beginning and end explain
+/// the most.
 fn push_limited<T>(list: &mut Vec<T>, item: T, limit: usize) {
     if list.len() == limit {
         list.remove(limit / 2);
@@ -258,7 +260,8 @@ impl Builder {
         }
     }
 
-    /// Counts the normal exit that precedes a restart decision as a failure, since the service is meant to keep running.
+    /// Counts the normal exit that precedes a restart decision as a failure, since the service is meant to
+    /// keep running.
     fn count_normal_exit(&mut self, decision: &FactLine) {
         let exit = self.normal_exits.remove(&decision.path);
         if let Some(exit) = exit.filter(|exit| exit.incident == decision.incident) {
@@ -328,7 +331,8 @@ impl Builder {
         }
     }
 
-    /// Moves the last failure of a service, with its consequences, to the incident of the dependency that caused it.
+    /// Moves the last failure of a service, with its consequences, to the incident of the dependency that
+    /// caused it.
     fn charge_to_dependency(&mut self, fact: &FactLine) {
         self.count_normal_exit(fact);
 
@@ -396,8 +400,8 @@ impl Builder {
         }
     }
 
-    /// Adds a command to the incidents that have services down at or below its path. Returns the command, unless its
-    /// operator is unknown, and the last of those incidents.
+    /// Adds a command to the incidents that have services down at or below its path. Returns the command,
+    /// unless its operator is unknown, and the last of those incidents.
     fn note_action(&mut self, fact: &FactLine, command: Command) -> (Option<Action>, Option<usize>) {
         let open: BTreeSet<usize> =
             self.down_within(&fact.path).into_iter().map(|(_, number)| number).collect();
@@ -472,8 +476,8 @@ impl Builder {
         self.drafts.get(self.settled).is_none_or(|draft| draft.incident.began > until)
     }
 
-    /// Corrects the services that are down from the present state. No event says that a service will not come back, and the
-    /// events of an old failure may be gone.
+    /// Corrects the services that are down from the present state. No event says that a service will not come
+    /// back, and the events of an old failure may be gone.
     pub(super) fn compare_with(&mut self, children: &[ChildState], now: u64) {
         let rows: HashMap<&str, &ChildState> = children.iter().map(|row| (row.path.as_str(), row)).collect();
         for (path, number) in self.down_within("") {
@@ -523,7 +527,8 @@ impl Builder {
         let tops: HashSet<&str> = query.paths.iter().map(String::as_str).collect();
         let is_selected = |path: &String| with_ancestors(path).any(|path| tops.contains(path));
 
-        // A command that only led to a failure, such as a signal, is listed with that failure instead of on its own.
+        // A command that only led to a failure, such as a signal, is listed with that failure instead of on
+        // its own.
         let failures =
             self.drafts.iter().filter(|draft| draft.incident.kind == Kind::Failure && !draft.is_merged);
         let listed: HashSet<(u64, String)> = failures

@@ -373,7 +373,8 @@ impl ServiceImporter<'_> {
         );
     }
 
-    /// Returns whether a tree can start the service at its first connection. If not, the difference is reported.
+    /// Returns whether a tree can start the service at its first connection. If not, the difference is
+    /// reported.
     fn can_be_lazy(&mut self) -> bool {
         if self.has_key("kind") {
             let why = "a one-shot runs when the tree starts, not at each connection";

@@ -295,8 +295,8 @@ impl<'s> ServiceImporter<'s> {
         self.import_reload(service);
     }
 
-    /// Converts the `*DirectoryMode=` keys to commands. The directories belong to the service's user, so a hook
-    /// can change their mode.
+    /// Converts the `*DirectoryMode=` keys to commands. The directories belong to the service's user, so a
+    /// hook can change their mode.
     fn take_directory_modes(&mut self) -> Vec<ImportedCommand> {
         let variables = self.directory_variables();
         let mut commands = Vec::new();

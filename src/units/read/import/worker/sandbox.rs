@@ -70,7 +70,8 @@ impl ServiceImporter<'_> {
             }
 
             writable.extend(configuration);
-            // This is the former name of `ReadWritePaths=`. The line is reported, but its paths stay writable.
+            // This is the former name of `ReadWritePaths=`. The line is reported, but its paths stay
+            // writable.
             let former = self.unit().loaded.words("Service", "ReadWriteDirectories");
             writable.extend(former.iter().map(|(_, word)| bare(&word.text)));
             for key in ["ProtectSystem", "ProtectHome", "ProtectControlGroups", "ProtectKernelTunables"] {
