@@ -13,6 +13,8 @@ use crate::support::wait::outlast_lease;
 
 /// The last release without revisions, and the first with `apply_first`.
 const BEFORE_REVISIONS: &str = "7fa6a7b4";
+/// The release whose `stop` takes no message.
+const BEFORE_STOP_MESSAGES: &str = "2723e97";
 
 /// A tree that every release can run.
 const BASIC_TREE: &str = r#"
@@ -185,22 +187,33 @@ fn a_live_tree_is_upgraded_from_every_release_and_taken_back() {
     for commit in releases().iter().map(|release| name(release)) {
         let mut bed = start_released(&commit, BASIC_TREE);
         crash_web(&bed);
-        bed.client_ok(&["stop", "stopped", "-m", "hands inside"]);
         bed.client_ok(&["hold", "held", "-m", "measuring"]);
+        let mut messages = vec!["measuring"];
+        if commit == BEFORE_STOP_MESSAGES {
+            bed.client_ok(&["stop", "stopped"]);
+        } else {
+            bed.client_ok(&["stop", "stopped", "-m", "cleaning"]);
+            messages.push("cleaning");
+        }
+        let check_messages = |bed: &Bed| {
+            let status = bed.client_ok(&["status"]);
+            assert!(messages.iter().all(|message| status.contains(message)), "{commit}: {status}");
+        };
 
         // Today's command line reads the release's daemon.
         bed.set_program(&program());
-        assert!(bed.client_ok(&["status"]).contains("hands inside"), "{commit}");
+        check_messages(&bed);
         assert!(bed.client_ok(&["why", "web"]).contains("SIGKILL"), "{commit}");
         assert!(bed.client_ok(&["metrics"]).contains("woodward_up 1"), "{commit}");
 
         for (release, file) in [("v2", program()), ("v3", released(&commit))] {
             let pids = [bed.pid("t/web"), bed.pid("t/held")];
             switch_to(&mut bed, &file);
-            bed.wait("the takeover", |bed| bed.client(&["is-up", "web", "held"]).status.success());
+            bed.wait("the takeover", |bed| {
+                ["web", "held"].iter().all(|path| bed.client(&["is-up", path]).status.success())
+            });
             assert_eq!([bed.pid("t/web"), bed.pid("t/held")], pids, "{commit}");
-            let status = bed.client_ok(&["status"]);
-            assert!(status.contains("hands inside") && status.contains("measuring"), "{commit}: {status}");
+            check_messages(&bed);
 
             crash_web(&bed);
             bed.client_ok(&["apply", "--var", &format!("release={release}")]);
