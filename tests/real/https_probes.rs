@@ -194,7 +194,7 @@ fn a_generated_unit_runs_the_same_probes_and_is_imported_again() {
     assert_eq!(fs::metadata(&unit).expect("it was generated").permissions().mode() & 0o777, 0o600);
     assert!(!bed.client_ok(&["units", "explain", &unit]).contains("hunter2"));
 
-    let text = bed.read("units/u-a.service").replace("%%", "%");
+    let text = bed.read("units/u-a.service").replace("\\\n", " ").replace("%%", "%");
     let words = |key: &str| -> Vec<Vec<String>> {
         text.lines().filter_map(|line| shlex::split(line.strip_prefix(key)?)).collect()
     };
