@@ -83,6 +83,8 @@ def events(side: Side) -> None:
     side.note({int(line.rpartition("when:")[2]) % 5 for line in received if "TICK" in line})
     received = [re.sub(r"(serial|len):\d+|(pid):[1-9]\d*", r"\1\2", line) for line in received if "TICK" not in line]
     log = re.findall(r"(?m)^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} (?!INFO waiting)(.*)", read(side, "console"))
+    # supervisord repeats SIGKILL if it has not reaped the process within stopwaitsecs.
+    log = [line for at, line in enumerate(log) if not (line.startswith("WARN killing") and line in log[:at])]
     side.note(sorted(line for line in received if "PROCESS_LOG" in line))
     for name in ("web", "once", "bad", "deaf", "missing", "SUPERVISOR_STATE", "supervisord started", "received"):
         for line in received + log:
