@@ -78,9 +78,14 @@ pub(crate) fn find_by_id(id: &str, pid: i32) -> Option<i32> {
         fs::read_to_string(format!("/proc/{pid}/task/{pid}/cgroup")).is_ok_and(|groups| groups.contains(id))
     };
     let all = fs::read_dir("/proc").ok().filter(|_| has_container_id(id))?.flatten();
-    std::iter::once(pid)
-        .chain(all.filter_map(|entry| entry.file_name().to_str()?.parse().ok()))
-        .find(is_member)
+    if is_member(&pid) {
+        return Some(pid);
+    }
+
+    // PIDs wrap around, so the lowest one may belong to a child that is about to exit.
+    let members = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok()).filter(is_member);
+    let by_age = members.map(|pid| (crate::os::clock::started(pid), pid));
+    by_age.filter(|(started, _)| *started != 0).min().map(|(_, pid)| pid)
 }
 
 fn has_container_id(name: &str) -> bool {
