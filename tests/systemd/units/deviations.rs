@@ -54,11 +54,14 @@ fn every_deviation_has_a_row_and_a_test() {
         assert!(readme.contains(&row), "docs/reference/unit-deviations.md has no row\n{row}");
         assert!(tests.contains(&format!("fn {test}()")), "no test {test}");
     }
-    for name in WITHOUT_VARIANT.into_iter().chain(["no-busy"]) {
+    let tested_elsewhere = ["no-busy", "fewer-alerts"];
+    for name in WITHOUT_VARIANT.into_iter().chain(tested_elsewhere) {
         assert!(readme.contains(&format!("\n| `{name}` |")), "no row for {name}");
     }
-    let rows = Deviation::ALL.len() + WITHOUT_VARIANT.len() + 1;
-    assert_eq!(readme.matches("\n| `").count(), rows, "a row names no deviation");
+    let rows = Deviation::ALL.len() + WITHOUT_VARIANT.len() + tested_elsewhere.len();
+    // The page also has a table of systemd's settings, whose names are capitalized.
+    let found = readme.split("\n| `").skip(1).filter(|row| row.starts_with(char::is_lowercase));
+    assert_eq!(found.count(), rows, "a row names no deviation");
 }
 
 /// The deviations that only the command line reports, because `Deviation` cannot gain variants.
