@@ -24,7 +24,7 @@ pub(crate) fn hurried(order: Order) -> Order {
 pub(super) fn stopped_groups(view: &View) -> BTreeSet<String> {
     let stopped = view.groups.iter().map(|group| &group.name).filter(|name| {
         let owner = view.register.owner(name);
-        view.register.wish(name).is_some_and(|wish| wish.is_stop())
+        view.register.wish(name).is_some_and(|request| request.is_stop())
             || owner.is_some_and(|(_, owner)| owner.node.is_none() && matches!(owner.why, Why::Stopped(_)))
     });
     stopped.map(|name| name.to_string()).collect()

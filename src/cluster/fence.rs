@@ -176,10 +176,11 @@ impl Options {
         let Some(file) = file else { return Ok(Options::parse("", node)) };
         let cannot = |why: String| format!("cannot read its options in {}: {why}", file.display());
         let path = file.to_owned();
-        let (tell, told) = oneshot::channel();
-        let reads = std::thread::Builder::new().spawn(move || drop(tell.send(std::fs::read_to_string(path))));
+        let (sender, receiver) = oneshot::channel();
+        let reads =
+            std::thread::Builder::new().spawn(move || drop(sender.send(std::fs::read_to_string(path))));
         reads.map_err(|error| cannot(error.to_string()))?;
-        let read = timeout(within, told).await.map_err(|_| cannot("timed out".to_owned()))?;
+        let read = timeout(within, receiver).await.map_err(|_| cannot("timed out".to_owned()))?;
         let text = read.map_err(|error| cannot(error.to_string()))?;
         Ok(Options::parse(&text.map_err(|error| cannot(error.to_string()))?, node))
     }

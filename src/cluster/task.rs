@@ -505,7 +505,7 @@ impl Task {
         let handles = (self.dispatcher.clone(), self.os.clone());
         let (sender, wanted) = oneshot::channel();
         self.handovers.insert(group.clone(), sender);
-        let stop = self.cluster.view().register.wish(&group).map(|wish| wish.order.clone());
+        let stop = self.cluster.view().register.wish(&group).map(|request| request.order.clone());
 
         // The engine withdraws a cancelled move or stop, but it cannot tell a cancelled drain from a failed
         // one.

@@ -343,12 +343,12 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Keeps the endpoints whose result in `told` is a success, and adds the errors to `silent`. Fails if no
+    /// Keeps the endpoints whose result in `results` is a success, and adds the errors to `silent`. Fails if no
     /// endpoint is left.
-    pub fn without_silent<T>(&self, told: Vec<Result<T, Problem>>) -> Result<Answers, Problem> {
+    pub fn without_silent<T>(&self, results: Vec<Result<T, Problem>>) -> Result<Answers, Problem> {
         let mut endpoints = Vec::new();
         let mut silent = Vec::from_iter(self.silent.clone());
-        for (endpoint, answer) in self.endpoints.iter().zip(told) {
+        for (endpoint, answer) in self.endpoints.iter().zip(results) {
             match answer {
                 Ok(_) => endpoints.push(endpoint.clone()),
                 Err(problem) => silent.push(problem),

@@ -666,10 +666,10 @@ async fn an_older_generation_is_refused() {
 async fn sd_notify_messages_are_accepted_only_from_the_service() {
     let bed = bed().await;
     let dir = tempfile::tempdir().expect("a directory");
-    let (told, mut unauthorized) = mpsc::unbounded_channel();
+    let (rejections, mut unauthorized) = mpsc::unbounded_channel();
     let file = dir.path().join("notify");
     let server = notify::NotifyServer::open(&bed.os, &file, move |sender| {
-        let _ = told.send(sender);
+        let _ = rejections.send(sender);
     })
     .expect("a server");
     let (notify, mut notices) = mpsc::unbounded_channel();

@@ -311,9 +311,9 @@ mod tests {
             printer.format_event(&fact(NOW)),
             "03:13:20.000  acs/naming              ended: SIGKILL\n"
         );
-        let told = FactLine::note(NOW, 1, "t", 2, "held", "held by ana: \"now\nor \x1b[2Jnever\"".to_owned());
+        let held = FactLine::note(NOW, 1, "t", 2, "held", "held by ana: \"now\nor \x1b[2Jnever\"".to_owned());
         assert_eq!(
-            printer.format_event(&told).lines().last(),
+            printer.format_event(&held).lines().last(),
             Some("03:13:20.000  t                       held by ana: \"now or ?[2Jnever\"")
         );
         assert!(printer.format_event(&fact(NOW - 86_400_000)).starts_with("2026-11-20\n"));

@@ -52,7 +52,7 @@ fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
     let Some(node) = source.iter().rev().find_map(name) else { return Vec::new() };
     let mut parts = Vec::new();
     let mut part = Vec::<FactLine>::new();
-    let mut told = SegmentTracker::default();
+    let mut tracker = SegmentTracker::default();
     // The index at which time last went backward. A clock was set, the machine has no battery-backed clock,
     // or another log begins there.
     let mut back = None;
@@ -60,14 +60,14 @@ fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
         let before = part.last().filter(|last| last.at > fact.at);
         let numbers = before.is_some_and(|last| last.seq > fact.seq) && !begins_a_boot(&fact);
         back = before.map(|_| part.len()).or(back);
-        let again = told.is_repeat(&fact);
-        if again || back.is_some() && (numbers || told.is_out_of_order(&fact)) {
+        let again = tracker.is_repeat(&fact);
+        if again || back.is_some() && (numbers || tracker.is_out_of_order(&fact)) {
             let rest = part.split_off(back.take().unwrap_or(part.len()));
             parts.push(std::mem::replace(&mut part, rest));
-            told = SegmentTracker::default();
-            part.iter().for_each(|fact| told.add(fact));
+            tracker = SegmentTracker::default();
+            part.iter().for_each(|fact| tracker.add(fact));
         }
-        told.add(&fact);
+        tracker.add(&fact);
         part.push(fact);
     }
     parts.push(part);

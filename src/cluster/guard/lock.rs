@@ -80,19 +80,19 @@ pub(crate) fn run(args: Args) -> Result<ExitCode, Failure> {
     let mut dead_man_timer = DeadManTimer::arm(args.fuse).map_err(cannot)?;
     let mut command = BoundCommand::start(&args.command).map_err(cannot)?;
 
-    let (tell, told) = channel();
+    let (loss_sender, losses) = channel();
     let every = args.every;
     let mut looking = lock.clone();
     // The file is watched on another thread. A hung file server is not a reason to kill the command, and must
     // not block this loop.
-    std::thread::spawn(move || looking.watch(every, &tell));
+    std::thread::spawn(move || looking.watch(every, &loss_sender));
 
     loop {
         dead_man_timer.renew().map_err(cannot)?;
         if let Some(code) = command.wait(every).map_err(cannot)? {
             return Ok(ExitCode::from(code));
         }
-        if let Ok(why) = told.try_recv() {
+        if let Ok(why) = losses.try_recv() {
             command.kill().map_err(cannot)?;
             return Err(lock.failure("keep", &why));
         }

@@ -249,7 +249,7 @@ impl ClusterProblems {
             && view.register.state(name).is_some_and(|state| {
                 state.phase == Phase::Stopped && assignment.is_some_and(|(epoch, _)| epoch == state.epoch)
             });
-        if is_stopped || is_retained || view.register.wish(name).is_some_and(|wish| wish.is_stop()) {
+        if is_stopped || is_retained || view.register.wish(name).is_some_and(|request| request.is_stop()) {
             return Standing::NoFault(Condition::Stopped);
         }
         if self.failsafe_status(name) == Some(&Status::Active) {

@@ -121,7 +121,7 @@ pub fn value(value: &Value) -> String {
             serde_json::to_string(&AvoidJson { why: avoid.why.clone(), since: avoid.since })
         }
         Value::Probe(probe) => serde_json::to_string(&ProbeJson::from(probe)),
-        Value::Move(wish) => serde_json::to_string(&MoveRequestJson::from(wish)),
+        Value::Move(request) => serde_json::to_string(&MoveRequestJson::from(request)),
         Value::Order(order) => serde_json::to_string(&RequesterJson::from(order)),
         Value::Pause(Pause { order, lasts }) => {
             serde_json::to_string(&MaintenanceJson { order: order.into(), pause: Some(millis(*lasts)) })
@@ -488,8 +488,8 @@ impl From<ProbeJson> for Probe {
 }
 
 impl From<&Wish> for MoveRequestJson {
-    fn from(wish: &Wish) -> Self {
-        MoveRequestJson { to: text(&wish.to), order: (&wish.order).into() }
+    fn from(request: &Wish) -> Self {
+        MoveRequestJson { to: text(&request.to), order: (&request.order).into() }
     }
 }
 

@@ -511,7 +511,9 @@ fn group_status(view: &View, name: &Name, now: Time, wall: u64) -> Part {
         phase_since: phase.map(|state| state.since).filter(|since| *since > 0),
         start_took: state.and_then(|state| state.start_took),
         stop_took: state.and_then(|state| state.stop_took),
-        wish: register.wish(name).map(|wish| Wish { to: text(&wish.to), by: Word::from(&wish.order) }),
+        wish: register
+            .wish(name)
+            .map(|request| Wish { to: text(&request.to), by: Word::from(&request.order) }),
         probe: register.probe(name).map(|probe| Probe {
             node: probe.node.to_string(),
             able: probe.result.as_ref().map(Result::is_ok),

@@ -103,11 +103,11 @@ impl<H: DaemonApi> ServerState<H> {
 /// If no thread can be created, the work runs on the current one. So a service that has used up all threads
 /// can still be stopped.
 pub(super) async fn run_blocking<T: Send + 'static>(work: impl Fn() -> T + Clone + Send + 'static) -> T {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let there = work.clone();
     // If the thread cannot be created, the sender is dropped at once.
-    let _ = std::thread::Builder::new().spawn(move || drop(tell.send(there())));
-    told.await.unwrap_or_else(|_| work())
+    let _ = std::thread::Builder::new().spawn(move || drop(sender.send(there())));
+    receiver.await.unwrap_or_else(|_| work())
 }
 
 #[cfg(all(test, feature = "full"))]

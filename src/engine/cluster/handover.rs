@@ -94,14 +94,14 @@ impl Cluster {
 
     fn requested_move(&self, i: usize) -> Option<Handover> {
         let group = &self.config.groups[i];
-        let wish = self.register.wish(&group.name)?;
+        let request = self.register.wish(&group.name)?;
         let placement = self.placement();
-        let to = match &wish.to {
+        let to = match &request.to {
             Some(to) if *to != self.config.me && placement.obstacles(group, to).is_empty() => to.clone(),
             Some(_) => return None,
             None => self.alternative_node(i, &placement)?,
         };
-        Some(Handover { to: Some(to), ..Handover::because(Why::Moved(wish.order.clone())) })
+        Some(Handover { to: Some(to), ..Handover::because(Why::Moved(request.order.clone())) })
     }
 
     /// Drops move requests that are already satisfied or have become impossible, so that they do not take
@@ -113,20 +113,21 @@ impl Cluster {
                 continue;
             };
             let group = &self.config.groups[i].name;
-            let Some(wish) = self.register.wish(group).filter(|wish| self.may_decide() || wish.is_stop())
+            let Some(request) =
+                self.register.wish(group).filter(|request| self.may_decide() || request.is_stop())
             else {
                 self.local_groups[i].forget = None;
                 continue;
             };
 
             let revision = self.register.revision_of(&Key::Move(group.clone()));
-            if wish.is_stop() || self.local_groups[i].forget == Some(revision) {
+            if request.is_stop() || self.local_groups[i].forget == Some(revision) {
                 continue;
             }
 
             let placement = self.placement();
             let rules = &self.config.groups[i];
-            let why = match &wish.to {
+            let why = match &request.to {
                 Some(to) if *to == self.config.me => Some(format!("it is on {to} already")),
                 Some(to) => placement.obstacle(rules, to).map(|obstacle| format!("{to}: {obstacle}")),
                 None => {

@@ -232,9 +232,9 @@ impl Cluster {
             draft.put(Key::State(group.name.clone()), Value::State(state));
         }
 
-        let wish = self.register.wish(&group.name).and_then(|wish| wish.to.as_ref());
+        let requested = self.register.wish(&group.name).and_then(|request| request.to.as_ref());
         let elsewhere =
-            PlacementOptions { prefer: then.to.as_ref().or(wish), except: Some(me), patient: false };
+            PlacementOptions { prefer: then.to.as_ref().or(requested), except: Some(me), patient: false };
         match placement.place(group, elsewhere) {
             // The target may have died or have got another release while the group was stopping.
             PlacementResult::On(node)

@@ -149,13 +149,14 @@ impl Cluster {
         // A stop runs no command, so it fails here only if an operator has cancelled its wait.
         let is_cancelled_stop =
             matches!(last.why, Why::Stopped(_)) && last.is_wanted && self.leaving.is_none();
-        let wish = (is_cancelled_stop || matches!(last.why, Why::Moved(_))).then_some(last.revision);
+        let request_revision =
+            (is_cancelled_stop || matches!(last.why, Why::Moved(_))).then_some(last.revision);
         self.dirty = true;
         if let Err(words) = result {
             effects.push(Effect::Fact(Fact::NotMoved { group: group.clone(), why: words }));
             // A move request that was made in the meantime is a new request, and is kept.
-            if wish == Some(self.register.revision_of(&Key::Move(group.clone()))) {
-                self.local_groups[i].forget = wish;
+            if request_revision == Some(self.register.revision_of(&Key::Move(group.clone()))) {
+                self.local_groups[i].forget = request_revision;
             }
         }
     }

@@ -366,7 +366,7 @@ impl Register {
     /// Returns the pending request to move a group.
     pub fn wish(&self, group: &Name) -> Option<&Wish> {
         match self.get(&Key::Move(group.clone()))? {
-            Value::Move(wish) => Some(wish),
+            Value::Move(request) => Some(request),
             _ => None,
         }
     }

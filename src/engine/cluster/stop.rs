@@ -14,8 +14,8 @@ use super::{Condition, Key, Name, Transaction, Value, Write};
 impl Cluster {
     /// Returns the reason to record if an operator has requested that a group be stopped.
     pub(super) fn requested_stop(&self, group: &Name) -> Option<Why> {
-        let wish = self.register.wish(group).filter(|wish| wish.is_stop());
-        wish.map(|wish| stopped_by(&wish.order)).or_else(|| self.noted_stop(group))
+        let request = self.register.wish(group).filter(|request| request.is_stop());
+        request.map(|request| stopped_by(&request.order)).or_else(|| self.noted_stop(group))
     }
 
     /// Builds the transaction for a request to stop a group. A group without an owner is marked at once.

@@ -39,7 +39,7 @@ pub(super) struct Ledger<'a> {
     /// The names of the sections that were reported as a whole.
     whole: BTreeSet<&'a str>,
     /// The remarks so far. A program with several processes would otherwise repeat each of its remarks.
-    remarks: BTreeSet<String>,
+    reported: BTreeSet<String>,
     /// The variables that were reported as not set.
     pub unset: BTreeSet<String>,
 }
@@ -74,7 +74,7 @@ impl<'a> Importer<'a> {
 
     /// Reports a difference in behaviour, only at the first place to which it applies.
     pub(super) fn note_once(&mut self, place: &str, what: &str, why: &str) {
-        if self.ledger.remarks.insert(why.to_owned()) {
+        if self.ledger.reported.insert(why.to_owned()) {
             self.note(place, what, why);
             self.warnings.push(format!("{place}: {what}: {why}"));
         }
@@ -94,7 +94,7 @@ impl<'a> Importer<'a> {
 
     fn new_remark(&mut self, place: &str, what: String, why: &str) -> Option<Remark> {
         let remark = Remark { place: place.to_owned(), what, why: why.to_owned() };
-        self.ledger.remarks.insert(remark.to_string()).then_some(remark)
+        self.ledger.reported.insert(remark.to_string()).then_some(remark)
     }
 
     pub(super) fn error(&mut self, place: &str, why: impl std::fmt::Display) {

@@ -140,8 +140,8 @@ impl Limits {
     /// once.
     pub fn take_unenforced(&self, path: &str) -> Option<Vec<&'static str>> {
         let mut noted = self.missing.locked();
-        let (told, keys) = noted.get_mut(path)?;
-        (!std::mem::replace(told, true)).then(|| keys.clone())
+        let (is_reported, keys) = noted.get_mut(path)?;
+        (!std::mem::replace(is_reported, true)).then(|| keys.clone())
     }
 
     fn set_unenforced(&self, path: &str, missing: Vec<&'static str>) {

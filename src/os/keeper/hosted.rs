@@ -413,15 +413,15 @@ mod tests {
         // SAFETY: the handler does nothing, and no other test uses this signal.
         unsafe { libc::signal(libc::SIGURG, handler as libc::sighandler_t) };
         std::thread::scope(|scope| {
-            let (tell, told) = std::sync::mpsc::channel();
+            let (sender, receiver) = std::sync::mpsc::channel();
             let over = &over;
             let waiting = scope.spawn(move || {
                 // SAFETY: the call takes no arguments.
-                tell.send(unsafe { libc::pthread_self() }).expect("the test waits for it");
+                sender.send(unsafe { libc::pthread_self() }).expect("the test waits for it");
                 wait_for_exit(pid, Duration::from_secs(3600));
                 over.load(Ordering::SeqCst)
             });
-            let thread = told.recv().expect("its name");
+            let thread = receiver.recv().expect("its name");
             for _ in 0..1000 {
                 // SAFETY: the thread is not joined yet.
                 unsafe { libc::pthread_kill(thread, libc::SIGURG) };

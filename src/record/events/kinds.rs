@@ -573,10 +573,10 @@ mod tests {
         }
 
         // The kinds of cluster events are all in one function.
-        let told = sources.iter().find_map(|text| text.split_once("pub fn fact(fact: &Fact) -> "));
-        let (_, told) = told.expect("it is in cluster/messages.rs");
-        let told = told.split("\n}\n").next().unwrap_or_default().split('"').skip(1).step_by(2);
-        missing.extend(told.filter(is_kind).filter(|word| find(word).is_none()).map(str::to_owned));
+        let function = sources.iter().find_map(|text| text.split_once("pub fn fact(fact: &Fact) -> "));
+        let (_, function) = function.expect("it is in cluster/messages.rs");
+        let literals = function.split("\n}\n").next().unwrap_or_default().split('"').skip(1).step_by(2);
+        missing.extend(literals.filter(is_kind).filter(|word| find(word).is_none()).map(str::to_owned));
 
         assert_eq!(missing, [] as [&str; 0], "kinds without a row in the table");
     }

@@ -57,7 +57,7 @@ fn rereading_an_unchanged_tree_is_not_a_change() {
 fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("t.toml");
-    let wish = |path: &str, key: &str, value: &str| Set {
+    let request = |path: &str, key: &str, value: &str| Set {
         path: path.to_owned(),
         values: vec![(key.to_owned(), value.to_owned())],
         save: false,
@@ -65,7 +65,7 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
 
     std::fs::write(&file, tree("t", 1000, "")).expect("a file");
     std::fs::create_dir(dir.path().join("t.d")).expect("a directory");
-    let saved = set::put("", &wish("t/a", "cpu_weight", "200")).expect("a layer");
+    let saved = set::put("", &request("t/a", "cpu_weight", "200")).expect("a layer");
     std::fs::write(set::layer_of(&file), &saved).expect("a file");
     let (mut applied, mut plans) = running(std::slice::from_ref(&file));
 
@@ -73,7 +73,7 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
     for (path, value, weights) in
         [("t/b", "300", ["200", "300"]), ("t/a", "400", ["400", "300"]), ("t/a", "200", ["200", "300"])]
     {
-        let set = wish(path, "cpu_weight", value);
+        let set = request(path, "cpu_weight", value);
         let proposal =
             override_proposal(&applied, &set, &plans).unwrap_or_else(|why| panic!("{path}: {why}"));
         applied.set_overrides(&file, proposal.overrides.expect("a layer"));
@@ -88,7 +88,7 @@ fn saved_overrides_stay_in_effect_when_another_limit_is_set() {
     assert_eq!(set::differing(layer, beneath, "t/b"), ["cpu_weight"]);
 
     let proposal =
-        override_proposal(&applied, &wish("t/b", "cpu_weight", ""), &plans).expect("it can be set");
+        override_proposal(&applied, &request("t/b", "cpu_weight", ""), &plans).expect("it can be set");
     applied.set_overrides(&file, proposal.overrides.expect("a layer"));
     assert_eq!(applied.unsaved_overrides(&file), None, "all as on the disk");
 }

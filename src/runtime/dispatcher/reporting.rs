@@ -59,13 +59,13 @@ fn is_unexpected_exit(what: What) -> bool {
 
 /// Returns what the worker has reported about the failure that an event describes.
 fn failure_details(live: &LiveGeneration, what: What) -> Option<StartError> {
-    let remarks = live.details.as_ref();
+    let details = live.details.as_ref();
     match what {
         What::StartFailed { why: FailedStart::TooLate } | What::Ended { reason: Reason::NotReady, .. } => {
             live.worker.readiness_failure().map(StartError::from)
         }
-        What::StartFailed { .. } | What::Ended { .. } => remarks.and_then(|remarks| remarks.error.clone()),
-        What::Sick => remarks.and_then(|remarks| remarks.health_failure.clone()).map(StartError::from),
+        What::StartFailed { .. } | What::Ended { .. } => details.and_then(|details| details.error.clone()),
+        What::Sick => details.and_then(|details| details.health_failure.clone()).map(StartError::from),
         _ => None,
     }
 }
@@ -87,9 +87,9 @@ impl Dispatcher {
 
     /// Records the queued facts in order.
     pub(super) fn record_pending_facts(&mut self) {
-        let mut untold = std::mem::take(&mut self.queues.pending_facts);
-        untold.drain(..).for_each(|untold| self.record_fact(&untold));
-        self.queues.pending_facts = untold;
+        let mut pending = std::mem::take(&mut self.queues.pending_facts);
+        pending.drain(..).for_each(|fact| self.record_fact(&fact));
+        self.queues.pending_facts = pending;
     }
 
     /// Records that a failure is charged to a dependency.
@@ -121,7 +121,7 @@ impl Dispatcher {
         if let Some(live) = live {
             error = failure_details(live, fact.what);
             extras.pid = live.worker.pid();
-            extras.by_hand = live.details.as_ref().and_then(|remarks| remarks.manual_signal);
+            extras.by_hand = live.details.as_ref().and_then(|details| details.manual_signal);
         }
 
         let plans = self.configuration.plans.load();

@@ -183,10 +183,10 @@ mod tests {
             }
             Ok(())
         };
-        let told = RefCell::new(Vec::new());
-        poll_until_ready(Duration::from_secs(3), attempt, |why| told.borrow_mut().push(why.why.clone()))
+        let reported = RefCell::new(Vec::new());
+        poll_until_ready(Duration::from_secs(3), attempt, |why| reported.borrow_mut().push(why.why.clone()))
             .await;
-        assert_eq!(told.into_inner(), ["no answer within 3s"]);
+        assert_eq!(reported.into_inner(), ["no answer within 3s"]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -198,8 +198,8 @@ mod tests {
                 None => Ok(()),
             }
         };
-        let told = RefCell::new(Vec::new());
-        poll_until_ready(ATTEMPT_TIMEOUT, attempt, |why| told.borrow_mut().push(why.why.clone())).await;
-        assert_eq!(told.into_inner(), ["a", "b"]);
+        let reported = RefCell::new(Vec::new());
+        poll_until_ready(ATTEMPT_TIMEOUT, attempt, |why| reported.borrow_mut().push(why.why.clone())).await;
+        assert_eq!(reported.into_inner(), ["a", "b"]);
     }
 }

@@ -111,10 +111,10 @@ async fn a_worker_panic_is_recorded_and_the_service_keeps_running() {
     let before = bed.row("t/a");
     for n in 1..=2 {
         bed.handle.inbox.post(Input::PanicWorker { path: "t/a".into() });
-        let told = |handle: &Handle| {
+        let is_recorded = |handle: &Handle| {
             handle.record().facts("t/a").iter().filter(|fact| fact.is(FactKind::WorkerFailed)).count() == n
         };
-        bed.wait("the fact", told).await;
+        bed.wait("the fact", is_recorded).await;
     }
     let after = bed.row("t/a");
     assert_eq!((after.pid, after.generation, after.restarts), (before.pid, before.generation, 0));
@@ -132,10 +132,10 @@ async fn repeated_worker_panics_kill_and_restart_the_service() {
     let before = bed.row("t/a");
     for n in 1..=4 {
         bed.handle.inbox.post(Input::PanicWorker { path: "t/a".into() });
-        let told = |handle: &Handle| {
+        let is_recorded = |handle: &Handle| {
             handle.record().facts("t/a").iter().filter(|fact| fact.is(FactKind::WorkerFailed)).count() == n
         };
-        bed.wait("the fact", told).await;
+        bed.wait("the fact", is_recorded).await;
     }
     bed.wait("the restart", |handle| handle.view().row("t/a").is_some_and(|row| row.restarts == 1)).await;
     bed.wait("both again", is_up).await;
@@ -162,12 +162,12 @@ shutdown = "10ms"
     let bed = TestRuntime::start(&text).await;
     bed.wait("the socket", is_up).await;
     let _caller = std::os::unix::net::UnixStream::connect(&socket).unwrap();
-    let told = |handle: &Handle| {
+    let is_recorded = |handle: &Handle| {
         let facts = handle.record().facts("t/s");
         facts.iter().any(|fact| fact.is(FactKind::HookFailed))
             && facts.iter().any(|fact| fact.is(FactKind::Rests))
     };
-    bed.wait("its rest", told).await;
+    bed.wait("its rest", is_recorded).await;
     assert_eq!(bed.row("t/s").restarts, 0);
     bed.stop().await;
 }
@@ -223,8 +223,9 @@ ready.exec = ["false", "${env.REDIS_PASSWORD}"]
 "#;
     let bed = TestRuntime::start(&format!("environment_file = {:?}{keys}", secrets.path())).await;
 
-    let told = |handle: &Handle, kind| handle.record().facts("t/a").iter().any(|fact| fact.kind == kind);
-    bed.wait("the verdict", |handle| told(handle, "ready") && told(handle, "sick")).await;
+    let is_recorded =
+        |handle: &Handle, kind| handle.record().facts("t/a").iter().any(|fact| fact.kind == kind);
+    bed.wait("the verdict", |handle| is_recorded(handle, "ready") && is_recorded(handle, "sick")).await;
     let is_asked = |handle: &Handle| handle.view().row("t/b").is_some_and(|row| row.state == State::Starting);
     bed.wait("the one that is not ready", is_asked).await;
     let waits_for = bed.row("t/b").waits_for.unwrap_or_default();

@@ -381,12 +381,14 @@ impl Agent {
             return Ok(());
         }
         let Some(within) = action_timeout() else { return self.shut_down_and_sweep() };
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let agent = self.clone();
         // The receiver is gone after a timeout, so a send error is ignored.
-        std::thread::spawn(move || drop(tell.send(agent.shut_down_and_sweep())));
+        std::thread::spawn(move || drop(sender.send(agent.shut_down_and_sweep())));
         let patience = within.saturating_sub(STOP_REPORT_MARGIN).max(within / 2);
-        told.recv_timeout(patience).unwrap_or_else(|_| Err((OcfCode::Generic, self.describe_stuck_stop())))
+        receiver
+            .recv_timeout(patience)
+            .unwrap_or_else(|_| Err((OcfCode::Generic, self.describe_stuck_stop())))
     }
 
     fn describe_stuck_stop(&self) -> String {
@@ -453,11 +455,11 @@ impl Agent {
         self.vars.iter().for_each(|(name, value)| {
             command.arg("--var").arg(format!("{name}={value}"));
         });
-        let told = command
+        let output = command
             .output()
             .map_err(|e| (OcfCode::Generic, format!("cannot apply {}: {e}", self.tree.display())))?;
-        let why = String::from_utf8_lossy(&told.stderr).trim().to_owned();
-        if told.status.success() { Ok(()) } else { Err((OcfCode::Generic, why)) }
+        let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+        if output.status.success() { Ok(()) } else { Err((OcfCode::Generic, why)) }
     }
 
     /// Runs `woodward run` as a child and, if it fails, reports the reason. This is the `host` action.
@@ -495,16 +497,16 @@ impl Agent {
         if !self.resource.is_empty() && is_called_by_pacemaker() {
             self.publish_failure_reason(&why);
             // If the file is gone, a stop or a new start has already handled the failure.
-            let is_told = || {
+            let is_reported = || {
                 let marks = ["starting", "told", "stopping"];
                 (kept.is_ok() && !gave_up.exists())
                     || marks.iter().any(|end| self.marker_file(&host, end).exists())
             };
             let end = clock::now() + MAX_MONITOR_ABSENCE;
-            while !is_told() && clock::now() < end {
+            while !is_reported() && clock::now() < end {
                 Client::pause(POLL_INTERVAL);
             }
-            if is_told() {
+            if is_reported() {
                 return Ok(());
             }
 
@@ -578,10 +580,10 @@ fn monitor_outcome(report: &Report) -> Outcome {
     };
     let describe =
         |status: Status<'_>| format!("{}: {}", status.row.path, page::describe_state(status, now, zone));
-    let mut told = report.iter().filter(troubled).map(describe);
+    let mut descriptions = report.iter().filter(troubled).map(describe);
     let root = report.iter().next().filter(|root| root.verdict.condition.stays_down());
-    let first = told.next().or_else(|| root.map(describe));
-    match (first, told.count()) {
+    let first = descriptions.next().or_else(|| root.map(describe));
+    match (first, descriptions.count()) {
         (None, _) => Ok(()),
         (Some(one), 0) => Err((OcfCode::Degraded, one)),
         (Some(one), more) => Err((OcfCode::Degraded, format!("{one}; and {more} more"))),

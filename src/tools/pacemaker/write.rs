@@ -226,11 +226,11 @@ fn write_primitive(out: &mut String, primitive: &Primitive, indent: usize) {
 fn header_comment(trees: &[Config], use_by: &str) -> String {
     let names: Vec<&str> = trees.iter().map(|tree| tree.group.as_str()).collect();
     let mut out = format!("# {}: made by `woodward pacemaker generate`; {use_by}\n", names.join(", "));
-    let mut told: Vec<&String> = Vec::new();
+    let mut written: Vec<&String> = Vec::new();
     for note in trees.iter().flat_map(|tree| &tree.notes) {
-        if !told.contains(&note) {
+        if !written.contains(&note) {
             let _ = writeln!(out, "# {note}");
-            told.push(note);
+            written.push(note);
         }
     }
     for (group, constraint) in constraints(trees) {
@@ -264,12 +264,12 @@ fn fences(trees: &[Config]) -> Vec<&Primitive> {
 /// cycles.
 fn constraints(trees: &[Config]) -> impl Iterator<Item = (&String, &Constraint)> {
     let all = trees.iter().enumerate().flat_map(|(n, tree)| tree.constraints.iter().map(move |one| (n, one)));
-    let told = move |n: usize, constraint: &Constraint| {
+    let is_duplicate = move |n: usize, constraint: &Constraint| {
         let Constraint::Colocation { other, apart } = constraint else { return false };
         let back = Constraint::Colocation { other: trees[n].group.clone(), apart: *apart };
         trees[..n].iter().any(|tree| tree.group == *other && tree.constraints.contains(&back))
     };
-    all.filter(move |(n, constraint)| !told(*n, constraint))
+    all.filter(move |(n, constraint)| !is_duplicate(*n, constraint))
         .map(|(n, constraint)| (&trees[n].group, constraint))
 }
 

@@ -248,10 +248,10 @@ fn group_lines(report: &ClusterReport, part: &Part, style: Style) -> String {
     }
     why.extend(trouble);
     why.push(if is_retired(sheet, part) { "no node has its tree file".to_owned() } else { part.why.clone() });
-    if let Some(wish) = &part.wish {
-        let to = wish.to.as_deref().unwrap_or("another node");
-        let what = if wish.is_stop() { "stop".to_owned() } else { format!("move to {to}") };
-        why.push(format!("{what} requested by {}", requester(&wish.by)));
+    if let Some(request) = &part.wish {
+        let to = request.to.as_deref().unwrap_or("another node");
+        let what = if request.is_stop() { "stop".to_owned() } else { format!("move to {to}") };
+        why.push(format!("{what} requested by {}", requester(&request.by)));
     }
     if let Some(probe) = &part.probe {
         why.push(match (probe.able, &probe.why) {

@@ -131,7 +131,7 @@ pub fn clause(sentence: &str) -> String {
 /// Describes a row's last change and what it is waiting for, in one clause.
 pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
     let left = || row.next.as_deref().and_then(format::from_rfc3339).map(|next| next.saturating_sub(now));
-    let told = row.reason.as_deref().unwrap_or_default();
+    let reason = row.reason.as_deref().unwrap_or_default();
 
     let mut parts: Vec<String> = Vec::new();
     match row.state {
@@ -145,12 +145,14 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
             });
         }
         State::Parked => match left() {
-            Some(left) => parts.push(join_with_colon(&format!("parked, retry in {}", remaining(left)), told)),
-            None => parts.push(join_with_colon("parked", told)),
+            Some(left) => {
+                parts.push(join_with_colon(&format!("parked, retry in {}", remaining(left)), reason))
+            }
+            None => parts.push(join_with_colon("parked", reason)),
         },
         State::Backoff => match left() {
-            Some(left) => parts.push(join_with_colon(&format!("restart in {}", remaining(left)), told)),
-            None => parts.push(join_with_colon("restart pending", told)),
+            Some(left) => parts.push(join_with_colon(&format!("restart in {}", remaining(left)), reason)),
+            None => parts.push(join_with_colon("restart pending", reason)),
         },
         State::Starting | State::Stopping => {
             let doing = if row.state == State::Starting { "starting" } else { "stopping" };
@@ -162,18 +164,21 @@ pub fn reason(row: &ChildState, now: u64, zone: i32) -> String {
                 }
                 _ => doing.to_owned(),
             };
-            let what =
-                if row.state == State::Starting { row.waits_for.as_deref().unwrap_or(told) } else { told };
+            let what = if row.state == State::Starting {
+                row.waits_for.as_deref().unwrap_or(reason)
+            } else {
+                reason
+            };
             parts.push(join_with_colon(&doing, what));
         }
         State::Waiting => parts.push(match &row.waits_for {
             Some(path) => format!("waiting for {}", leaf(path)),
-            None => join_with_colon("waiting for its turn", told),
+            None => join_with_colon("waiting for its turn", reason),
         }),
         State::Stopped if row.manual && !row.is_stopped_by_operator() => {
             parts.push("manual start only".to_owned())
         }
-        State::Up | State::Done | State::Stopped if !told.is_empty() => parts.push(told.to_owned()),
+        State::Up | State::Done | State::Stopped if !reason.is_empty() => parts.push(reason.to_owned()),
         State::Up | State::Done | State::Stopped => {}
     }
 

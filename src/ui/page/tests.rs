@@ -266,12 +266,12 @@ fn the_heading_shows_the_condition_of_the_tree() {
 #[test]
 fn each_state_has_a_one_clause_reason() {
     let check = |row: Row, expected: &str| assert_eq!(reason(&older::read(row), NOW, 3600), expected);
-    let told = |row: Row, text: &str| Row { reason: Some(text.to_owned()), ..row };
+    let with_reason = |row: Row, text: &str| Row { reason: Some(text.to_owned()), ..row };
     let next = |row: Row, ms: u64| Row { next: Some(format::rfc3339(NOW + ms)), ..row };
     check(service("t/a", State::Up, 1, 1), "");
-    check(told(next(service("t/a", State::Backoff, 0, 1), 400), "exit 1"), "restart in 400ms: exit 1");
+    check(with_reason(next(service("t/a", State::Backoff, 0, 1), 400), "exit 1"), "restart in 400ms: exit 1");
     check(next(service("t/a", State::Stopping, 1, 2), 8000), "stopping, 2 of 10s");
-    check(told(service("t/a", State::Parked, 0, 2), "exit 78"), "parked: exit 78");
+    check(with_reason(service("t/a", State::Parked, 0, 2), "exit 78"), "parked: exit 78");
     check(
         Row { waits_for: Some("t/cdb".to_owned()), ..service("t/a", State::Waiting, 0, 2) },
         "waiting for cdb",

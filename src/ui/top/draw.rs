@@ -255,7 +255,7 @@ fn bottom_lines(board: &Board, width: usize) -> Vec<Line<'static>> {
             return consequences.chain(question.into_iter().map(|line| Line::from(line).bold())).collect();
         }
         (Mode::Reading(_), _) => Line::from("Up and Down scroll; any other key goes back").dim(),
-        (_, Some(told)) => Line::from(told.clone()).bold(),
+        (_, Some(message)) => Line::from(message.clone()).bold(),
         // On a narrow terminal the last entries are cut off.
         _ => Line::from("q quit  ? help  p problems  l logs  / search  s start  x stop  r restart").dim(),
     };

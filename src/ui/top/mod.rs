@@ -155,9 +155,9 @@ fn run_event_loop(
 
         // Hold back the result while the user is typing, confirming or reading.
         if board.mode == Mode::Browsing
-            && let Some(told) = outcomes.pop_front()
+            && let Some(outcome) = outcomes.pop_front()
         {
-            board.show_message(told);
+            board.show_message(outcome);
         }
         terminal.draw(|frame| draw::draw(frame, board)).map_err(cannot)?;
 
@@ -186,7 +186,7 @@ fn run_event_loop(
                 board.update(children, away);
                 board.problems = problems;
             }
-            Ok(Update::Outcome(told)) => outcomes.push_back(told),
+            Ok(Update::Outcome(outcome)) => outcomes.push_back(outcome),
             Ok(Update::Consequences(action, text)) if confirming.as_ref() == Some(&action) => {
                 board.consequences = Some(text);
             }

@@ -174,15 +174,15 @@ pub fn move_group(args: &MoveArgs) -> Result<Code, Failure> {
     // The request appears in the status after a short delay. Once it has appeared and gone, it has been
     // carried out or refused.
     let asked = clock::now();
-    let mut wished = false;
+    let mut was_requested = false;
     let after = follow_handover(&mut member, std::slice::from_ref(&group), args.wait.timeout, |sheet| {
         let part = sheet.group(&group)?;
         progress.update(part);
         watch.waiting_for(describe_next_step(part));
 
         let moved = part.epoch > before.epoch && is_settled(part);
-        wished |= part.wish.is_some();
-        let gone = part.wish.is_none() && (wished || clock::now() > asked + PROPAGATION_TIME);
+        was_requested |= part.wish.is_some();
+        let gone = part.wish.is_none() && (was_requested || clock::now() > asked + PROPAGATION_TIME);
         // A group without a node is still moving: its node is being fenced.
         let given_up = gone && part.node.is_some() && part.epoch == before.epoch && is_settled(part);
         (moved || given_up).then(|| part.clone())

@@ -117,7 +117,7 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
     #[serde(untagged)]
     enum Line {
         Kept { fact: FactLine },
-        Told(FactLine),
+        Bare(FactLine),
     }
 
     let lines = text.lines().enumerate().filter(|(_, line)| !line.trim().is_empty());
@@ -133,14 +133,14 @@ fn read_events(file: &Path) -> Result<Vec<FactLine>, Failure> {
 
         // Lines that a power failure has corrupted are skipped, as they are when a directory is read.
         let facts = lines.filter_map(|(_, line)| match line.ok()? {
-            Line::Kept { fact } | Line::Told(fact) => Some(fact),
+            Line::Kept { fact } | Line::Bare(fact) => Some(fact),
         });
         return Ok(steady(facts.collect()));
     }
 
     lines
         .map(|(n, line)| match line {
-            Ok(Line::Kept { fact } | Line::Told(fact)) => Ok(fact),
+            Ok(Line::Kept { fact } | Line::Bare(fact)) => Ok(fact),
             Err(_) => Err(cannot(format!("line {} is not an event", n + 1))
                 .hint("pass a history directory, or the output of `woodward events --since 30d --json`")),
         })

@@ -37,32 +37,32 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
     let member = Connection::find(target)?;
     let nodes = nodes.iter().map(|node| member.resolve_node(node)).collect::<Result<Vec<_>, _>>()?;
     let uri = format!("/v1/cluster/foresee?dead={}", encode(&nodes.join(",")));
-    let foretold: Vec<Foretold> = match member.get(&uri)? {
-        Some(foretold) => foretold,
+    let forecasts: Vec<Foretold> = match member.get(&uri)? {
+        Some(forecasts) => forecasts,
         None => crate::tools::pacemaker::status::preview(&member.status, &nodes)
             .map_err(|why| Failure::new(Code::Failed, format!("cannot predict the outcome: {why}")))?,
     };
     let text = if *json {
-        as_json(&foretold)?
+        as_json(&forecasts)?
     } else {
-        page(&member.status, &nodes, &foretold, Style::for_stdout())
+        page(&member.status, &nodes, &forecasts, Style::for_stdout())
     };
     report::print(&text);
     Ok(Code::Done)
 }
 
 /// Renders the groups of the `dead` nodes in start order, followed by the groups that are not affected.
-pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style) -> String {
+pub fn page(sheet: &Sheet, dead: &[String], forecasts: &[Foretold], style: Style) -> String {
     let s = if dead.len() == 1 { "s" } else { "" };
     let mut out =
         format!("if {} die{s} now, as seen from {} (preview only)\n\n", dead.join(", "), sheet.node);
-    if foretold.is_empty() {
+    if forecasts.is_empty() {
         out.push_str("nothing changes: no group runs there\n");
     }
 
-    let name = foretold.iter().map(|one| width(&one.group)).max().unwrap_or(0);
-    let to = foretold.iter().filter_map(|one| one.to.as_deref()).map(width).max().unwrap_or(0);
-    for one in foretold {
+    let name = forecasts.iter().map(|one| width(&one.group)).max().unwrap_or(0);
+    let to = forecasts.iter().filter_map(|one| one.to.as_deref()).map(width).max().unwrap_or(0);
+    for one in forecasts {
         let front = format!("{:<name$}  {}", one.group, one.from);
         let (place, text) = match (&one.to, &one.why) {
             (Some(node), note) => {
@@ -85,10 +85,10 @@ pub fn page(sheet: &Sheet, dead: &[String], foretold: &[Foretold], style: Style)
     let others: Vec<String> = sheet
         .groups
         .iter()
-        .filter(|part| !foretold.iter().any(|one| one.group == part.group))
+        .filter(|part| !forecasts.iter().any(|one| one.group == part.group))
         .map(|part| format!("{} ({})", part.group, part.node.as_deref().unwrap_or("on no node")))
         .collect();
-    if !others.is_empty() && !foretold.is_empty() {
+    if !others.is_empty() && !forecasts.is_empty() {
         out.push('\n');
         let text = format!("not affected: {}", others.join(", "));
         wrap(&text, WIDTH).iter().for_each(|line| out.push_str(&format!("{line}\n")));
@@ -133,7 +133,7 @@ mod tests {
             predicted,
             start_took,
         };
-        let foretold = [
+        let forecasts = [
             one("acs", Some("gas03"), None, 1, Some(4200), Some(1200)),
             one("naming-service", Some("gas01"), None, 2, None, None),
             one("mail", Some("gas01"), None, 1, None, Some(800)),
@@ -146,7 +146,7 @@ mod tests {
                 Some(90),
             ),
         ];
-        let text = page(&degraded_cluster(), &["gas02".to_owned()], &foretold, Style::plain(true));
+        let text = page(&degraded_cluster(), &["gas02".to_owned()], &forecasts, Style::plain(true));
         assert!(text.lines().all(|line| width(line) <= WIDTH), "{text}");
         insta::assert_snapshot!(text, @r#"
         if gas02 dies now, as seen from gas02 (preview only)

@@ -87,12 +87,12 @@ impl Digest {
                 // name of the enclosing tuple does.
                 let before = std::str::from_utf8(&text[word.clone()]).unwrap_or("");
                 let near = i - word.end <= 2;
-                let told = matches!(
+                let is_informational = matches!(
                     &text[field.clone()],
                     b"start_took" | b"stop_took" | b"silent" | b"quiet" | b"steady"
                 );
                 let of = match near {
-                    _ if told && matches!(before, "Time" | "Some" | "silent") => Class::Ignored,
+                    _ if is_informational && matches!(before, "Time" | "Some" | "silent") => Class::Ignored,
                     true => classify(before, separator),
                     false => classify_in_tuple(text, i),
                 };

@@ -104,13 +104,13 @@ impl State {
                 let answers =
                     node.flights.iter().filter(older).filter(|flight| flight.answer.is_some()).map(|f| f.id);
                 let lost: Vec<u64> = asked.chain(answers.rev().skip(1)).collect();
-                let untold =
+                let unreported =
                     node.flights.iter().filter(|f| lost.contains(&f.id) && !f.given_up).map(|f| f.id);
-                let untold: Vec<u64> = untold.collect();
+                let unreported: Vec<u64> = unreported.collect();
 
                 node.flights.retain(|flight| !lost.contains(&flight.id));
                 node.flights.push(Flight { id, transaction, sent: now, answer: None, given_up: false, beat });
-                for id in untold {
+                for id in unreported {
                     self.deliver(world, n, Event::Answered { id, answer: Answer::Unknown }, seen);
                 }
             }

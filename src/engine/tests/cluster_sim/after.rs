@@ -139,9 +139,10 @@ fn check_preview(world: &mut World, running: &[Name], foreseen: &[Foreseen], aft
     };
     let groups = world.plan.groups.iter().filter(|group| running.contains(&group.name));
     let wrong = groups.filter(|group| !has_placement_rules(world, group)).find_map(|group| {
-        let told = foreseen.iter().find(|one| one.group == group.name).map(|one| one.to.clone().ok());
+        let predicted = foreseen.iter().find(|one| one.group == group.name).map(|one| one.to.clone().ok());
         let real = first_owner(&group.name);
-        (told != real).then(|| format!("preview: {} was to go to {told:?}, but went to {real:?}", group.name))
+        (predicted != real)
+            .then(|| format!("preview: {} was to go to {predicted:?}, but went to {real:?}", group.name))
     });
     if let Some(wrong) = wrong {
         world.checker.report_violation(|| wrong);

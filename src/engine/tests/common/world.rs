@@ -490,12 +490,12 @@ impl World {
                 continue;
             }
 
-            let told_later =
+            let is_reported_later =
                 remembers && process.run == StartStage::Requested && !ended && self.random.chance(50);
             let fate = match process.run {
                 _ if ended => Fate::Ended(Exit::Code(1)),
                 StartStage::Ready => Fate::Ready,
-                StartStage::Requested if told_later => Fate::Starting,
+                StartStage::Requested if is_reported_later => Fate::Starting,
                 StartStage::Requested | StartStage::Started => Fate::Started,
             };
             found.push(Found { path: process.path.clone(), generation, key: None, fate });
@@ -505,7 +505,7 @@ impl World {
             } else {
                 let run = match process.run {
                     StartStage::Ready => StartStage::Ready,
-                    StartStage::Requested if told_later => StartStage::Requested,
+                    StartStage::Requested if is_reported_later => StartStage::Requested,
                     StartStage::Requested | StartStage::Started => StartStage::Started,
                 };
                 self.processes.insert(

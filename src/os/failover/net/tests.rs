@@ -45,16 +45,17 @@ struct Peer {
 impl Peer {
     fn new() -> Peer {
         let (end, ended) = channel::<()>();
-        let (tell, told) = channel();
+        let (sender, receiver) = channel();
         std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET).expect("root can have a network of its own");
             let network = format!("/proc/self/task/{}/ns/net", nix::unistd::gettid());
             let network = network.replace("self", &std::process::id().to_string());
-            tell.send((network, UdpSocket::bind("0.0.0.0:0").expect("a port")))
+            sender
+                .send((network, UdpSocket::bind("0.0.0.0:0").expect("a port")))
                 .expect("the receiver is waiting");
             let _ = ended.recv();
         });
-        let (network, sink) = told.recv().expect("there is another host");
+        let (network, sink) = receiver.recv().expect("there is another host");
         sink.set_nonblocking(true).expect("it can be asked");
         ip(&format!("link set v1 netns {network}"));
         let outside = Peer { network, sink, _end: end };

@@ -59,7 +59,7 @@ fn describe_state(known: &Present<'_>, row: &ChildState) -> Option<String> {
 fn describe_root(known: &Present<'_>, row: &ChildState, chain: &Chain<'_>) -> Option<String> {
     let root = known.root_cause().filter(|root| root.path != row.path)?;
 
-    let is_told = match row.state {
+    let is_mentioned = match row.state {
         State::Waiting => {
             root.cause.is_none() && row.waits_for.as_ref().is_none_or(|other| *other == root.path)
         }
@@ -70,7 +70,7 @@ fn describe_root(known: &Present<'_>, row: &ChildState, chain: &Chain<'_>) -> Op
         Some(cause) => format!(": {cause}"),
         None => format!(", which is {}", state_name(known.row(&root.path)?.state)),
     };
-    (!is_told).then(|| format!("; the root cause is {}{cause}", root.path))
+    (!is_mentioned).then(|| format!("; the root cause is {}{cause}", root.path))
 }
 
 /// Describes a child that has been up since its first start.

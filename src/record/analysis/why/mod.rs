@@ -274,14 +274,14 @@ impl<'a> Chain<'a> {
             fact: (**fact).clone(),
         };
 
-        let told = self.events.iter().enumerate().filter(|(at, fact)| self.is_shown(*at, fact));
+        let shown = self.events.iter().enumerate().filter(|(at, fact)| self.is_shown(*at, fact));
         let earlier = self.operator.into_iter().chain(self.chaos).chain(self.lease).map(|fact| Step {
             after: 0,
             who: fact.path.clone(),
             text: fact.text.clone(),
             fact: fact.clone(),
         });
-        earlier.chain(told.map(step)).collect()
+        earlier.chain(shown.map(step)).collect()
     }
 
     /// Returns whether an event concerns this path and is not covered better by another event.
@@ -290,7 +290,7 @@ impl<'a> Chain<'a> {
         let followed_by = |kinds: &[EventKind]| {
             later.iter().any(|next| next.path == fact.path && kinds.contains(&next.event_kind()))
         };
-        let told_elsewhere = match fact.event_kind() {
+        let is_covered_elsewhere = match fact.event_kind() {
             EventKind::Starting => followed_by(&[
                 EventKind::Started,
                 EventKind::StartFailed,
@@ -307,7 +307,7 @@ impl<'a> Chain<'a> {
         let about = is_within(&fact.path, self.path)
             || is_within(self.path, &fact.path)
             || self.cause().is_some_and(|cause| cause.path == fact.path);
-        about && !told_elsewhere
+        about && !is_covered_elsewhere
     }
 
     /// Returns the names of the children below the path that were restarted, in order.

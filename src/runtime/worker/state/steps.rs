@@ -463,13 +463,13 @@ impl WorkerState {
         if let Some(Probe::Fd(_)) = self.child.plan.ready {
             self.context.os.drop_kept(&self.newline_name());
         }
-        let (outcome, told) = {
+        let (outcome, is_start_reported) = {
             let mut progress = self.lock();
             (progress.outcome.take(), progress.lazy.start_reported)
         };
         self.report(match outcome {
             // A lazy service already counts as started, so a failed start is reported as an exit.
-            Some(Outcome::Failed(why)) if told => {
+            Some(Outcome::Failed(why)) if is_start_reported => {
                 self.report(WorkerEvent::ExitCause(why.text));
                 WorkerEvent::Ended(Exit::Reason(Reason::FailedStart))
             }

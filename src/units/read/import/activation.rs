@@ -168,7 +168,7 @@ impl<'g> Activation<'g> {
                 service.lines.push(("autostart".to_owned(), "false".to_owned()));
                 let text = "no unit starts this service, so it has `autostart = false`; `woodward start` starts \
                             it, but not the services that it wants or requires";
-                service.ledger.remarks.push(text.to_owned());
+                service.ledger.notes.push(text.to_owned());
             }
         }
         hooks
@@ -250,7 +250,7 @@ impl<'g> Activation<'g> {
                 (false, false) => "; the start timeout includes it",
                 (false, true) => "; the start timeout includes it, and a failed hook is retried",
             };
-            other.ledger.remarks.push(format!(
+            other.ledger.notes.push(format!(
                 "{} runs before each start, so it became the `before_start` hook{}",
                 self.graph.name(step),
                 difference
@@ -287,7 +287,7 @@ impl<'g> Activation<'g> {
                 .filter(|(key, _)| key == "command")
                 .for_each(|line| line.1.clone_from(&command));
             let text = "no service requires this one-shot, so its failure is only logged, and the services after it start";
-            service.ledger.remarks.push(text.to_owned());
+            service.ledger.notes.push(text.to_owned());
             optional.insert(*at);
         }
         optional
@@ -311,9 +311,9 @@ impl<'g> Activation<'g> {
         } else if !self.at_boot.contains(&at) && !has_key(service, "listen") && !has_key(service, "autostart")
         {
             let text = "the tree starts this service at once; systemd starts it when a unit that wants or requires it is triggered";
-            service.ledger.remarks.push(text.to_owned());
+            service.ledger.notes.push(text.to_owned());
         } else if !starters.is_empty() && !self.repeats(service) {
-            service.ledger.remarks.push(format!(
+            service.ledger.notes.push(format!(
                 "the tree leaves this service down after a failure; systemd starts it again at each start of {names}"
             ));
         }
@@ -333,7 +333,7 @@ impl<'g> Activation<'g> {
             service.ledger.left.push(left);
         }
         if !others.is_empty() {
-            service.ledger.remarks.push(format!(
+            service.ledger.notes.push(format!(
                 "the tree starts this service only after a successful start of {}; systemd starts it in any case",
                 self.names(others)
             ));

@@ -19,12 +19,12 @@ pub struct Ledger<'u> {
     /// The lines that were not carried over.
     pub left: Vec<Left>,
     /// Notes on lines that were carried over with a small difference, or that a tree does not need.
-    pub remarks: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 impl<'u> Ledger<'u> {
     pub fn new(unit: &'u Loaded) -> Ledger<'u> {
-        Ledger { unit, consumed: BTreeSet::new(), left: Vec::new(), remarks: Vec::new() }
+        Ledger { unit, consumed: BTreeSet::new(), left: Vec::new(), notes: Vec::new() }
     }
 
     /// Consumes a key, and returns its effective lines.
@@ -54,7 +54,7 @@ impl<'u> Ledger<'u> {
     /// Consumes a key that a tree does not need, and adds a note with the reason.
     pub fn note(&mut self, section: &str, key: &str, why: &str) {
         for line in self.take_all(section, key) {
-            self.remark(line, why);
+            self.note_line(line, why);
         }
     }
 
@@ -75,8 +75,8 @@ impl<'u> Ledger<'u> {
     }
 
     /// Adds a note about a line.
-    pub fn remark(&mut self, line: &Assignment, text: &str) {
-        self.remarks.push(format!("{}={}: {text}", line.key, line.value));
+    pub fn note_line(&mut self, line: &Assignment, text: &str) {
+        self.notes.push(format!("{}={}: {text}", line.key, line.value));
     }
 
     /// Records that a line is not carried over.

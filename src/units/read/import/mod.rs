@@ -83,7 +83,7 @@ impl Imported {
     /// Adds what is reported about a unit.
     fn add(&mut self, unit: &str, ledger: Ledger<'_>) {
         self.left.extend(ledger.left);
-        self.remarks.extend(ledger.remarks.into_iter().map(|text| (unit.to_owned(), text)));
+        self.remarks.extend(ledger.notes.into_iter().map(|text| (unit.to_owned(), text)));
     }
 }
 
@@ -272,7 +272,7 @@ fn import_foreign_units(graph: &UnitGraph, members: &[usize], imported: &mut Imp
             let mut node = Node { id: names[&at].clone(), lines: reader.lines, ..Node::default() };
             node.comments = vec![graph.name(at).to_owned()];
             node.comments.extend(reader.ledger.left.iter().map(Left::comment));
-            node.comments.extend(reader.ledger.remarks.iter().map(|text| format!("note: {text}")));
+            node.comments.extend(reader.ledger.notes.iter().map(|text| format!("note: {text}")));
             let pitfalls = imported.pitfalls.iter().filter(|finding| finding.unit == graph.name(at));
             node.comments
                 .extend(pitfalls.map(|f| format!("pitfall: {}: {}", f.pitfall.name, f.said.message)));

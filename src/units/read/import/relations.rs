@@ -67,12 +67,12 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
             "Before" if TRIGGER_TARGETS.contains(&&*edge.name) => continue,
             "After" | "Before" | "Wants" | "Requires" if BOOT_TARGETS.contains(&&*edge.name) => {
                 let text = "this applies to the whole tree; add the line to the unit that runs woodward";
-                ledger.remarks.push(format!("{}={}: {text}", edge.key, edge.name));
+                ledger.notes.push(format!("{}={}: {text}", edge.key, edge.name));
                 continue;
             }
             "After" | "Before" if edge.to.is_none() && !is_generated => {
                 let text = "that unit was not found on this host, so the line has no effect";
-                ledger.remarks.push(format!("{}={}: {text}", edge.key, edge.name));
+                ledger.notes.push(format!("{}={}: {text}", edge.key, edge.name));
                 continue;
             }
             _ => "that unit is not part of this tree",
@@ -95,7 +95,7 @@ pub fn account(graph: &UnitGraph, at: usize, members: &[usize], ledger: &mut Led
             };
             let is_at_boot = line.value.split_whitespace().all(|name| BOOT_TARGETS.contains(&name));
             if loaded.name.kind == "target" || key == "WantedBy" && is_at_boot {
-                ledger.remark(line, "enable woodward's own unit to start the tree at boot");
+                ledger.note_line(line, "enable woodward's own unit to start the tree at boot");
             } else if !line.value.split_whitespace().all(is_covered) {
                 ledger.leave(line, no_equivalent(line));
             }

@@ -44,7 +44,7 @@ pub fn listen(
         relations::account(graph, *socket, members, &mut ledger);
         ledger.close(no_equivalent);
         report.left.extend(ledger.left);
-        report.remarks.extend(ledger.remarks);
+        report.notes.extend(ledger.notes);
     }
     make_names_unique(&mut listen);
     (listen, sockets)

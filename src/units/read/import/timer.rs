@@ -36,7 +36,7 @@ pub struct Timers {
     /// Whether a due time or another trigger is lost.
     has_lost_trigger: bool,
     pub left: Vec<Left>,
-    pub remarks: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 /// Returns the service that a timer or path unit starts.
@@ -122,7 +122,7 @@ impl Timers {
                 let span = ledger.parse("Timer", key, tree_duration);
                 pairs.extend(span.filter(|span| !span.is_zero()).map(|span| ("spread", string(&show(span)))));
                 if span.is_some() && !is_generated {
-                    ledger.remarks.push(format!(
+                    ledger.notes.push(format!(
                         "{key}= was converted to `spread`, a delay that is fixed for each host"
                     ));
                 }
@@ -158,7 +158,7 @@ impl Timers {
                 _ => no_equivalent(line),
             });
             timers.left.append(&mut ledger.left);
-            timers.remarks.append(&mut ledger.remarks);
+            timers.notes.append(&mut ledger.notes);
         }
 
         let times = timers.choose_times(&calendars, intervals, delays);
@@ -186,7 +186,7 @@ impl Timers {
             match span.filter(|span| times.is_none() && span.as_secs() > 0 && span.subsec_nanos() == 0) {
                 Some(span) => {
                     times = Some(("every", string(&show(span))));
-                    self.remarks.push(format!(
+                    self.notes.push(format!(
                         "{}= was converted to `every`, which runs the job at fixed multiples of the interval",
                         a.key
                     ));
@@ -204,7 +204,7 @@ impl Timers {
 
         for (name, a) in delays {
             match times {
-                Some(("every", _)) => self.remarks.push(format!(
+                Some(("every", _)) => self.notes.push(format!(
                     "{}={} is not needed: a schedule with `every` triggers the first run by itself",
                     a.key, a.value
                 )),
@@ -224,7 +224,7 @@ impl Timers {
         let Some(schedule) = self.schedule.take() else {
             if self.has_lost_trigger {
                 lines.push(("autostart".to_owned(), "false".to_owned()));
-                self.remarks
+                self.notes
                     .push("this service starts only with `woodward start`, because its timer or path trigger could not be converted".to_owned());
             }
             return;
@@ -251,7 +251,7 @@ impl Timers {
         };
         for (key, value) in lines.extract_if(.., is_dropped) {
             if key.starts_with("ready.") || key.ends_with("_exit_status") {
-                self.remarks.push(format!("a scheduled job cannot have `{key} = {value}`"));
+                self.notes.push(format!("a scheduled job cannot have `{key} = {value}`"));
             }
         }
         lines.extend([("kind".to_owned(), string("oneshot")), ("schedule".to_owned(), schedule)]);

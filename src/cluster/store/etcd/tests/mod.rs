@@ -405,14 +405,14 @@ async fn a_watch_delivers_whole_revisions_and_resumes_after_an_error() {
     let mut watch = store.watch(5);
     let (h1, h2) = (Key::Beat("h1".into()), Key::Beat("h2".into()));
     let beat = |key: &Key, n: u64| (key.clone(), Some(Value::Beat(n)));
-    let told = [
+    let updates = [
         Watched::Changed { revision: 6, changes: vec![beat(&h1, 1), (h2.clone(), None)] },
         Watched::Changed { revision: 7, changes: vec![beat(&h1, 2)] },
         Watched::Changed { revision: 8, changes: vec![beat(&h1, 3), beat(&h2, 4)] },
         Watched::Changed { revision: 9, changes: vec![beat(&h1, 5)] },
         Watched::Lost,
     ];
-    for expected in told {
+    for expected in updates {
         let news = timeout(crate::wait::timeout(), watch.recv()).await.expect("it goes on");
         assert_eq!(news, Some(expected));
     }

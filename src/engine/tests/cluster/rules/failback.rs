@@ -121,11 +121,11 @@ fn a_manually_moved_group_does_not_fail_back() {
 
 #[test]
 fn manual_failback_is_suggested_and_never_stays_silent() {
-    for (failback, told) in [(Failback::Manual, 1), (Failback::Never, 0)] {
+    for (failback, expected) in [(Failback::Manual, 1), (Failback::Never, 0)] {
         let mut world = preferred_node_is_back(Group { failback, ..group("db", "h1 h2") });
         world.run(60_000);
         assert_eq!(world.runs_on("db"), Some("h2"));
-        assert_eq!(world.count_facts(|fact| matches!(fact, Fact::FailbackWaits { .. })), told);
+        assert_eq!(world.count_facts(|fact| matches!(fact, Fact::FailbackWaits { .. })), expected);
     }
 }
 

@@ -14,8 +14,8 @@ fn paused(lasts: u64) -> World {
 /// Asserts that the pause has ended no lease, and that a takeover is as fast as before the pause.
 fn assert_back_to_normal(world: &mut World) {
     assert_eq!(world.count_facts(|fact| matches!(fact, Fact::TermOver { .. })), 0);
-    let told = world.register.member(&name("h1")).expect("it is a member").timing;
-    assert_eq!(told, Timing::NORMAL, "the others know that it is over");
+    let announced = world.register.member(&name("h1")).expect("it is a member").timing;
+    assert_eq!(announced, Timing::NORMAL, "the others know that it is over");
     world.kill("h1");
     world.run(4000);
     assert_eq!(world.runs_on("db"), Some("h2"));
@@ -169,8 +169,8 @@ fn a_new_daemon_applies_a_pause_immediately() {
     world.run(100);
     world.request("h2", Request::Pause { lasts: ms(60_000), order: by_ana() }).expect("all are there");
     world.run(100);
-    let told = world.register.member(&name("h1")).expect("it is a member").timing;
-    assert_eq!(told.hold, ms(60_000), "others know it");
+    let announced = world.register.member(&name("h1")).expect("it is a member").timing;
+    assert_eq!(announced.hold, ms(60_000), "others know it");
     world.run(1000);
     world.node("h1").partitioned = true;
     world.run(40_000);

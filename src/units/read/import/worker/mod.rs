@@ -93,7 +93,7 @@ impl<'s> ServiceImporter<'s> {
         timers.apply_to(&mut reader.lines, graph, at);
         accepted::remove_rejected(&mut reader.lines, &graph.units[at].loaded, &mut reader.ledger);
         reader.ledger.left.append(&mut timers.left);
-        reader.ledger.remarks.append(&mut timers.remarks);
+        reader.ledger.notes.append(&mut timers.notes);
         reader
     }
 
@@ -219,7 +219,7 @@ impl<'s> ServiceImporter<'s> {
         if !found.is_empty() && !self.generated {
             let found: Vec<String> = found.into_iter().collect();
             self.ledger
-                .remarks
+                .notes
                 .push(format!("{}: each specifier was replaced by its value on this host", found.join(", ")));
         }
     }
@@ -237,7 +237,9 @@ impl<'s> ServiceImporter<'s> {
                     "only a service with `kind = \"oneshot\"` counts as done after it exits",
                 );
             }
-            (Some(false), true) => self.ledger.remark(line, "in a tree, a finished one-shot counts as done"),
+            (Some(false), true) => {
+                self.ledger.note_line(line, "in a tree, a finished one-shot counts as done")
+            }
             _ => {}
         }
     }
@@ -280,7 +282,7 @@ impl<'s> ServiceImporter<'s> {
         if follows {
             self.set("limit", table([("intensity", "0".to_owned()), ("period", "\"1s\"".to_owned())]));
             let text = "after this service exits, it starts again when its restart group (the services that restart together) restarts; under systemd it stays down";
-            self.ledger.remarks.push(text.to_owned());
+            self.ledger.notes.push(text.to_owned());
         }
 
         self.note("RestartMode", "this line affects only which services restart together");
@@ -405,9 +407,9 @@ impl<'s> ServiceImporter<'s> {
         match kind {
             Some(line) if !is_known(line) => self.skip_line(line, INVALID),
             Some(line) if line.value != service.kind => {
-                self.ledger.remark(line, "this systemd does not know the type, and ignores the line");
+                self.ledger.note_line(line, "this systemd does not know the type, and ignores the line");
             }
-            Some(line) if line.value == "idle" => self.ledger.remark(line, "the start is not delayed"),
+            Some(line) if line.value == "idle" => self.ledger.note_line(line, "the start is not delayed"),
             _ => {}
         }
 
@@ -424,7 +426,7 @@ impl<'s> ServiceImporter<'s> {
                 };
                 match kind.or_else(|| self.unit().loaded.last("Service", "BusName")) {
                     Some(assignment) => self.skip_line(assignment, why),
-                    None => self.ledger.remarks.push(why.to_owned()),
+                    None => self.ledger.notes.push(why.to_owned()),
                 }
                 for key in ["BusName", "PIDFile", "GuessMainPID"] {
                     self.note(key, "woodward supervises the process that it starts");

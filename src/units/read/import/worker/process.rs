@@ -40,7 +40,7 @@ impl ServiceImporter<'_> {
 
         if let Some(directory) = self.take("WorkingDirectory") {
             if directory.value.starts_with('-') && !self.generated {
-                self.ledger.remark(directory, "in a tree, the start fails if the directory is missing");
+                self.ledger.note_line(directory, "in a tree, the start fails if the directory is missing");
             }
             let root = self.unit().loaded.last("Service", "User").is_none();
             match self.expand_specifiers(directory.value.trim_start_matches('-')) {
@@ -83,7 +83,7 @@ impl ServiceImporter<'_> {
         if !directories.is_empty() {
             if directories.iter().any(|path| path.starts_with("/run/")) {
                 self.ledger
-                    .remarks
+                    .notes
                     .push("directories in /run are not removed when the service stops".to_owned());
             }
             self.set("directories", list(&directories));
@@ -155,7 +155,7 @@ impl ServiceImporter<'_> {
 
         let output = self.take("StandardOutput");
         if let Some(line) = output.filter(|a| a.value == "inherit") {
-            self.ledger.remark(line, "the tree keeps the output in its log");
+            self.ledger.note_line(line, "the tree keeps the output in its log");
         }
         let output = output.filter(|a| a.value != "inherit");
         if let Some(output) = output.filter(|a| a.value != "journal") {
@@ -179,7 +179,7 @@ impl ServiceImporter<'_> {
             (name @ ("journal" | "null"), "") => self.set(key, string(name)),
             (how @ ("file" | "append" | "truncate"), path) if !path.is_empty() => {
                 if how != "append" {
-                    self.ledger.remark(assignment, "a tree always appends to the file");
+                    self.ledger.note_line(assignment, "a tree always appends to the file");
                 }
                 let access = self.log_file_access(path);
                 match self.expand_specifiers(path) {
@@ -304,7 +304,7 @@ impl ServiceImporter<'_> {
             self.set("capabilities", list(has));
         }
         if !root && bounding.is_none() && has.is_some() {
-            self.ledger.remarks.push(
+            self.ledger.notes.push(
                 "programs that the service executes cannot gain more capabilities than it has".to_owned(),
             );
         }
@@ -383,7 +383,7 @@ impl ServiceImporter<'_> {
         } else if self.has_key("ready") || self.has_key("after_ready") {
             let text = "the service starts with the tree; to start it at the first connection, remove `ready` and \
                         `after_ready`, and add `lazy = true` to `listen`";
-            self.ledger.remarks.push(text.to_owned());
+            self.ledger.notes.push(text.to_owned());
             false
         } else {
             true
@@ -400,7 +400,7 @@ impl ServiceImporter<'_> {
             if !self.generated && self.has_key("restart") && !self.has_key("kind") {
                 let text = "a connection does not start the service again after it has exited, as it does under \
                             systemd; set `restart = \"permanent\"` to keep it available";
-                self.ledger.remarks.push(text.to_owned());
+                self.ledger.notes.push(text.to_owned());
             }
             let on_demand = !installed && wanted.into_iter().all(|edge| sockets.contains(&edge.from));
             let lazy = on_demand && self.can_be_lazy();

@@ -64,7 +64,7 @@ impl<'s> ServiceImporter<'s> {
             .iter()
             .find(|(name, _)| PRESET_VARIABLES.contains(&&**name) && !files.is_empty() && !self.generated);
         if let Some((name, _)) = shared {
-            self.ledger.remarks
+            self.ledger.notes
                 .push(format!("in the tree, {name} from `Environment=` overrides the environment files; under systemd the files override it"));
         }
 
@@ -112,10 +112,10 @@ impl<'s> ServiceImporter<'s> {
                 }
                 Ok(path) => {
                     if !may_miss {
-                        let remark = format!(
+                        let note = format!(
                             "the tree starts the service even if {path} is missing; under systemd the start fails"
                         );
-                        self.ledger.remarks.push(remark);
+                        self.ledger.notes.push(note);
                     }
                     files.push(format!("-{path}"));
                 }
@@ -199,7 +199,7 @@ impl<'s> ServiceImporter<'s> {
         }
         if start.as_ref().is_some_and(|start| start.may_fail) {
             self.ledger
-                .remarks
+                .notes
                 .push("the tree does not ignore a failure of the command, despite the `-` prefix".to_owned());
         }
 
@@ -343,7 +343,7 @@ impl<'s> ServiceImporter<'s> {
                 argv: words.map(str::to_owned).collect(),
                 ..ImportedCommand::default()
             });
-            self.ledger.remark(line, "a `before_start` hook checks this as the service's user, and fails the start that systemd would skip");
+            self.ledger.note_line(line, "a `before_start` hook checks this as the service's user, and fails the start that systemd would skip");
         }
         tests
     }

@@ -50,7 +50,7 @@ impl ServiceImporter<'_> {
         let bare = |path: &String| path.trim_start_matches(['-', '+']).to_owned();
         let listed = self.take_words("ReadOnlyPaths");
         if listed.iter().any(|path| path.starts_with('-')) && !self.generated {
-            self.ledger.remarks.push("in a tree, the start fails if a read-only path is missing".to_owned());
+            self.ledger.notes.push("in a tree, the start fails if a read-only path is missing".to_owned());
         }
 
         let mut paths: Vec<String> = listed.iter().map(bare).collect();
@@ -65,7 +65,7 @@ impl ServiceImporter<'_> {
                 if exception {
                     self.skip_line(line, "`read_only_paths` cannot have exceptions")
                 } else {
-                    self.ledger.remark(line, "these paths are writable in the tree")
+                    self.ledger.note_line(line, "these paths are writable in the tree")
                 }
             }
 
@@ -104,7 +104,7 @@ impl ServiceImporter<'_> {
         }
         match lost {
             Some(why) => self.skip_line(line, why),
-            None => self.ledger.remark(line, "`read_only_paths` lists the paths that exist on this host"),
+            None => self.ledger.note_line(line, "`read_only_paths` lists the paths that exist on this host"),
         }
         paths.into_iter().map(str::to_owned).collect()
     }
