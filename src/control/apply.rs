@@ -22,8 +22,8 @@ fn usage(why: &str) -> Problem {
     Problem::with_code(Code::Usage, format!("cannot apply: {why}"))
 }
 
-/// `POST
-/// /v1/apply?file=&var.NAME=&save=&unset.NAME=&undo=&tree=&remove=&rollback=&rollout=&timeout=&dry_run=&expect=&now=&no_wait=`.
+/// `POST /v1/apply`, with the parameters `file`, `var.NAME`, `save`, `unset.NAME`, `undo`, `tree`, `remove`,
+/// `rollback`, `rollout`, `timeout`, `dry_run`, `expect`, `now` and `no_wait`.
 pub(super) async fn apply<H: DaemonApi>(
     extract::State(server): extract::State<ServerState<H>>,
     ConnectInfo(peer): ConnectInfo<Peer>,

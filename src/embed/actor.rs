@@ -52,7 +52,8 @@ impl Child<Routine> {
     /// use std::time::Duration;
     /// use woodward::embed::{ActorHandle, Builder, Outcome, State, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// use woodward::embed::ractor::{Actor, ActorProcessingErr, ActorRef, RpcReplyPort};
     ///
     /// struct Counter;

@@ -57,7 +57,8 @@ impl<M: Message> ActorHandle<M> {
     /// use woodward::embed::{ActorHandle, Task};
     ///
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let counter = ActorHandle::new();
     /// let child = Task::actor("counter", &counter, |_| (Counter, 0));
     /// assert!(counter.get().is_none());
@@ -78,7 +79,8 @@ impl<M: Message> ActorHandle<M> {
     /// use woodward::embed::{ActorHandle, Builder, Supervisor, Task};
     ///
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let counter = ActorHandle::named("frames");
     /// let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter, 0)));
     /// let running = Builder::new(tree).start().await?;
@@ -100,7 +102,8 @@ impl<M: Message> ActorHandle<M> {
     /// use woodward::embed::{ActorHandle, Builder, Strategy, Supervisor, Task};
     ///
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let counters = ActorHandle::new();
     /// let template = Task::actor("counter", &counters, |_| (Counter, 0));
     /// let tree = Supervisor::new("site").strategy(Strategy::SimpleOneForOne).child(template);
@@ -120,7 +123,8 @@ impl<M: Message> ActorHandle<M> {
     /// ```
     /// # use woodward::embed::{ActorHandle, Builder, Supervisor, Task};
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let counter = ActorHandle::new();
     /// # let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter, 0)));
     /// # let running = Builder::new(tree).start().await?;
@@ -148,7 +152,8 @@ impl<M: Message> ActorHandle<M> {
     /// ```
     /// # use woodward::embed::{ActorHandle, Builder, Supervisor, Task};
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let counter = ActorHandle::new();
     /// # let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter, 0)));
     /// # let running = Builder::new(tree).start().await?;
@@ -171,7 +176,8 @@ impl<M: Message> ActorHandle<M> {
     /// ```
     /// # use woodward::embed::{ActorHandle, Builder, Supervisor, Task};
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let counter = ActorHandle::new();
     /// # let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter, 0)));
     /// # let running = Builder::new(tree).start().await?;
@@ -198,7 +204,8 @@ impl<M: Message> ActorHandle<M> {
     /// ```
     /// # use woodward::embed::{ActorHandle, Builder, Supervisor, Task};
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let counter = ActorHandle::new();
     /// # let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter, 0)));
     /// # let running = Builder::new(tree).start().await?;
@@ -224,7 +231,8 @@ impl<M: Message> ActorHandle<M> {
     /// # use woodward::embed::{ActorHandle, Builder, Supervisor, Task};
     ///
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let counter = ActorHandle::new();
     /// # let tree = Supervisor::new("site").child(Task::actor("counter", &counter, |_| (Counter, 0)));
     /// # let running = Builder::new(tree).start().await?;
@@ -265,7 +273,8 @@ impl<M: Message> ActorHandle<M> {
     /// use woodward::embed::{ActorHandle, Task};
     ///
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let counter = ActorHandle::new();
     /// let child = Task::actor("counter", &counter, |_| (Counter, 0))
     ///     .health(counter.check(Count::Get).every(Duration::from_secs(1)));

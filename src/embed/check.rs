@@ -59,7 +59,9 @@ pub(super) struct CheckSpec<T> {
 /// async fn ping() -> std::io::Result<()> {
 ///     tokio::net::TcpStream::connect("127.0.0.1:4000").await.map(drop)
 /// }
-/// let mount = Service::new("mount", ["mountd"]).ready(check(ping), Duration::from_secs(30)).health(check(ping));
+/// let mount = Service::new("mount", ["mountd"])
+///     .ready(check(ping), Duration::from_secs(30))
+///     .health(check(ping));
 /// ```
 pub fn check<F, E>(ask: impl Fn() -> F + Send + Sync + 'static) -> OwnCheck
 where

@@ -34,7 +34,8 @@ const REQUESTER: &str = "the program";
 /// ```
 /// # use woodward::embed::{Builder, Service, Supervisor};
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+/// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+/// #     .start().await?;
 /// # assert!(running.ready().await);
 /// let control = running.control();
 /// tokio::spawn(async move { control.restart("mount").await }).await??;
@@ -60,7 +61,8 @@ pub struct Control {
 /// ```
 /// # use woodward::embed::{Builder, Service, Supervisor};
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+/// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+/// #     .start().await?;
 /// # assert!(running.ready().await);
 /// let refused = running.restart("dome").await.unwrap_err();
 /// assert_eq!(refused.to_string(), "cannot restart dome: there is no such child");
@@ -89,8 +91,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.stop_child("mount").await?;
     /// running.start_child_again("mount").await?;
@@ -112,8 +116,10 @@ impl Control {
     /// use woodward::embed::State;
     /// # use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.stop_child("mount").await?;
     /// assert_eq!(running.status().row("site/mount").map(|row| row.state), Some(State::Stopped));
@@ -134,8 +140,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let pid = || running.status().row("site/mount").and_then(|row| row.pid);
     /// let before = pid();
@@ -156,8 +164,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.restart_now("mount").await?;
     /// # running.stop().await?;
@@ -175,8 +185,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.stop_child_now("mount").await?;
     /// # running.stop().await?;
@@ -213,8 +225,10 @@ impl Control {
     /// use std::time::Duration;
     /// # use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.hold("mount", Some(Duration::from_secs(3600))).await?;
     /// assert!(running.status().row("site/mount").is_some_and(|row| row.held.is_some()));
@@ -234,8 +248,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.hold("mount", None).await?;
     /// running.release("mount").await?;
@@ -255,8 +271,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.remove_child("mount").await?;
     /// assert!(running.status().row("site/mount").is_none());
@@ -292,8 +310,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let control = running.control();
     /// assert!(control.ready().await);
@@ -319,8 +339,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let control = running.control();
     /// control.shut_down();
@@ -357,8 +379,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// for row in running.status().rows() {
     ///     println!("{} {:?}, {} restarts", row.path, row.state, row.restarts);
@@ -378,8 +402,10 @@ impl Control {
     /// use woodward::embed::State;
     /// # use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let mut statuses = running.statuses();
     /// while statuses.next().await.rows().any(|row| row.state != State::Up) {}
@@ -396,8 +422,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let mut events = running.events();
     /// running.stop().await?;
@@ -416,8 +444,10 @@ impl Control {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.control().shut_down();
     /// running.wait().await?;
@@ -646,8 +676,10 @@ impl Statuses {
     /// use woodward::embed::State;
     /// # use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let mut statuses = running.statuses();
     /// while statuses.next().await.rows().any(|row| row.state != State::Up) {}
@@ -672,7 +704,8 @@ impl Statuses {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let running = Builder::new(Supervisor::new("site")).start().await?;
     /// let mut statuses = running.statuses();
     /// running.stop().await?;

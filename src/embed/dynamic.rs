@@ -60,7 +60,8 @@ impl ChildHandle {
     /// ```
     /// use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let running = Builder::new(Supervisor::new("site")).start().await?;
     /// let guider = running.spawn_child("site", Service::new("guider", ["sleep", "1000"])).await?;
     /// running.remove_child(guider.path()).await?;
@@ -84,7 +85,8 @@ impl ChildHandle {
     /// ```
     /// use woodward::embed::{Builder, ChildError, Restart, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let running = Builder::new(Supervisor::new("site")).start().await?;
     /// let reduce = Service::new("reduce", ["sh", "-c", "exit 4"]).restart(Restart::Temporary);
     /// let reduce = running.spawn_child("site", reduce).await?;
@@ -137,8 +139,10 @@ impl Control {
     /// use woodward::embed::Service;
     /// # use woodward::embed::{Builder, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// running.start_child("site", Service::new("camera", ["sleep", "1000"])).await?;
     /// assert!(running.status().row("site/camera").is_some());
@@ -158,7 +162,8 @@ impl Control {
     /// ```
     /// use woodward::embed::{Builder, Restart, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let running = Builder::new(Supervisor::new("site")).start().await?;
     /// for target in ["M31", "M42"] {
     ///     let observation = Task::new("observation", move |_| async move {
@@ -198,7 +203,8 @@ impl Control {
     /// ```
     /// use woodward::embed::{Builder, Service, Strategy, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let template = Service::new("camera", ["sleep", "${arg.seconds}"]);
     /// let tree = Supervisor::new("cameras").strategy(Strategy::SimpleOneForOne).child(template);
     /// let running = Builder::new(tree).start().await?;
@@ -224,7 +230,8 @@ impl Control {
     /// ```
     /// use woodward::embed::{Builder, Restart, Service, Strategy, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let template = Service::new("reduce", ["echo", "${arg.frame}"]).restart(Restart::Temporary);
     /// let tree = Supervisor::new("jobs").strategy(Strategy::SimpleOneForOne).child(template);
     /// let running = Builder::new(tree).start().await?;

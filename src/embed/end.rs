@@ -64,7 +64,8 @@ impl Running {
     /// ```
     /// use woodward::embed::{Builder, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let dome = Task::new("dome", |task| async move {
     ///     task.stopped().await;
     ///     Err("the shutter is jammed".into())
@@ -92,7 +93,8 @@ impl Running {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let running = Builder::new(Supervisor::new("site")).start().await?;
     /// let night = async { Err("it is raining".into()) };
     /// assert_eq!(running.finish_after(night).await.unwrap_err().to_string(), "it is raining");
@@ -132,7 +134,8 @@ impl Running {
     /// ```
     /// use woodward::embed::{Builder, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let mount = Task::new("mount", |_| async { Err("the serial line is gone".into()) });
     /// let running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
     /// let error = running.wait().await.unwrap_err();
@@ -161,7 +164,8 @@ impl Running {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// let running = Builder::new(tree).start().await?;
     /// # running.shut_down();

@@ -52,8 +52,10 @@ impl Events {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let mut events = running.events();
     /// running.stop().await?;
@@ -92,8 +94,10 @@ impl Events {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let mut events = running.events();
     /// running.stop().await?;

@@ -250,7 +250,8 @@ impl Builder {
     /// ```
     /// use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// let running = Builder::new(tree).start().await?;
     /// # running.stop().await?;
@@ -275,7 +276,8 @@ impl Builder {
     /// ```
     /// use woodward::embed::Builder;
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let temporary = tempfile::tempdir()?;
     /// # let directory = temporary.path();
     /// # let file = directory.join("site.toml");
@@ -304,7 +306,8 @@ impl Builder {
     /// ```
     /// use woodward::embed::Builder;
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let temporary = tempfile::tempdir()?;
     /// # let directory = temporary.path();
     /// # let file = directory.join("site.toml");
@@ -346,7 +349,8 @@ impl Builder {
     /// ```
     /// use woodward::embed::{Builder, Context, Outcome};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// async fn track(task: Context) -> Outcome {
     ///     task.stopped().await;
     ///     Ok(())
@@ -382,7 +386,8 @@ impl Builder {
     /// ```
     /// use woodward::embed::{Builder, Context};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// async fn track(task: Context) -> std::io::Result<()> {
     ///     task.stopped().await;
     ///     Ok(())
@@ -422,7 +427,8 @@ impl Builder {
     /// use woodward::embed::{ActorHandle, Builder};
     ///
     #[doc = example_actor!()]
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let temporary = tempfile::tempdir()?;
     /// # let directory = temporary.path();
     /// # let file = directory.join("site.toml");
@@ -460,7 +466,8 @@ impl Builder {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// let mut builder = Builder::new(tree);
     /// let mut events = builder.events();
@@ -483,7 +490,8 @@ impl Builder {
     /// ```
     /// use woodward::embed::Builder;
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # async fn ping() -> std::io::Result<()> { Ok(()) }
     /// # let temporary = tempfile::tempdir()?;
     /// # let directory = temporary.path();
@@ -519,7 +527,8 @@ impl Builder {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// # let temporary = tempfile::tempdir()?;
     /// # let directory = temporary.path();
@@ -546,7 +555,8 @@ impl Builder {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// # let temporary = tempfile::tempdir()?;
     /// # let directory = temporary.path();
@@ -568,7 +578,8 @@ impl Builder {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// # let temporary = tempfile::tempdir()?;
     /// # let directory = temporary.path();
@@ -589,7 +600,8 @@ impl Builder {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// # let temporary = tempfile::tempdir()?;
     /// # let directory = temporary.path();
@@ -611,7 +623,8 @@ impl Builder {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// let running = Builder::new(tree).console(true).start().await?;
     /// # running.stop().await?;
@@ -636,7 +649,8 @@ impl Builder {
     /// ```
     /// use woodward::embed::{Builder, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let running = Builder::new(Supervisor::new("site")).handle_signals().start().await?;
     /// # running.shut_down();
     /// running.finish().await?;
@@ -674,7 +688,8 @@ impl Builder {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// let running = Builder::new(tree).start().await?;
     /// running.stop().await?;

@@ -446,8 +446,10 @@ impl Running {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let history = running.handle().record().facts("site/mount");
     /// assert!(history.iter().any(|event| event.kind == "started"));
@@ -463,8 +465,10 @@ impl Running {
     /// # Examples
     /// ```
     /// # use woodward::embed::{Builder, Service, Supervisor};
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// let control = running.control();
     /// tokio::spawn(async move { control.shut_down() });
@@ -483,7 +487,8 @@ impl Running {
     /// use woodward::embed::Builder;
     /// # use woodward::embed::{Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let tree = Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]));
     /// let running = Builder::new(tree).start().await?;
     /// assert!(running.ready().await);
@@ -525,7 +530,8 @@ impl Running {
     /// ```
     /// use woodward::embed::{Builder, Supervisor, Task, TreeEnd};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let mount = Task::new("mount", |_| async { Err("the serial line is gone".into()) });
     /// let mut running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
     /// assert_eq!(running.ended().await?, TreeEnd::GaveUp);
@@ -550,8 +556,10 @@ impl Running {
     /// use woodward::embed::TreeEnd;
     /// # use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// assert_eq!(running.stop().await?, TreeEnd::Stopped);
     /// # Ok(()) }
@@ -583,8 +591,10 @@ impl Running {
     /// use woodward::embed::TreeEnd;
     /// # use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"]))).start().await?;
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let running = Builder::new(Supervisor::new("site").child(Service::new("mount", ["sleep", "1000"])))
+    /// #     .start().await?;
     /// # assert!(running.ready().await);
     /// # running.shut_down();
     /// if running.stop_on_signals().await? == TreeEnd::GaveUp {

@@ -52,7 +52,8 @@ impl Control {
     /// ```
     /// use woodward::embed::{Builder, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let dome = Task::new("dome", |task| async move {
     ///     task.stopped().await;
     ///     Err("the shutter is jammed".into())

@@ -23,7 +23,8 @@ impl Child<Routine> {
     /// use std::time::Duration;
     /// use woodward::embed::{Builder, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let encoder = Task::thread("encoder", |task| {
     ///     let _device = std::fs::File::open("/dev/zero")?;
     ///     task.ready();

@@ -104,8 +104,8 @@ pub(crate) fn any_left() -> bool {
         // SAFETY: the call takes no pointers, and signal 0 only checks for processes.
         return unsafe { libc::kill(-1, 0) } == 0;
     }
-    // If there is any descendant, there is also a child. SAFETY: a zeroed `siginfo_t` is valid, and `WNOWAIT`
-    // does not reap the child.
+    // If there is any descendant, there is also a child.
+    // SAFETY: a zeroed `siginfo_t` is valid, and `WNOWAIT` does not reap the child.
     unsafe {
         let mut info: libc::siginfo_t = std::mem::zeroed();
         libc::waitid(libc::P_ALL, 0, &mut info, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT) == 0
@@ -113,8 +113,8 @@ pub(crate) fn any_left() -> bool {
 }
 
 fn send_signal(process: &Process, signal: i32) {
-    // The PID may have been reused, so the start time is checked again after opening the pidfd. SAFETY: a
-    // null `siginfo_t` pointer is allowed.
+    // The PID may have been reused, so the start time is checked again after opening the pidfd.
+    // SAFETY: a null `siginfo_t` pointer is allowed.
     unsafe {
         let held = sys::owned(libc::syscall(libc::SYS_pidfd_open, process.pid, 0) as i32);
         let same = read_process(process.pid).is_some_and(|now| now.start_time == process.start_time);

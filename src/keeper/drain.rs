@@ -298,8 +298,8 @@ mod tests {
         // SAFETY: the name is a valid C string, and the descriptor is new.
         let segment = sys::owned(unsafe { libc::memfd_create(c"segment".as_ptr(), libc::MFD_ALLOW_SEALING) })
             .expect("memory");
-        // Seal the file, so that growing it fails with a different error than on a full disk. SAFETY: the
-        // calls take no pointers.
+        // Seal the file, so that growing it fails with a different error than on a full disk.
+        // SAFETY: the calls take no pointers.
         unsafe {
             assert_eq!(libc::ftruncate(segment.as_raw_fd(), DATA as libc::off_t), 0);
             assert_eq!(libc::fcntl(segment.as_raw_fd(), libc::F_ADD_SEALS, libc::F_SEAL_GROW), 0);

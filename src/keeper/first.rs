@@ -128,8 +128,8 @@ pub(crate) fn ignored_at_exec() -> u64 {
     let mut ignored = 0;
     for signal in (1..=64usize).filter(|s| *s != libc::SIGPIPE as usize) {
         let mut action = [0usize; 4];
-        // Use the raw call, because libc hides the signals that it reserves for threads. SAFETY: it writes
-        // only to `action`.
+        // Use the raw call, because libc hides the signals that it reserves for threads.
+        // SAFETY: it writes only to `action`.
         let known =
             unsafe { sys::raw(libc::SYS_rt_sigaction, [signal, 0, action.as_mut_ptr() as usize, 8, 0]) };
         if known == 0 && action[0] == libc::SIG_IGN {

@@ -227,8 +227,8 @@ impl Keeper {
     pub(crate) fn accept_host(&mut self, now: u64) {
         let Some(door) = self.reconnect_socket.as_ref().map(AsRawFd::as_raw_fd) else { return };
         let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-        // The peer is not checked, because only the owner can access the directory. SAFETY: null address
-        // pointers are allowed.
+        // The peer is not checked, because only the owner can access the directory.
+        // SAFETY: null address pointers are allowed.
         let next = unsafe { libc::accept4(door, std::ptr::null_mut(), std::ptr::null_mut(), flags) };
         let Ok(next) = sys::owned(next) else { return };
         self.check_host();

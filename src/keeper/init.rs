@@ -134,7 +134,8 @@ pub fn supervise(command: Command) -> u8 {
     };
 
     // The command has inherited the descriptors and the working directory. Release them here, so that this
-    // process keeps no pipe open and no file system busy. SAFETY: the path is a valid C string.
+    // process keeps no pipe open and no file system busy.
+    // SAFETY: the path is a valid C string.
     unsafe {
         libc::syscall(libc::SYS_close_range, 3, u32::MAX, 0);
         libc::chdir(c"/".as_ptr());
@@ -342,8 +343,8 @@ fn wait_for_signal(within: Option<Duration>) -> Option<i32> {
         tv_nsec: libc::c_long::from(t.subsec_nanos() as i32),
     });
     let spec_at = spec.as_ref().map_or(0, |spec| std::ptr::from_ref(spec) as usize);
-    // Use the raw call, because libc hides the signals that it reserves for threads. SAFETY: it only reads
-    // `ALL` and the timeout.
+    // Use the raw call, because libc hides the signals that it reserves for threads.
+    // SAFETY: it only reads `ALL` and the timeout.
     let signal =
         unsafe { sys::raw(libc::SYS_rt_sigtimedwait, [&raw const first::ALL as usize, 0, spec_at, 8, 0]) };
     (signal > 0).then_some(signal as i32)

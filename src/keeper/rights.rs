@@ -63,8 +63,8 @@ fn may_mount(namespaces: i32) -> bool {
     let at = text.as_ptr() as usize;
     let length = text.len();
 
-    // The child sends no SIGCHLD, so this program's other waits do not see it. SAFETY: the child is a copy of
-    // this process that only makes raw system calls and exits.
+    // The child sends no SIGCHLD, so this program's other waits do not see it.
+    // SAFETY: the child is a copy of this process that only makes raw system calls and exits.
     unsafe {
         let child = sys::raw(libc::SYS_clone, [0; 5]);
         if child == 0 {

@@ -185,7 +185,8 @@ impl Context {
     /// use woodward::embed::Task;
     /// # use woodward::embed::{AutoShutdown, Builder, Restart, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let poller = Task::new("poller", |task| async move {
     ///     assert_eq!(task.path(), "site/poller");
     ///     Ok(())
@@ -206,7 +207,8 @@ impl Context {
     /// use woodward::embed::Task;
     /// # use woodward::embed::{AutoShutdown, Builder, Restart, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let poller = Task::new("poller", |task| async move {
     ///     println!("writing to frames-{}.fits", task.generation());
     ///     Ok(())
@@ -228,7 +230,8 @@ impl Context {
     /// ```
     /// use woodward::embed::{Builder, Strategy, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let camera = Task::new("camera", |task| async move {
     ///     task.status(format!("on port {}", task.argument("port").ok_or("no port given")?));
     ///     task.stopped().await;
@@ -255,7 +258,8 @@ impl Context {
     /// use woodward::embed::Task;
     /// # use woodward::embed::{Builder, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let poller = Task::new("poller", |task| async move {
     ///     loop {
     ///         tokio::select! {
@@ -296,7 +300,8 @@ impl Context {
     /// use std::time::Duration;
     /// use woodward::embed::{Builder, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let camera = Task::new("camera", |task| async move {
     ///     // Cool the sensor down here.
     ///     task.ready();
@@ -321,7 +326,8 @@ impl Context {
     /// use woodward::embed::Task;
     /// # use woodward::embed::{Builder, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let poller = Task::new("poller", |task| async move {
     ///     loop {
     ///         task.alive();
@@ -348,7 +354,8 @@ impl Context {
     /// use woodward::embed::Task;
     /// # use woodward::embed::{Builder, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let poller = Task::new("poller", |task| async move {
     ///     task.status("tracking M31");
     ///     task.stopped().await;

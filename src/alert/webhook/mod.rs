@@ -239,7 +239,8 @@ fn parse_headers(text: &str) -> Result<Vec<(String, String)>, String> {
     Ok(headers)
 }
 
-/// Parses a `Retry-After` header, which is a number of seconds or a date. `now` is in milliseconds since 1970.
+/// Parses a `Retry-After` header, which is a number of seconds or a date. `now` is in milliseconds since
+/// 1970.
 fn retry_after(value: &str, now: u64) -> Option<Duration> {
     if let Ok(seconds) = value.trim().parse() {
         return Some(Duration::from_secs(seconds));

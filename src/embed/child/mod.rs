@@ -100,7 +100,8 @@ pub struct Group {
 /// ```
 /// use woodward::embed::{AnyChild, Service, Supervisor};
 ///
-/// let children: Vec<AnyChild> = vec![Service::new("mount", ["sleep", "1000"]).into(), Supervisor::new("cameras").into()];
+/// let children: Vec<AnyChild> =
+///     vec![Service::new("mount", ["sleep", "1000"]).into(), Supervisor::new("cameras").into()];
 /// let site = children.into_iter().fold(Supervisor::new("site"), Supervisor::child);
 /// ```
 #[derive(Clone, Debug)]
@@ -164,7 +165,8 @@ impl<K> Child<K> {
     /// ```
     /// use woodward::embed::{AutoShutdown, Builder, Restart, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let exposure = Service::new("exposure", ["true"]).restart(Restart::Transient).significant();
     /// let night = Supervisor::new("night").auto_shutdown(AutoShutdown::AnySignificant).child(exposure);
     /// Builder::new(night).start().await?.wait().await?;
@@ -184,7 +186,8 @@ impl<K> Child<K> {
     /// use woodward::embed::{Service, Shutdown};
     ///
     /// // The mount needs time to park.
-    /// let mount = Service::new("mount", ["sleep", "1000"]).shutdown(Shutdown::Time(Duration::from_secs(90)));
+    /// let mount = Service::new("mount", ["sleep", "1000"])
+    ///     .shutdown(Shutdown::Time(Duration::from_secs(90)));
     /// ```
     pub fn shutdown(mut self, shutdown: Shutdown) -> Self {
         self.shutdown = shutdown;
@@ -250,7 +253,8 @@ impl<K: Worker> Child<K> {
     /// use std::time::Duration;
     /// use woodward::embed::{Builder, Probe, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let mount = Service::new("mount", ["sh", "-c", "echo homed; exec sleep 1000"])
     ///     .ready(Probe::Log("homed".to_owned()), Duration::from_secs(60));
     /// let running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
@@ -281,7 +285,8 @@ impl<K: Worker> Child<K> {
     /// ```
     /// use woodward::embed::{Probe, Service};
     ///
-    /// let mount = Service::new("mount", ["mountd", "--port", "4000"]).health(Probe::Tcp("127.0.0.1:4000".to_owned()));
+    /// let mount = Service::new("mount", ["mountd", "--port", "4000"])
+    ///     .health(Probe::Tcp("127.0.0.1:4000".to_owned()));
     /// ```
     pub fn health(mut self, checks: impl Into<Checks>) -> Self {
         let Checks(checks) = checks.into();
@@ -298,7 +303,9 @@ impl<K: Worker> Child<K> {
     /// ```
     /// use woodward::embed::{Probe, Service};
     ///
-    /// let magnet = Service::new("magnet", ["magnetd"]).health(Probe::Tcp("127.0.0.1:4000".to_owned())).report_only();
+    /// let magnet = Service::new("magnet", ["magnetd"])
+    ///     .health(Probe::Tcp("127.0.0.1:4000".to_owned()))
+    ///     .report_only();
     /// ```
     pub fn report_only(mut self) -> Self {
         self.kind.work().plan.probe_options.get_or_insert_default().reports_only = true;

@@ -20,7 +20,8 @@ impl Child<Process> {
     /// ```
     /// use woodward::embed::{Builder, Service, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let mount = Service::new("mount", ["sleep", "1000"]);
     /// let running = Builder::new(Supervisor::new("site").child(mount)).start().await?;
     /// assert!(running.status().row("site/mount").is_some_and(|row| row.pid.is_some()));

@@ -13,7 +13,8 @@ impl Child<Group> {
     /// ```
     /// use woodward::embed::{Builder, Supervisor};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let running = Builder::new(Supervisor::new("site")).start().await?;
     /// assert_eq!(running.status().rows().count(), 1);
     /// # running.stop().await?;

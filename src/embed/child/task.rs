@@ -23,7 +23,8 @@ impl Child<Routine> {
     /// ```
     /// use woodward::embed::{Builder, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let guider = Task::new("guider", |task| async move {
     ///     task.stopped().await;
     ///     Ok(())
@@ -71,7 +72,8 @@ impl Child<Routine> {
     /// use std::time::Duration;
     /// use woodward::embed::{Builder, Supervisor, Task};
     ///
-    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let camera = Task::new("camera", |task| async move {
     ///     // Cool the sensor down here.
     ///     task.ready();

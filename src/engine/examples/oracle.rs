@@ -2,7 +2,8 @@
 //! engine, and prints its trace in the format recorded from OTP.
 //!
 //! ```text
-//! cargo run -q --release -p woodward-engine --example oracle -- [--shuffle SEED] SCENARIOS.jsonl > traces.jsonl
+//! cargo run -q --release -p woodward-engine --example oracle -- \
+//!     [--shuffle SEED] SCENARIOS.jsonl > traces.jsonl
 //! ```
 //!
 //! With `--shuffle`, the outcomes of effects are delivered late and in random order.

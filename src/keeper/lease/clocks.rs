@@ -67,7 +67,8 @@ impl Clocks {
     pub fn clear_timers(&self) {
         for fd in self.fds() {
             let mut count = 0u64;
-            // Reading also clears the cancellation of a timer. SAFETY: the call writes only to `count`.
+            // Reading also clears the cancellation of a timer.
+            // SAFETY: the call writes only to `count`.
             unsafe { libc::read(fd, (&raw mut count).cast(), size_of::<u64>()) };
         }
     }

@@ -354,8 +354,8 @@ impl LogPipe {
         let wanted = usize::try_from(self.unread()?).unwrap_or(PIECE).min(PIECE);
         buffer.reserve(wanted);
         let room = buffer.spare_capacity_mut();
-        // The buffer is not zeroed first, to save time. SAFETY: the call writes at most `wanted` bytes, which
-        // are reserved.
+        // The buffer is not zeroed first, to save time.
+        // SAFETY: the call writes at most `wanted` bytes, which are reserved.
         let n = unsafe {
             let fd = self.segment.as_raw_fd();
             let into = room.as_mut_ptr().cast();

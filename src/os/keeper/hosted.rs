@@ -232,7 +232,8 @@ fn run_to_exit(
 
     let mut pid = 0;
     let mut status = 0;
-    // SAFETY: `actions` is initialized before use, and both lists end with a null pointer and outlive the call.
+    // SAFETY: `actions` is initialized before use, and both lists end with a null pointer and outlive the
+    // call.
     unsafe {
         let mut actions = std::mem::zeroed();
         check(libc::posix_spawn_file_actions_init(&mut actions))?;

@@ -12,8 +12,8 @@ use tokio::net::unix::pipe;
 static SIGNAL_PIPE: AtomicI32 = AtomicI32::new(-1);
 
 extern "C" fn handle(_: i32) {
-    // A full pipe already signals a stop, so errors are ignored. SAFETY: `write` is async-signal-safe, and
-    // `errno` is restored for the interrupted code.
+    // A full pipe already signals a stop, so errors are ignored.
+    // SAFETY: `write` is async-signal-safe, and `errno` is restored for the interrupted code.
     unsafe {
         let errno = libc::__errno_location();
         let before = *errno;

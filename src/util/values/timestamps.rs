@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use jiff::civil::DateTime;
 
-/// The Unix epoch. It is not a `jiff::Timestamp`, because that type cannot hold the last day of the year 9999.
+/// The Unix epoch. It is not a `jiff::Timestamp`, because that type cannot hold the last day of the year
+/// 9999.
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The last instant of the year 9999.
 const LATEST: Duration = Duration::new(253_402_300_799, 999_999_999);
