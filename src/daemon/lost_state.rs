@@ -39,7 +39,7 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
         return Ok(());
     }
 
-    let mut processes = session_leaders();
+    let processes = session_leaders();
     let mut supervised = HashSet::new();
     for daemon in processes.iter().filter_map(|pid| Daemon::read(*pid)) {
         let has_same_history = is_same(daemon.history.as_deref(), places.history.as_deref());
@@ -64,8 +64,9 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     }
 
     // The history may be a copy of that of another woodward, whose services must be left alone.
-    processes.retain(|pid| !supervised.contains(pid) && !writes_to_a_running_woodward(*pid));
-    let found = services(&processes, &places.run, places.history.as_deref());
+    let is_abandoned =
+        |pid| !supervised.contains(&pid) && is_in_this_container(pid) && !writes_to_a_running_woodward(pid);
+    let found = services(&processes, is_abandoned, &places.run, places.history.as_deref());
     if found.is_empty() {
         return Ok(());
     }
@@ -84,15 +85,18 @@ pub(crate) fn recover(places: &Places, in_any_session: bool, what: &str) -> Resu
     Ok(())
 }
 
-/// Returns the session leaders in this container. A keeper starts its daemon and every service in a new
-/// session.
+/// Returns the session leaders. A keeper starts its daemon and every service in a new session.
 fn session_leaders() -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    // This test comes first, because it is much cheaper than a lookup in `/proc`.
     pids.filter(|pid| getsid(Some(Pid::from_raw(*pid))).is_ok_and(|session| session.as_raw() == *pid))
-        .filter(|pid| shares(*pid, "pid") && is_same(Some(&proc(*pid, "root/")), Some(Path::new("/"))))
         .collect()
+}
+
+/// Returns whether a process has the PID namespace and the root directory of this process. Every first start
+/// waits for the search, so this is tested only for a process that already looks like one of woodward's.
+fn is_in_this_container(pid: i32) -> bool {
+    shares(pid, "pid") && is_same(Some(&proc(pid, "root/")), Some(Path::new("/")))
 }
 
 fn proc(pid: i32, file: &str) -> PathBuf {
@@ -110,7 +114,7 @@ fn is_same(one: Option<&Path>, other: Option<&Path>) -> bool {
     id(one).is_some_and(|one| Some(one) == id(other))
 }
 
-/// A daemon of this user whose keeper is alive.
+/// A daemon of this user and container whose keeper is alive.
 struct Daemon {
     pid: i32,
     keeper: i32,
@@ -122,10 +126,13 @@ impl Daemon {
     fn read(pid: i32) -> Option<Daemon> {
         // Reading the command line of a process that is stuck on a file server can block, so few are read.
         let channel = fs::read_link(proc(pid, &format!("fd/{}", woodward_keeper::CHANNEL))).ok()?;
-        let is_own = fs::metadata(proc(pid, "")).ok()?.uid() == nix::unistd::geteuid().as_raw();
-        if !is_own || !channel.as_os_str().as_bytes().starts_with(b"socket:") {
+        let is_candidate = channel.as_os_str().as_bytes().starts_with(b"socket:")
+            && fs::metadata(proc(pid, "")).ok()?.uid() == nix::unistd::geteuid().as_raw()
+            && is_in_this_container(pid);
+        if !is_candidate {
             return None;
         }
+
         let keeper = Some(keeper_of(pid)).filter(|keeper| *keeper != pid)?;
         let line = fs::read(proc(pid, "cmdline")).ok()?;
         let words: Vec<&OsStr> = line.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
@@ -138,7 +145,12 @@ impl Daemon {
 
 /// Returns the main processes that belong to the run state `run`, in start order. A process is recognized by
 /// the log pipe that it writes to, or by the event of its start.
-fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
+fn services(
+    leaders: &[i32],
+    is_abandoned: impl Fn(i32) -> bool,
+    run: &Path,
+    history: Option<&Path>,
+) -> Vec<Noted> {
     let last = last_events(history);
     let by_pid: HashMap<i64, &FactLine> = last
         .values()
@@ -150,11 +162,17 @@ fn services(leaders: &[i32], run: &Path, history: Option<&Path>) -> Vec<Noted> {
 
     let mut best = HashMap::new();
     for &pid in leaders {
+        let start = by_pid.get(&i64::from(pid));
+        let owner = pipe_owner(pid, &pipes);
+        if (start.is_none() && owner.is_none()) || !is_abandoned(pid) {
+            continue;
+        }
+
         let began = booted + clock::started(pid) * TICK;
-        let recorded = by_pid.get(&i64::from(pid)).filter(|fact| {
+        let recorded = start.filter(|fact| {
             (fact.at + 2 * TICK).checked_sub(began).is_some_and(|delay| delay <= RECORDING_DELAY)
         });
-        let Some(path) = recorded.map(|fact| fact.path.clone()).or_else(|| pipe_owner(pid, &pipes)) else {
+        let Some(path) = recorded.map(|fact| fact.path.clone()).or(owner) else {
             continue;
         };
 
