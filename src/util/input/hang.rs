@@ -5,8 +5,8 @@
 //! service. Every other call runs on a thread of its own: [`within`] waits for that thread up to a timeout,
 //! and [`in_background`] lets the daemon's event loop go on meanwhile.
 //!
-//! The root file system and `/run` are used directly. They hold woodward's program and run state, so it
-//! cannot work without them anyway.
+//! The root file system, `/run` and `/dev/shm` are used directly. They hold woodward's program and run state,
+//! so it cannot work without them anyway.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -83,10 +83,10 @@ fn last_cached(path: &Path) -> Option<(FileStat, Option<&Path>)> {
 
 fn is_essential(device: libc::dev_t) -> bool {
     let is_on_it = |path| matches!(lookup(Path::new(path), true), Some(Ok(stat)) if stat.st_dev == device);
-    is_on_it("/") || is_on_it("/run")
+    ["/", "/run", "/dev/shm"].into_iter().any(is_on_it)
 }
 
-/// Returns whether `path` certainly is, or would be created, on the root file system or on `/run`.
+/// Returns whether `path` certainly is, or would be created, on a file system that is used directly.
 pub(crate) fn is_safe(path: &Path) -> bool {
     let Some((_, next)) = last_cached(path).filter(|(stat, _)| is_essential(stat.st_dev)) else {
         return false;
