@@ -97,6 +97,11 @@ pub fn run(args: Args) -> ExitCode {
         [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGXFSZ].into_iter().collect();
     let _ = others.thread_block();
     os::runtime::name_after_program();
+
+    // If the limit cannot be raised, the daemon works with the current one.
+    let _ = woodward_keeper::raise_descriptors();
+    os::runtime::reserve_descriptors();
+
     let _flush = background::enable();
     let runtime = match os::runtime::long_lived() {
         Ok(runtime) => runtime,
@@ -110,8 +115,6 @@ pub fn run(args: Args) -> ExitCode {
 
 async fn daemon(mut args: Args) -> ExitCode {
     args.socket = crate::control::places::current_socket(&args.socket, &args.run);
-    // If the limit cannot be raised, the daemon works with the current one.
-    let _ = woodward_keeper::raise_descriptors();
 
     let connected = match os::channel() {
         Ok(channel) => {

@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::os::fd::{FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use nix::fcntl::{FcntlArg, OFlag, fcntl, openat};
+use nix::fcntl::{OFlag, openat};
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::stat::Mode;
 
@@ -33,7 +33,7 @@ impl CachedCgroup {
     pub fn insert(directory: OwnedFd) -> Option<Arc<CachedCgroup>> {
         let flags = OFlag::O_RDONLY | OFlag::O_CLOEXEC;
         let events = File::from(openat(&directory, "cgroup.events", flags, Mode::empty()).ok()?);
-        let most = current_capacity(&events);
+        let most = current_capacity();
         let group = Arc::new(CachedCgroup { directory: Arc::new(directory), events });
         let mut all = lock_cache();
         while !all.is_empty() && all.len() >= most {
@@ -63,15 +63,15 @@ fn lock_cache() -> MutexGuard<'static, VecDeque<Arc<CachedCgroup>>> {
 }
 
 /// Returns how many cgroups may be cached now. That is zero when the process is running out of descriptors.
-fn current_capacity(file: &File) -> usize {
+fn current_capacity() -> usize {
     let limit = descriptor_limit();
     let Ok(late) = i32::try_from(limit / 4 * 3) else { return MAX_CACHED };
-    // The kernel returns the lowest free number, so this tests whether three quarters of the descriptors are
-    // in use.
-    let Ok(copy) = fcntl(file, FcntlArg::F_DUPFD_CLOEXEC(late)) else { return 0 };
-    // SAFETY: the descriptor is new and has no other owner.
-    drop(unsafe { OwnedFd::from_raw_fd(copy) });
-    if copy == late { capacity_for(limit) } else { 0 }
+
+    // The kernel assigns the lowest free number, so this tests whether three quarters of the descriptors are
+    // in use. Creating a descriptor there instead would enlarge the kernel's table by megabytes.
+    // SAFETY: the call only queries the descriptor's flags.
+    let is_in_use = unsafe { libc::fcntl(late, libc::F_GETFD) } >= 0;
+    if is_in_use { 0 } else { capacity_for(limit) }
 }
 
 /// Returns the cache size for a descriptor limit. The cache uses at most a sixteenth of all descriptors.

@@ -3,6 +3,7 @@
 use std::io;
 use std::time::Duration;
 
+use nix::fcntl::{FcntlArg, fcntl};
 use tokio::runtime::{Builder, Runtime};
 
 /// The name of the runtime's blocking threads.
@@ -22,6 +23,16 @@ pub fn long_lived() -> io::Result<Runtime> {
         .build()?;
     drop(runtime.spawn_blocking(|| ()));
     Ok(runtime)
+}
+
+/// Enlarges the kernel's table of descriptors, so that it has room for about a thousand services. Call this
+/// before starting a thread. Once threads share the table, each enlargement takes many milliseconds, because
+/// the kernel waits for an RCU grace period.
+pub(crate) fn reserve_descriptors() {
+    const HIGHEST: i32 = 4095;
+    if let Ok(copy) = fcntl(io::stdin(), FcntlArg::F_DUPFD_CLOEXEC(HIGHEST)) {
+        let _ = nix::unistd::close(copy);
+    }
 }
 
 /// Names this process after its first argument. The keeper starts the daemon as `/proc/self/exe`, which `ps`
