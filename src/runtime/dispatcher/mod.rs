@@ -89,6 +89,8 @@ const EFFECTS_PER_TURN: usize = 256;
 const RETAINED_CAPACITY: usize = 64;
 /// How far the published view may lag behind while changes keep arriving.
 const MAX_VIEW_AGE: Duration = Duration::from_millis(5);
+/// The same while effects are queued, so that building rows does not delay the signals of a large stop.
+const MAX_VIEW_AGE_WITH_BACKLOG: Duration = Duration::from_millis(100);
 
 /// Starts a dispatcher. See [`super::start`].
 pub(super) async fn start(
@@ -421,7 +423,8 @@ impl Dispatcher {
         self.record.keep();
 
         let now = clock::now();
-        let next = self.last_published + MAX_VIEW_AGE;
+        let max_age = if self.queues.effects.is_empty() { MAX_VIEW_AGE } else { MAX_VIEW_AGE_WITH_BACKLOG };
+        let next = self.last_published + max_age;
         let defer_publishing = now < next
             && self.requests.answered.is_empty()
             && !self.dynamic.has_results()
