@@ -352,6 +352,7 @@ impl Key {
     /// Checks that `text` is a valid value. The error is meant to be printed after `KEY: `.
     pub fn check(&self, text: &str) -> Result<(), String> {
         let allowed = |why: String| Err(format!("{why}; allowed: {}", self.takes.allowed()));
+
         match self.takes {
             Takes::Directory if text.is_empty() || text.starts_with('/') => Ok(()),
             Takes::Directory => allowed(format!("\"{text}\" is not an absolute path")),

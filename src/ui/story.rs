@@ -20,10 +20,12 @@ use crate::util::report::{Code, Failure};
 /// Reads the events of a history directory, or of the tree with that name. Returns `None` if `what` is
 /// neither.
 pub fn read_history(what: &Path, state: Option<&Path>) -> Result<Option<Vec<FactLine>>, Failure> {
-    let kept = match what.is_dir() {
-        true => Some(Kept { history: Some(what.to_owned()), run: None }),
-        false if what.exists() => None,
-        false => what.to_str().and_then(|id| target::host().kept(state).remove(id)),
+    let kept = if what.is_dir() {
+        Some(Kept { history: Some(what.to_owned()), run: None })
+    } else if what.exists() {
+        None
+    } else {
+        what.to_str().and_then(|id| target::host().kept(state).remove(id))
     };
     let Some(kept) = kept else { return Ok(None) };
     match offline::read_events(&kept) {

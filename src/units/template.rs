@@ -199,7 +199,8 @@ fn merge_unit(name: &str, of_values: &[(&str, &Unit)], all: &mut Instances) {
         all.rendering.units.push((*unit).clone());
         let key = misfit.get(value).copied().unwrap_or_default();
         let line = unit.lines.iter().find(|line| line.key == key).map(|line| line.value.clone());
-        let (unit, path) = (unit.name.clone(), unit.path.clone());
+        let path = unit.path.clone();
+        let unit = unit.name.clone();
         let value = line.unwrap_or_else(|| "it has different lines".to_owned());
         all.misfits.push(Misfit { unit, path, key, value });
     }

@@ -66,16 +66,16 @@ pub(super) fn add_options(command: clap::Command) -> clap::Command {
         Arg::new(id).long(id).help(help).help_heading(HEADING).global(name == CLUSTER)
     };
     let companion = |id, help| option(id, help).requires("host");
-    let host = match SESSIONS.contains(&name) {
-        true => option("host", "Connect to this host through ssh").value_name("HOST"),
-        false if name == CLUSTER => {
-            option("host", "Run through ssh on one cluster node among these hosts").value_name("HOSTS")
-        }
-        false => option(
+    let host = if SESSIONS.contains(&name) {
+        option("host", "Connect to this host through ssh").value_name("HOST")
+    } else if name == CLUSTER {
+        option("host", "Run through ssh on one cluster node among these hosts").value_name("HOSTS")
+    } else {
+        option(
             "host",
             "Run through ssh on these hosts: names, groups, patterns or `all`, separated by commas",
         )
-        .value_name("HOSTS"),
+        .value_name("HOSTS")
     };
     let mut options = vec![
         host.short('H').action(ArgAction::Append).value_delimiter(','),

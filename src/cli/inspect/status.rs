@@ -152,10 +152,14 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
         }
         Err(failure) if failure.code == Code::TryAgain && path.is_none() => {
             let absent = absent_trees(args, &[], true);
-            let text = match args.json {
-                _ if absent.is_empty() => return Err(failure),
-                true => json(&merged(absent.iter().map(LastKnown::report)))?,
-                false => absent.iter().filter_map(|last| absent_tree_note(last, true)).collect(),
+            if absent.is_empty() {
+                return Err(failure);
+            }
+
+            let text = if args.json {
+                json(&merged(absent.iter().map(LastKnown::report)))?
+            } else {
+                absent.iter().filter_map(|last| absent_tree_note(last, true)).collect()
             };
             return Ok(StatusOutput { text, failure: Some(failure) });
         }

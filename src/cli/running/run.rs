@@ -88,7 +88,9 @@ pub fn run(mut args: Args) -> ExitCode {
         return command::run(args.command);
     }
     #[cfg(feature = "full")]
-    let (detached, timeout) = (args.detach, crate::ui::wait::Timeout { timeout: args.timeout });
+    let detached = args.detach;
+    #[cfg(feature = "full")]
+    let timeout = crate::ui::wait::Timeout { timeout: args.timeout };
     let (config, places) = match prepare(&mut args) {
         Ok(prepared) => prepared,
         Err(failure) => return end(Err(failure)),

@@ -42,8 +42,8 @@ pub(super) fn enter() -> Result<(), StageError> {
     unsafe {
         // Block all signals before the first fork. The kernel discards SIGCHLD unless it is blocked or
         // handled.
-        let (mut all, mut before): (libc::sigset_t, libc::sigset_t) =
-            (std::mem::zeroed(), std::mem::zeroed());
+        let mut all: libc::sigset_t = std::mem::zeroed();
+        let mut before: libc::sigset_t = std::mem::zeroed();
         libc::sigfillset(&mut all);
         check(libc::sigprocmask(libc::SIG_SETMASK, &all, &mut before)).map_err(failed())?;
 
@@ -191,7 +191,8 @@ fn close_range(first: RawFd, last: RawFd) {
 unsafe fn wait_for_signal() -> libc::siginfo_t {
     // SAFETY: both structures are valid when zeroed, and the calls write only to them.
     unsafe {
-        let (mut all, mut info): (libc::sigset_t, libc::siginfo_t) = (std::mem::zeroed(), std::mem::zeroed());
+        let mut all: libc::sigset_t = std::mem::zeroed();
+        let mut info: libc::siginfo_t = std::mem::zeroed();
         libc::sigfillset(&mut all);
         while libc::sigwaitinfo(&all, &mut info) < 0 {}
         info

@@ -118,10 +118,12 @@ impl Terminal {
     /// cursor, which Ctrl-E moves to the end.
     pub fn erasing_keys(&self) -> &'static [u8] {
         let text = self.text.locked();
-        match text.typed.has_unfinished() {
-            true if text.typed.is_edited() && !self.pty.is_canonical() => b"\x05\x15",
-            true => b"\x15",
-            false => b"",
+        if !text.typed.has_unfinished() {
+            b""
+        } else if text.typed.is_edited() && !self.pty.is_canonical() {
+            b"\x05\x15"
+        } else {
+            b"\x15"
         }
     }
 

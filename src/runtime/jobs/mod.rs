@@ -111,8 +111,8 @@ impl Jobs {
         (self.plans, self.quiet) = (Arc::downgrade(plans), 0..0);
         let now = seconds(now());
         let mut planned = HashSet::new();
-        let (trees, others): (Vec<String>, _) =
-            (plans.iter().map(|plan| plan.name().to_owned()).collect(), std::cell::OnceCell::new());
+        let trees: Vec<String> = plans.iter().map(|plan| plan.name().to_owned()).collect();
+        let others = std::cell::OnceCell::new();
         let others = |files: &JobFiles| others.get_or_init(|| files.other_directories(&trees)).clone();
 
         for plan in plans.iter() {

@@ -52,10 +52,12 @@ pub(super) fn exit_variables(
         Outcome::Ended(Exit::Code(code)) => ("exit-code", "exited", code.to_string()),
         Outcome::Ended(Exit::Signal(number)) => {
             let name = format::signal(*number);
-            let result = match killed {
-                true => "timeout",
-                false if asked && *number == plan.stop.signal => "success",
-                false => "signal",
+            let result = if killed {
+                "timeout"
+            } else if asked && *number == plan.stop.signal {
+                "success"
+            } else {
+                "signal"
             };
             (result, "killed", name.strip_prefix("SIG").unwrap_or(&name).to_owned())
         }

@@ -610,6 +610,7 @@ fn meta_data() -> String {
         .and_then(|_| Agent::from_environment().ok())
         .and_then(|agent| agent.plan().ok());
     let (start, stop) = plan.map_or((120, 120), |plan| timeouts(&plan, &mut Vec::new()));
+
     format!(
         r#"<?xml version="1.0"?>
 <!DOCTYPE resource-agent SYSTEM "ra-api-1.dtd">

@@ -411,7 +411,8 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
 /// Returns a hint for a dependency on `other` in another branch. It names the two ancestors that are
 /// siblings, if there are any.
 fn other_branch_hint(path: &str, other: &str) -> Option<String> {
-    let (mine, theirs): (Vec<&str>, Vec<&str>) = (path.split('/').collect(), other.split('/').collect());
+    let mine: Vec<&str> = path.split('/').collect();
+    let theirs: Vec<&str> = other.split('/').collect();
     let same = mine.iter().zip(&theirs).take_while(|(a, b)| a == b).count();
     let (a, b) = (mine.get(same), theirs.get(same));
     match (a, b) {

@@ -74,7 +74,8 @@ pub fn split(value: &str, escapes: Escapes) -> (Vec<Word>, Vec<Problem>) {
 /// Parses the command lines of one value. A lone `;` separates them.
 pub fn commands(value: &str) -> (Vec<Command>, Vec<Problem>) {
     let mut splitter = Splitter { value, at: 0, escapes: Escapes::C, problems: Vec::new() };
-    let (mut commands, mut current): (Vec<Command>, Option<Command>) = (Vec::new(), None);
+    let mut commands: Vec<Command> = Vec::new();
+    let mut current: Option<Command> = None;
     loop {
         splitter.skip_whitespace();
         if splitter.next_word_is(";") && current.is_some() {

@@ -170,8 +170,10 @@ pub(crate) fn within<T: Send + 'static>(
     }
 
     let (sender, receiver) = mpsc::channel();
+    let its_call = call.clone();
+    let its_path = path.to_owned();
     #[allow(clippy::disallowed_methods, reason = "this module is below `os`, which has the clock")]
-    let (its_call, its_path, since) = (call.clone(), path.to_owned(), Instant::now());
+    let since = Instant::now();
     let Ok(thread) = spawn(move || drop(sender.send(its_call(&its_path)))) else {
         // A host that is out of threads must still be able to read its files.
         return call(path);

@@ -91,10 +91,12 @@ impl Digest {
                     &text[field.clone()],
                     b"start_took" | b"stop_took" | b"silent" | b"quiet" | b"steady"
                 );
-                let of = match near {
-                    _ if is_informational && matches!(before, "Time" | "Some" | "silent") => Class::Ignored,
-                    true => classify(before, separator),
-                    false => classify_in_tuple(text, i),
+                let of = if is_informational && matches!(before, "Time" | "Some" | "silent") {
+                    Class::Ignored
+                } else if near {
+                    classify(before, separator)
+                } else {
+                    classify_in_tuple(text, i)
                 };
 
                 numbers.push((of, number));

@@ -322,10 +322,12 @@ impl State {
             return Some(Action::GroupUp(n, group.clone()));
         }
         let lags = self.budget.get().messages > 0 && self.budget.get().lags[n];
-        match lags {
-            false if node.reading => Some(Action::Read(n)),
-            false if news() => Some(Action::DeliverChange(n)),
-            _ => None,
+        if lags {
+            None
+        } else if node.reading {
+            Some(Action::Read(n))
+        } else {
+            news().then_some(Action::DeliverChange(n))
         }
     }
 

@@ -129,6 +129,7 @@ impl Client {
                     let path = self.lock().slots[slot as usize].path.clone();
                     self.flush_notify_messages(&path);
                 }
+
                 let (path, pid) = {
                     let mut table = self.lock();
                     self.mark_exit_delivered(&mut table, slot, generation);

@@ -141,6 +141,7 @@ impl Prober {
                         .saturating_sub(age)
                         .saturating_sub(TIMESTAMP_TOLERANCE)
                 });
+
                 let attempt = || async move {
                     match self.file_before_start {
                         Some(before) => readiness::file(path, before, contains.as_deref()).await,

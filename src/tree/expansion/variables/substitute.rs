@@ -280,14 +280,14 @@ impl Variables {
             .chain(items)
             .chain(["tree", "host", "dir", "id", "path"]);
         let hint = nearest(name, known).map(|name| format!("did you mean `{name}`?"));
-        let environment = match self.environment.contains_key(name) {
-            true => Some(format!("did you mean `env.{name}`?")),
+        let environment = if self.environment.contains_key(name) {
+            Some(format!("did you mean `env.{name}`?"))
+        } else if name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') {
             // An upper-case name is probably meant as an environment variable that is set where the tree will
             // run.
-            false if name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') => {
-                Some(format!("write ${{env.{name}:-...}}, or $${{{name}}} for a shell to expand it"))
-            }
-            false => None,
+            Some(format!("write ${{env.{name}:-...}}, or $${{{name}}} for a shell to expand it"))
+        } else {
+            None
         };
         ExpandError::At { range, message: format!("unknown variable `{name}`"), hint: hint.or(environment) }
     }

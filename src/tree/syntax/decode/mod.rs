@@ -104,6 +104,7 @@ pub fn value(
     context: &Context<'_>,
 ) -> Option<TypedValue> {
     let mut decoder = Decoder { vars, key, value, context };
+
     match key.kind {
         Kind::Children
         | Kind::Defaults

@@ -47,7 +47,8 @@ impl Fake {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let url = format!("http://{}", listener.local_addr().expect("an address"));
         let fake = Fake { url, requests: Arc::default() };
-        let (script, this): (Script, Fake) = (Arc::new(script), fake.clone());
+        let script: Script = Arc::new(script);
+        let this = fake.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(this.clone().serve(stream, script.clone()));
