@@ -2,7 +2,7 @@
 //! encodes it, so the keeper only checks bounds and turns offsets into pointers.
 //!
 //! ```text
-//! header   u64 offsets of the argv strings, then of the environment   limits   groups   NUL-terminated strings
+//! header   u64 offsets of the argv and environment strings   limits   groups   NUL-terminated strings
 //! ```
 //!
 //! All offsets are relative to the start of the image. The last byte is zero, so every offset within the

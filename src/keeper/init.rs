@@ -4,7 +4,7 @@
 //! ```text
 //! Running ──the command exits──► Terminating: the remaining processes get SIGTERM and have `grace` to exit
 //!                                  ├──none left──► exit
-//!                                  └──grace expires, or SIGINT──► Killing: SIGKILL to all ──none left──► exit
+//!                                  └──grace expires or SIGINT──► Killing: SIGKILL to all ──none left──► exit
 //! ```
 //!
 //! It works as PID 1, and elsewhere as the subreaper of its descendants. Signals are forwarded as follows:

@@ -1,8 +1,8 @@
 //! Renders trees as systemd units.
 //!
 //! ```text
-//! Plan ─┬─ auto: a mode per subtree ─┬─ native      a service per worker, an anchor per supervisor ─┐
-//!       │                            └─ supervised  one service that runs `woodward run`           ─┴─ Units ─ text
+//! Plan ─┬─ auto: a mode ─┬─ native      a service per worker, an anchor per supervisor ─┐
+//!       │  per subtree   └─ supervised  one service that runs `woodward run`           ─┴─ Units ─ text
 //!       └─ deviation: named differences between the units and the tree
 //! ```
 //!

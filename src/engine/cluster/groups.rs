@@ -1,8 +1,9 @@
 //! The state of each group on this node.
 //!
 //! ```text
-//! Absent ──assigned──► Starting ──up──► Active ──handover──► Stopping ──down──► Released ──reassigned──► Absent
-//!                         └───────────────┴── gave up, finished, stopped by an operator ──┘
+//! Absent ─assigned─► Starting ─up─► Active ─handover─► Stopping ─down─► Released ─reassigned─► Absent
+//!                       └─────────────┴─────────────────────────────────────┘
+//!                            gave up, finished, stopped by an operator
 //! ```
 //!
 //! A group runs at most once per epoch: after it was released, it starts again only if it is assigned again.

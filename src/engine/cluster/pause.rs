@@ -1,7 +1,9 @@
 //! Extends this node's lease during a pause, and announces its lease time to the other nodes.
 //!
 //! ```text
-//! Normal ──pause announced──► Extended ──pause over, store reachable──► Shortened ──keeper acknowledged, announced──► Normal
+//! Normal ──pause announced──► Extended ──pause over, store reachable──► Shortened
+//!    ▲                                                                      │
+//!    └─────────────────── keeper acknowledged, announced ───────────────────┘
 //! ```
 //!
 //! During a pause, services keep running without the store, and no other node may take them over. The longer

@@ -1,8 +1,10 @@
 //! This node's term, from joining the cluster until it loses its lease.
 //!
 //! ```text
-//! Outside ──join──► Joining ──done──► Member ──lease expired, declared dead, keeper lost──► Ending ──all killed──► Outside
-//!    ▲                 │ refused, unknown      └── left cleanly ──► Ending ──► Left
+//!    ┌── all killed ─── Ending ◄─────────┐ lease expired, declared dead, keeper lost
+//!    ▼                                   │
+//! Outside ──join──► Joining ──done──► Member ──left cleanly──► Ending ──► Left
+//!    ▲                 │ refused, unknown
 //!    └─────────────────┘
 //! ```
 //!

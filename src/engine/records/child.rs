@@ -2,9 +2,12 @@
 //!
 //! ```text
 //!             ┌──────── declined, one-shot done ──────► Done
-//!  Waiting ─► Starting ─► Up{ready:false} ─► Up{ready:true} ──► Ended ──► (decided) ─► Waiting, Pending, Down, Parked
-//!     ▲           └───────── failed start ──┴────────────► Pending          or the record is dropped (temporary)
-//!     └── Pending (retry, or after a delay)          Stopping: from Starting or Up; the exit is handled according to `Stop`
+//!  Waiting ─► Starting ─► Up{ready:false} ─► Up{ready:true} ──► Ended ──► (decided)
+//!     ▲           └───────── failed start ──┴────────────► Pending
+//!     └── Pending (retry, or after a delay)
+//!
+//!  (decided): Waiting, Pending, Down or Parked, or the record is dropped (temporary)
+//!  Stopping:  from Starting or Up; the exit is handled according to `Stop`
 //! ```
 //!
 //! * `Starting`: the start effect was emitted, and its outcome is unknown.

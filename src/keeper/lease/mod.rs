@@ -3,7 +3,7 @@
 //! A *term* is one unbroken period of holding the lease. Each failover group is *bound* to a term.
 //!
 //! ```text
-//! none ─Begin─► active ─deadline passes, EndTerm, or the next Begin─► expired ─Begin of a higher term─► active
+//! none ─Begin─► active ─deadline passes, EndTerm or next Begin─► expired ─Begin of a higher term─► active
 //!                └Arm┘ extends the deadline
 //! ```
 //!

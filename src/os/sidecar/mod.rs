@@ -2,7 +2,7 @@
 //! another service manager.
 //!
 //! ```text
-//! systemd ──► woodward ready ──exec──► COMMAND                 the main process: same PID, same limits, same parent
+//! systemd ──► woodward ready ──exec──► COMMAND    the main process: same PID, same limits, same parent
 //!                   └─fork─fork─► sidecar: reads the command's pipes, writes to $NOTIFY_SOCKET
 //! ```
 //!

@@ -2,8 +2,8 @@
 //! service.
 //!
 //! ```text
-//! keeper ─clone, exec─► stage: v1 cgroups, namespaces, mounts, identity, restrictions ─exec─► service     (one process)
-//!                         │          ▲ settings
+//! keeper ─clone, exec─► stage: v1 cgroups, namespaces, mounts, identity, restrictions ─exec─► service
+//!                         │          ▲ settings                           (stage and service: one process)
 //!                         ▼ verdict  │
 //!                       daemon, at the other end of a socket pair
 //! ```

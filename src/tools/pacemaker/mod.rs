@@ -1,9 +1,9 @@
 //! Runs trees under Pacemaker: an existing Pacemaker cluster carries out a tree's `[failover]` table.
 //!
 //! ```text
-//! plan ─ config: resources, constraints ─ write: crm, pcs, cib      woodward pacemaker generate
-//! crm_mon ─ status ─► the same cluster status as with etcd          woodward cluster status, why, what-if
-//! operator's request ─ commands ─► crm_resource, crm_attribute      woodward cluster move, drain, maintenance
+//! plan ─ config: resources, constraints ─ write: crm, pcs, cib    woodward pacemaker generate
+//! crm_mon ─ status ─► the same cluster status as with etcd        woodward cluster status, why, what-if
+//! operator's request ─ commands ─► crm_resource, crm_attribute    woodward cluster move, drain, maintenance
 //! ```
 //!
 //! A tree is one Pacemaker resource. woodward controls the order inside the tree. Pacemaker decides where the

@@ -4,7 +4,7 @@
 //! ```text
 //! Starting ── systemctl start succeeded: READY=1 ──► Running ── the unit exited ──► exit with its status
 //!     │                                                 │  └── an operator stopped it ──► Waiting
-//!     │                                                 │                                    │ it is active again
+//!     │                                                 │                                    │ active again
 //!     │                                                 └── an operator restarted it ──► exit 79
 //!     └───── SIGTERM, in any state ──► systemctl stop ──► exit 0
 //! ```

@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! <own cgroup>/woodward-<state directory's device and inode>/acs/naming+17
-//!  │           │                                             └ a service: all its processes, from their first instruction
+//!  │           │                                             └ a service: all its processes,
+//!  │           │                                               from their first instruction
 //!  │           └ the keeper holds this cgroup.kill, which kills all services
-//!  └ woodward.self: the keeper and the daemon, while controllers are enabled for children (see [`super::limits`])
+//!  └ woodward.self: the keeper and the daemon, while controllers are enabled for children
+//!    (see [`super::limits`])
 //! ```
 //!
 //! The number after the `+` is the generation for which the cgroup was created. No service ID contains a `+`.

@@ -2,8 +2,9 @@
 //! module sends it the requests and checks that it responds.
 //!
 //! ```text
-//! begin(term) ─► Began   bind(group)   arm(n, deadline) ─► Armed(n) ...                    the deadline passes ─► Fired
-//!                                        └─ no answer: HOLD/3 ► SIGCONT, HOLD × 2/3 ► kill, Unguarded, SIGKILL to the keeper
+//! begin(term) ─► Began   bind(group)   arm(n, deadline) ─► Armed(n) ...   the deadline passes ─► Fired
+//!                                        └─ no answer: HOLD/3 ► SIGCONT
+//!                                                      HOLD × 2/3 ► kill, Unguarded, SIGKILL to the keeper
 //! ```
 //!
 //! The daemon sends the next heartbeat only after the keeper has confirmed the previous deadline. So a

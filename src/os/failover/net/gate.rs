@@ -4,16 +4,22 @@
 //! It consists of two tables, which are named after this woodward instance and created in one transaction:
 //!
 //! ```text
-//! table inet woodward-.. {                                         table arp woodward-.. {
-//!   set groups     { type cgroupsv2 }                                set addresses { type ipv4_addr }
-//!   set open       { type cgroupsv2; flags timeout }                 set open      { type ipv4_addr; flags timeout }
-//!   set addresses  { type ipv4_addr }   (addresses6: ipv6_addr)      chain out { type filter hook output priority 0
-//!   set open4      { type ipv4_addr; flags timeout }   (open6)         arp saddr ip @addresses
-//!   chain out { type filter hook output priority 0; policy accept       arp saddr ip != @open counter drop } }
+//! table inet woodward-.. {
+//!   set groups     { type cgroupsv2 }
+//!   set open       { type cgroupsv2; flags timeout }
+//!   set addresses  { type ipv4_addr }   (addresses6: ipv6_addr)
+//!   set open4      { type ipv4_addr; flags timeout }   (open6)
+//!   chain out { type filter hook output priority 0; policy accept
 //!     oif lo accept
 //!     socket cgroupv2 level N @groups   socket cgroupv2 level N != @open counter drop
 //!     ip saddr @addresses               ip saddr != @open4 counter drop
 //!     ip6 saddr @addresses6             ip6 saddr != @open6 counter drop } }
+//!
+//! table arp woodward-.. {
+//!   set addresses  { type ipv4_addr }
+//!   set open       { type ipv4_addr; flags timeout }
+//!   chain out { type filter hook output priority 0
+//!     arp saddr ip @addresses           arp saddr ip != @open counter drop } }
 //! ```
 //!
 //! The sets without a timeout list the cgroups and addresses that are behind the gate. The sets with a

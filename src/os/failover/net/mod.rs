@@ -14,7 +14,8 @@
 //! ```text
 //! join       Net::new, Net::clear               remove anything left by an earlier run
 //!            Net::raise                         set up the empty gate (only if some group uses it)
-//! start      Presence::check                    the interfaces exist and the addresses are free, or the start fails
+//! start      Presence::check                    the interfaces exist and the addresses are free,
+//!                                               or the start fails
 //!            Presence::admit                    put the group behind the closed gate
 //!            lease.bind(.., presence.hidden())  the keeper opens the gate until the deadline
 //!            services ... ready
@@ -26,7 +27,8 @@
 //!            services ... stopped
 //!            lease.unbind; Presence::dismiss    remove the group from the gate
 //! deadline   (keeper)                           kill the group, then send the `end` message of each renewal
-//! rejected   Net::mend                          restore the gate after a renewal failed because the ruleset was flushed
+//! rejected   Net::mend                          restore the gate after a renewal failed
+//!                                               because the ruleset was flushed
 //! heartbeat  address::AddressSnapshot           restore addresses that another program has removed
 //! leave      Net::clear
 //! ```

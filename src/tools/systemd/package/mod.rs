@@ -3,7 +3,8 @@
 //!
 //! ```text
 //! /usr/lib/systemd/system/     the units
-//! /usr/share/NAME/             the tree file, its layers and includes, and the files it uses from its directory
+//! /usr/share/NAME/             the tree file, its layers and includes,
+//!                              and the files it uses from its directory
 //! ```
 //!
 //! Other programs that the services execute become package dependencies. The script `units/package/pack`

@@ -2,7 +2,8 @@
 //! decides, and systemd's watchdog stops the service.
 //!
 //! ```text
-//! at the start       WATCHDOG_USEC=    the time to detect a hang, plus LEEWAY; if this process dies, systemd acts
+//! at the start       WATCHDOG_USEC=    the time to detect a hang, plus LEEWAY;
+//!                                      if this process dies, systemd acts
 //! after each check   WATCHDOG=1        this process is still checking
 //! when unhealthy     WATCHDOG=trigger  systemd kills the service, and Restart= decides what follows
 //! ```

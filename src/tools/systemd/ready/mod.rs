@@ -3,7 +3,8 @@
 //! ```text
 //! ExecStartPost=woodward ready --tcp H:P              probes, and exits with 0 when the service is ready
 //! ExecStartPost=woodward ready --tcp H:P --health-…   the same; a sidecar process then runs health checks
-//! ExecStart=woodward ready --log T … -- COMMAND       executes COMMAND; a sidecar sends READY=1 and runs checks
+//! ExecStart=woodward ready --log T … -- COMMAND       executes COMMAND; a sidecar sends READY=1
+//!                                                     and runs checks
 //! ExecStopPost=woodward ready --drain                 waits until the sidecar has forwarded the last output
 //! ```
 //!
