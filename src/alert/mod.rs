@@ -1,6 +1,6 @@
 //! Sends alerts to operators: by email (`sendmail -t` or SMTP), by webhook and through a site's own command.
 //!
-//! * [`monitor`] keeps the list of open problems, and tells each channel about them until it has accepted the
+//! * [`monitor`] keeps the list of open problems, and notifies each channel of them until it has accepted the
 //!   news.
 //! * `notification` is a message.
 //! * `transport` makes one attempt, and `health` keeps its result. `smtp` and `webhook` use the network.

@@ -22,7 +22,7 @@ pub struct Mail(Arc<Shared>);
 struct Shared {
     post: Alerter,
     monitor: OnceLock<Monitor>,
-    /// The problems, and what the monitor has been told about them.
+    /// The problems, and what has been reported to the monitor about them.
     problems: Mutex<(ClusterProblems, Survey)>,
 }
 

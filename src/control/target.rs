@@ -45,7 +45,7 @@ impl Target {
 
     /// Returns a client for the selected daemons. Fails if there is none.
     pub fn client(&self) -> Result<Client, Failure> {
-        // The settings only say where to look for sockets, and reading them takes a large part of a short
+        // The settings only specify where to look for sockets, and reading them takes a large part of a short
         // command.
         Ok(self.socket().map_or_else(|| Client::find(None, &host()), |socket| Client::at(&socket))?)
     }

@@ -43,7 +43,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The connection to the directory, before the dispatcher has started.
 pub(super) struct Directory {
     etcd: Etcd,
-    /// The start of all keys. It lies outside the cluster state, where earlier releases warn about unknown
+    /// The start of all keys. It is outside the cluster state, where earlier releases warn about unknown
     /// keys.
     root: String,
     pub(super) node: String,

@@ -1,8 +1,8 @@
 //! Tells the hang-up of a terminal from a request to apply the tree files. Both arrive as SIGHUP.
 //!
-//! The sender does not tell them apart, because a shell passes its own hang-up on to its jobs. Linux detaches
-//! all processes from a terminal that is closed, so a SIGHUP is a hang-up if the keeper has lost its terminal
-//! at about the same time.
+//! The sender does not distinguish them, because a shell passes its own hang-up on to its jobs. Linux
+//! detaches all processes from a terminal that is closed, so a SIGHUP is a hang-up if the keeper has lost its
+//! terminal at about the same time.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -92,7 +92,7 @@ pub(crate) fn read<'t>(
     Ok((plans, all))
 }
 
-/// Refuses a `strict` group on a host that does not offer what it asks for, and says which failure would
+/// Refuses a `strict` group on a host that does not offer what it asks for, and reports which failure would
 /// split it.
 pub(crate) fn check_strict_groups(plans: &[Plan], settings: &Settings) -> Result<(), Failure> {
     let splits: Vec<String> = plans.iter().flat_map(|plan| split_brain_risks(plan, settings)).collect();

@@ -1,6 +1,6 @@
 //! Compares two plans of a child, and lists the tree file keys that differ and when each change takes effect.
 //!
-//! The row of each key in `tree/keys` says when its change takes effect. Every key of a supervisor takes
+//! The row of each key in `tree/keys` specifies when its change takes effect. Every key of a supervisor takes
 //! effect at once.
 //!
 //! `apply` and `apply --dry-run` use the same comparison.

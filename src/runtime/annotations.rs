@@ -199,7 +199,7 @@ impl Annotations {
         let outage = match fact.what {
             What::Ended { reason: Reason::NotReady, .. }
             | What::StartFailed { why: FailedStart::TooLate } => {
-                // Only a longer timeout than the default says that a slow start is expected.
+                // Only a longer timeout than the default indicates that a slow start is expected.
                 let waited = known.within.filter(|within| *within <= PROBLEM_AFTER).unwrap_or_default();
                 let began = Time(now.0.saturating_sub(waited.as_secs() * 1000));
                 Some(Outage::after_failure(of(path), began, now))

@@ -11,7 +11,7 @@ use crate::util::values::fnv1a;
 
 pub(super) struct AutoLogs {
     directory: PathBuf,
-    /// The part of the names that tells this configuration's files from others in the directory.
+    /// The part of the names that distinguishes this configuration's files from others in the directory.
     mark: String,
 }
 

@@ -149,7 +149,7 @@ impl ClusterProblems {
         self.is_leaving = true;
     }
 
-    /// Returns the faults, and the conditions that say whether an earlier fault is over.
+    /// Returns the faults, and the conditions that show whether an earlier fault is over.
     pub(super) fn survey(&self) -> Survey {
         let mut survey = Survey::default();
         let groups = self.view.iter().flat_map(|view| &view.groups);

@@ -108,7 +108,7 @@ pub(super) fn nowhere(group: &str, from: Option<&str>, cause: String) -> Finding
     with_route(text.until(EventKind::GroupActive, format!("{group} is up again")), from, NO_NODE)
 }
 
-/// Describes a group for a node without a lease, which cannot tell an outage from its own isolation.
+/// Describes a group for a node without a lease, which cannot distinguish an outage from its own isolation.
 pub(super) fn unseen(group: &str, me: &str, was_killed: bool) -> Finding {
     let cause = if was_killed {
         format!("It was killed when {me} lost its lease, and {me} has seen no takeover since.")

@@ -7,8 +7,8 @@ use super::protocol::{Survey, tree_of};
 /// The level of each tree of each host. A tree's level is higher than those of the trees that it depends on.
 /// Trees that depend on each other have the same level.
 ///
-/// A probe does not tell which tree it waits for. So trees with probed external children, and the trees that
-/// depend on them, have higher levels than all others.
+/// A probe does not specify which tree it waits for. So trees with probed external children, and the trees
+/// that depend on them, have higher levels than all others.
 pub(crate) struct Levels {
     levels: HashMap<Unit, usize>,
     /// The lowest level that a tree can have if it waits for a probe.

@@ -9,7 +9,7 @@
 //! last one seen. Any other change only prompts a new read, so decisions still rest on one consistent
 //! revision.
 //!
-//! The remaining nodes are seen only in reads. The revision of a heartbeat tells its age: it was written
+//! The remaining nodes are seen only in reads. The revision of a heartbeat shows its age: it was written
 //! before this node received any later revision. That time is never too early, so it is as safe as seeing the
 //! heartbeat.
 //!

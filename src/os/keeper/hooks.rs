@@ -1,6 +1,6 @@
 //! Hooks and stop commands that outlive the daemon that started them.
 //!
-//! The number of such a helper says which hook it is, and the keeper keeps its exit status until the next
+//! The number of such a helper identifies its hook, and the keeper keeps its exit status until the next
 //! step of the generation has begun. The keeper's table therefore tells the next daemon where to continue,
 //! without any other record. Older releases kill these helpers like any other.
 

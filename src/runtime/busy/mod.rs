@@ -107,7 +107,7 @@ impl Operation {
 }
 
 impl Interruption {
-    /// Returns whether both request the same, whoever has requested them.
+    /// Returns whether both request the same operation, regardless of the requester.
     pub(super) fn repeats(&self, other: &Interruption) -> bool {
         self.path == other.path && self.operation == other.operation
     }

@@ -1,6 +1,6 @@
 //! Keeps the state of scheduled jobs, and tells the dispatcher when to run them.
 //!
-//! The due times come from [`crate::plan::schedule`], and the engine says whether a job can start. This
+//! The due times come from [`crate::plan::schedule`], and the engine decides whether a job can start. This
 //! module adds the clock, the saved progress ([`saved`]) and the claims of a failover group ([`claims`]).
 //!
 //! `engine/requests/job.rs` keeps a job idle or running, and never restarts it. `cluster/job_claims.rs`

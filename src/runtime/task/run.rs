@@ -90,7 +90,7 @@ impl Tasks {
         self.0.runs.0.locked().get(path).filter(|run| !run.state().is_over()).cloned()
     }
 
-    /// Returns the paths of the tasks that have been told to stop and are still running.
+    /// Returns the paths of the tasks that have received a stop request and are still running.
     pub(crate) fn lingering(&self) -> Vec<Arc<str>> {
         let lingers = |state: RunState| (state.stop || state.abort) && !state.is_over();
         let runs = self.0.runs.0.locked();

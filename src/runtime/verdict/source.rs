@@ -15,7 +15,7 @@ use crate::runtime::Handle;
 /// A judge rests for this many times as long as its last look took, so that it cannot slow a large tree down.
 const REST_FACTOR: u32 = 10;
 const MAX_REST: Duration = Duration::from_millis(250);
-/// A request that is over within this time does not tell its client what it waits for.
+/// A request that is over within this time does not report to its client what it waits for.
 const QUIET_TIME: Duration = Duration::from_millis(1500);
 
 /// When a judge has to look again.
@@ -95,7 +95,7 @@ impl Handle {
     }
 }
 
-/// Tells the client of a slow request what it is waiting for, whenever that changes.
+/// Reports to the client of a slow request what it is waiting for, whenever that changes.
 pub(crate) struct Announcer {
     quiet_until: Instant,
     announced: Option<String>,

@@ -1,4 +1,4 @@
-//! Tests the judge on records that are made by hand, with a virtual clock.
+//! Tests the judge on synthetic records, with a virtual clock.
 
 use super::*;
 use crate::record::format::rfc3339;

@@ -5,7 +5,7 @@
 //!   cannot always restart a container whose monitor was killed. So the files are committed to a local image,
 //!   from which the next container is created.
 //!
-//! A label holds a checksum of the configuration. If that changes, the service starts from its image again,
+//! A label stores a checksum of the configuration. If that changes, the service starts from its image again,
 //! as under Compose.
 
 use std::time::Duration;

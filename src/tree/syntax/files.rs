@@ -28,7 +28,7 @@ pub struct Files {
     overlay: Option<Arc<dyn Overlay>>,
 }
 
-/// Stands in front of the disk, so that a tree can be read as it would be in another place. Paths are
+/// Overlays the file system, so that a tree can be read as it would be in another place. Paths are
 /// absolute.
 pub(crate) trait Overlay: std::fmt::Debug + Send + Sync + std::panic::RefUnwindSafe {
     /// Returns the contents of a file.

@@ -1,4 +1,4 @@
-//! Runs the `drain` and `resume` commands when [`Drain`] says so.
+//! Runs the `drain` and `resume` commands when [`Drain`] requests them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

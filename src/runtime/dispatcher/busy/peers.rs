@@ -131,7 +131,8 @@ impl Dispatcher {
         }
     }
 
-    /// Records that operations no longer wait for silent hosts, tells their clients, and lets them continue.
+    /// Records that operations no longer wait for silent hosts, notifies their clients, and lets them
+    /// continue.
     pub(in crate::runtime::dispatcher) fn report_silent_hosts(
         &mut self,
         intents: &[Intent],

@@ -36,7 +36,7 @@ pub(in crate::runtime::dispatcher) struct Planned {
     pub is_assessed: bool,
     /// Whether an event has given its ID. Only such an operation is listed.
     pub was_delayed: bool,
-    /// Whether an operator has told it to go ahead now.
+    /// Whether an operator has ordered the operation to proceed now.
     pub is_hurried: bool,
     /// The services whose delay has been reported in this stage of the operation.
     pub(super) announced: HashSet<String>,

@@ -533,8 +533,8 @@ impl WorkerState {
         )
     }
 
-    /// Returns whether the main process or task is ready or is a running one-shot, and has not been told to
-    /// stop.
+    /// Returns whether the main process or task is ready or is a running one-shot, and has not been requested
+    /// to stop.
     pub(in crate::runtime) fn is_at_work(&self) -> bool {
         let is_running = self.pid().is_some() || self.is_task();
         let progress = self.lock();

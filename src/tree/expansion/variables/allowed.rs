@@ -1,6 +1,6 @@
 //! Variables that list their allowed values: `mode = { default = "day", allowed = ["day", "night"] }`.
 //!
-//! Only the final value of a variable is checked, so the same rule holds for the file, its layers, an
+//! Only the final value of a variable is checked, so the same rule applies to the file, its layers, an
 //! including file, the environment and `--var`.
 
 use super::{Datum, Origin, Variable, Variables};

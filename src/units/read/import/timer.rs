@@ -219,7 +219,7 @@ impl Timers {
     }
 
     /// Turns the tree keys of a service into those of a job. A service that has lost its only triggers is
-    /// left to an operator, because it must not run at a time that nobody chose.
+    /// left to an operator, because it must not run at an unintended time.
     pub fn apply_to(&mut self, lines: &mut Vec<(String, String)>, graph: &UnitGraph, at: usize) {
         let Some(schedule) = self.schedule.take() else {
             if self.has_lost_trigger {

@@ -2,7 +2,7 @@
 //!
 //! They are the children that have changed, and those that an earlier change has not brought up. An unrelated
 //! failure must not block a good release, so the other failed children are retried only by a change that has
-//! nothing else to do, or that was told to start everything.
+//! nothing else to do, or that was requested to start everything.
 
 use std::collections::HashMap;
 use std::iter::successors;
