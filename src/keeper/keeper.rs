@@ -444,8 +444,7 @@ impl Keeper {
         }
     }
 
-    // ---- log pipes
-    // ------------------------------------------------------------------------------------------------
+    // ---- log pipes ----
 
     pub fn watch_logs(&mut self) {
         self.log_monitor = LogMonitor::Watching;
@@ -502,8 +501,7 @@ impl Keeper {
         }
     }
 
-    // ---- reports
-    // --------------------------------------------------------------------------------------------------
+    // ---- reports ----
 
     fn send_reports(&mut self) {
         while let Some(channel) = self.daemon.channel.as_mut().filter(|c| !c.blocked) {

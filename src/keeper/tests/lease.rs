@@ -457,8 +457,7 @@ fn only_bound_services_die_with_the_keeper() {
     assert!(children(it.bed.keeper.id()).is_empty());
 }
 
-// ---- the daemon
-// -----------------------------------------------------------------------------------------------------
+// ---- the daemon ----
 
 fn describe_lease(standing: &Standing) -> String {
     let Standing { term, fired, deadline, armed, means, ahead, .. } = *standing;

@@ -297,8 +297,7 @@ fn the_next_keeper_kills_a_helper_and_its_children() {
     bed.wait("the end of what it has started", |_| (!is_alive(left)).then_some(()));
 }
 
-// ---- the daemon
-// -----------------------------------------------------------------------------------------------------
+// ---- the daemon ----
 
 const SERVICES: u32 = 12;
 

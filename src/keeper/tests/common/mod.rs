@@ -115,8 +115,7 @@ pub fn children(pid: u32) -> Vec<i32> {
     text.split_ascii_whitespace().filter_map(|p| p.parse().ok()).collect()
 }
 
-// ---- the keeper
-// -----------------------------------------------------------------------------------------------------
+// ---- the keeper ----
 
 pub fn keeper(dir: &str, role: &str) {
     if role == "exit" {
@@ -135,8 +134,7 @@ pub fn keeper(dir: &str, role: &str) {
     std::process::exit(woodward_keeper::run(config).into());
 }
 
-// ---- the daemon
-// -----------------------------------------------------------------------------------------------------
+// ---- the daemon ----
 
 pub struct Daemon {
     pub channel: OwnedFd,
