@@ -23,6 +23,7 @@ use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::runtime::apply::{Operation, Refused};
+use crate::runtime::boot::INVALID_TREE;
 use crate::runtime::changes::machine::Stage;
 use crate::runtime::changes::{EVENT, Following, NOTICE, Outcome, Refusal, Terms, Update};
 use crate::runtime::{apply_first, busy};
@@ -153,6 +154,7 @@ pub(super) async fn respond<H: DaemonApi>(
         facts: None,
         output: HashMap::new(),
         announced: None,
+        left_out: Vec::new(),
         one_shot: None,
         deferred: None,
         rolls_back: terms.rollback,
@@ -160,6 +162,17 @@ pub(super) async fn respond<H: DaemonApi>(
     };
     spawn(relay.run(first, following, terms, wait));
     Ok(response)
+}
+
+fn still_invalid(tree: &str) -> Outcome {
+    let error = format!("cannot apply {tree}: its configuration is still invalid");
+    let hint = "fix or remove its file, and apply again; it does not hold up the other trees";
+
+    Outcome {
+        tree: tree.to_owned(),
+        revision: None,
+        failure: Some(Failure::new(Code::Config, error).hint(hint)),
+    }
 }
 
 /// Passes the updates of one change to its client.
@@ -173,6 +186,8 @@ struct Relay<H> {
     output: HashMap<String, Vec<Line>>,
     /// The tree of the latest notice, which may come before any tree is switched.
     announced: Option<String>,
+    /// The failures of the invalid trees that the change has left out.
+    left_out: Vec<Outcome>,
     /// The path and generation of the latest one-shot that has run first.
     one_shot: Option<(String, u64)>,
     /// The tree in which the change has waited for a busy service.
@@ -190,6 +205,8 @@ impl<H: DaemonApi> Relay<H> {
                     if event.flag(NOTICE) {
                         self.announced = Some(event.path.clone());
                     }
+                    // A failed preview would keep the web console from applying the valid trees.
+                    self.left_out.extend(event.word(INVALID_TREE).filter(|_| !terms.dry).map(still_invalid));
                     if event.flag(apply_first::KEY) {
                         self.one_shot = Some((event.path.clone(), event.generation));
                     }
@@ -230,10 +247,12 @@ impl<H: DaemonApi> Relay<H> {
         (self.rolls_back, self.is_paused) = (false, false);
         self.forward_queued_facts().await;
 
-        let outcomes = match result {
+        let mut outcomes = match result {
             Ok(outcomes) => outcomes,
             Err(refusal) => vec![self.explain(refusal).await],
         };
+        outcomes.append(&mut self.left_out);
+
         for Outcome { tree, revision, failure } in outcomes {
             let row = self.daemon.view().row(&tree).cloned().map(Box::new);
             let lines = self.output.remove(&tree).filter(|_| failure.is_some()).unwrap_or_default();

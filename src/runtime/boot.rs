@@ -28,6 +28,9 @@ use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::secrets::hide;
 use crate::util::values::shell_quote;
 
+/// The field of a notice that names a tree which an apply has left out because it is still invalid.
+pub(crate) const INVALID_TREE: &str = "invalid_tree";
+
 /// A tree that is configured to start, and cannot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct InvalidTree {

@@ -140,7 +140,13 @@ fn an_invalid_tree_does_not_keep_the_others_from_starting() {
     assert_eq!(text.matches("comand").count(), 1, "{text}");
     assert!(!bed.client(&["is-up"]).status.success());
 
-    assert!(apply(&bed, &[], 0).contains("wiki still cannot start"));
+    bed.write("project/shop.toml", &format!("{SHOP}\n[[child]]\nid = 'new'\ncommand = 'sleep 1000'\n"));
+    assert!(apply(&bed, &["--dry-run"], 0).contains("wiki still cannot start"));
+    assert!(apply(&bed, &[], 78).contains("wiki still cannot start"));
+    assert_eq!(bed.state("shop/new"), "up");
+    apply(&bed, &["--no-wait"], 78);
+    apply(&bed, &["project/shop.toml"], 0);
+
     leftovers.iter().for_each(|file| fs::remove_file(file).expect("the file is there"));
     bed.write("trees/wiki.toml", WIKI);
     apply(&bed, &[], 0);

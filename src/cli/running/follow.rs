@@ -12,6 +12,7 @@ use crate::plan::diff::Effect;
 use crate::record::format::printable;
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::apply_first;
+use crate::runtime::boot::INVALID_TREE;
 use crate::runtime::changes::{FOLLOWED, Listed, NOTICE};
 use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
@@ -77,6 +78,8 @@ struct Follower<'a> {
     revisions: BTreeMap<String, u64>,
     is_rolling_back: bool,
     has_outcome: bool,
+    /// Whether the daemon has left out an invalid tree, which no revision shows.
+    has_invalid_tree: bool,
 }
 
 impl<'a> Follower<'a> {
@@ -94,6 +97,7 @@ impl<'a> Follower<'a> {
             revisions: BTreeMap::new(),
             is_rolling_back: false,
             has_outcome: false,
+            has_invalid_tree: false,
         }
     }
 
@@ -101,6 +105,7 @@ impl<'a> Follower<'a> {
     fn step(&mut self, step: Step) -> String {
         self.wait.note(&step);
         self.has_outcome |= matches!(step, Step::Outcome { .. });
+        self.has_invalid_tree |= matches!(&step, Step::Fact(fact) if fact.word(INVALID_TREE).is_some());
         if let Step::Fact(fact) = &step
             && let (true, Some(number)) = (fact.flag(FOLLOWED), fact.number("revision"))
         {
@@ -214,8 +219,9 @@ impl<'a> Follower<'a> {
         });
         // Only the daemon that was lost could report whether the variables were saved, or what became of
         // other trees.
-        let is_known =
-            !revisions.is_empty() && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
+        let is_known = !self.has_invalid_tree
+            && !revisions.is_empty()
+            && forecasts.iter().all(|forecast| revisions.contains_key(&forecast.tree));
         let can_follow = is_known && !has_outcome && output.wait && !uri.contains("&save=true");
         can_follow.then(|| follow_again(client, endpoint, &revisions, output)).flatten().unwrap_or(ended)
     }

@@ -12,7 +12,7 @@ use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
 use crate::runtime::applied::{Applied, Source};
-use crate::runtime::boot::{InvalidTree, NextStart};
+use crate::runtime::boot::{INVALID_TREE, InvalidTree, NextStart};
 use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Revision};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Terms, notice};
@@ -145,7 +145,8 @@ impl Batch {
                 }
                 Err(why) => {
                     files.pop();
-                    self.announcements.push(notice("", format!("{id} still cannot start: {why}")));
+                    let event = notice("", format!("{id} still cannot start: {why}"));
+                    self.announcements.push(event.with(INVALID_TREE, id.as_str()));
                 }
             }
         }
