@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::namespace::{cluster_status, events, in_a_network, node, wait_until_on};
 use crate::support::bed::{Bed, kill};
-use crate::support::daemon::kill_the_daemon;
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
 use crate::support::etcd::Etcd;
 
 /// It pauses only while it is drained. An exposure lasts for as long as the file `long` exists.
@@ -170,6 +170,7 @@ fn a_provider_waits_for_cameras_on_other_hosts_unless_it_crashes_or_is_told_not_
         site.end_long_exposures();
         expect_result(client, true);
         site.wait_until_working();
+        assert!(!events(antenna).contains("\"busy_expired\""));
 
         site.begin_long_exposures();
         let (client, id) = begin_waiting(second, &["restart", "acs/manager"], 2);
@@ -261,5 +262,26 @@ fn a_provider_records_the_work_that_it_cuts_on_another_host() {
         }
 
         expect_result(client, true);
+    });
+}
+
+#[test]
+fn a_host_that_has_missed_the_restart_of_its_provider_reports_the_cut_work() {
+    in_a_network(|etcd| {
+        let site = Site::start(etcd);
+        let antenna = &site.antennas[0];
+        antenna.write("long", "");
+        antenna.wait("an exposure", |bed| bed.read("exposures").ends_with("begin\n"));
+
+        // A stopped keeper cannot replace its daemon.
+        let daemon = daemon_pid(antenna).expect("a daemon runs");
+        kill(antenna.keeper_pid(), libc::SIGSTOP);
+        kill(daemon, libc::SIGKILL);
+        let restart = site.owner().client(&["restart", "acs/manager"]);
+        kill(antenna.keeper_pid(), libc::SIGCONT);
+        assert!(restart.status.success(), "{restart:?}");
+
+        antenna.wait("the exposure to be cut", |bed| cuts(bed) == 1);
+        antenna.wait("the event", |bed| events(bed).contains("acs/manager went down without waiting"));
     });
 }

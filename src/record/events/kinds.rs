@@ -104,7 +104,7 @@ kinds! {
         "Its `busy.drain` command has told it to begin no new work, because a planned operation waits for it.";
     BusyExpired "busy_expired" Warning
         "A busy service is interrupted"
-        "An operation has waited for the service for as long as its `busy.max` allows, and no longer waits for it.";
+        "An operation has waited for the service for as long as its `busy.max` allows, or its provider on another host went down without waiting for it.";
     BusyProbeFailed "busy_probe_failed" Warning
         "The busy probe of a service gives no answer"
         "The probe cannot run or has timed out. Its last answer stays in effect. If it has never answered, the service counts as busy.";

@@ -75,6 +75,13 @@ impl Directory {
             .then(|| format!("{node} has not shown yet that it is alive"))
     }
 
+    /// Returns each external child whose dependents are stopping because its provider has ended, with the
+    /// path of that provider.
+    pub(super) fn ended_providers(&self) -> impl Iterator<Item = (&str, &str)> {
+        let ended = self.followers.iter().filter(|(_, follower)| follower.claim.stopping);
+        ended.map(|(path, follower)| (&**path, follower.provider.as_str()))
+    }
+
     pub(super) fn deadline(&self) -> Option<Time> {
         self.due
     }

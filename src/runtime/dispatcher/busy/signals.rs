@@ -12,6 +12,8 @@ use woodward_engine::{Gen, Time};
 use super::Planned;
 use super::operations::with_ancestors;
 use crate::os::clock;
+use crate::record::format::is_within;
+use crate::record::kinds::EventKind;
 use crate::runtime::busy::wait::{Service, Wait};
 use crate::runtime::dispatcher::evidence::Ending;
 use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
@@ -57,6 +59,7 @@ impl Dispatcher {
 
     /// Returns whether the signal for a generation has to wait, in which case it is sent later.
     pub(in crate::runtime::dispatcher) fn hold_signal(&mut self, generation: Gen, ending: Ending) -> bool {
+        self.report_unannounced_stop(generation);
         if self.busy.operations.is_empty() || self.cannot_wait(generation) {
             return false;
         }
@@ -78,6 +81,33 @@ impl Dispatcher {
         self.busy.has_new_holds = true;
         self.busy.wake_at(now);
         true
+    }
+
+    /// Reports busy work that is cut because a provider has ended without an operation that this host has
+    /// joined. Waiting would not help, because the provider is already gone.
+    fn report_unannounced_stop(&self, generation: Gen) {
+        let Some(service) = self.busy_service(generation).filter(|it| it.is_busy || it.is_unprobed) else {
+            return;
+        };
+        let is_announced = self.busy.held.contains_key(&generation)
+            || self.busy.operations.iter().any(|planned| planned.is_stopping(&service.path));
+        if is_announced {
+            return;
+        }
+
+        let engine = &self.engine;
+        let stops_service = |child: &str| {
+            let mut group = engine.find(child).into_iter().flat_map(|id| engine.restarted_with(id));
+            group.any(|id| is_within(&service.path, &engine.path(id)))
+        };
+
+        if let Some((_, provider)) = self.directory.ended_providers().find(|(child, _)| stops_service(child))
+        {
+            let state = if service.is_busy { "busy" } else { "possibly busy" };
+            let text =
+                format!("{state} when it had to stop, because {provider} went down without waiting for it");
+            self.record_about(generation, EventKind::BusyExpired, text);
+        }
     }
 
     fn cannot_wait(&self, generation: Gen) -> bool {
