@@ -288,3 +288,29 @@ fn a_package_has_the_code_and_the_listed_files_but_no_data() {
     host.units(1, "package t.toml --deb --include missing");
     host.units(64, "package t.toml --deb --include /etc/hosts");
 }
+
+#[test]
+fn an_essential_service_that_cannot_start_stops_its_tree_unless_it_is_on_trial() {
+    let tree = TREE.replace("each.n = 2", "each.n = 1\nessential = true");
+
+    for keys in [
+        "restart = 'temporary'",
+        "restart = 'temporary'\nworking_directory = '/run/release'",
+        "limit = { intensity = 0, period = '1h', exhausted = 'park' }",
+    ] {
+        let host = Host::with(&format!("{tree}{keys}"));
+        host.exits(0, r#"echo 'alert_command = "touch /run/alerted"' >../woodward.toml"#);
+        host.exits(0, "touch /run/bad-1 /run/bad-3");
+        host.units(1, "install t.toml --now --mode native");
+        host.0.wait("[ $(systemctl is-active t) = inactive ] && ! systemctl is-active t-db");
+        host.0.wait("[ -e /run/alerted ]");
+
+        host.exits(0, "mkdir /run/release");
+        host.units(0, "apply t.toml --var release=2");
+        let db = host.pid("1000 100");
+
+        host.units(1, "apply t.toml --var release=3");
+        host.0.wait("systemctl is-failed t-w0 && ! systemctl list-jobs --no-legend | grep -q service");
+        assert_eq!(host.pid("1000 100"), db, "{keys}");
+    }
+}

@@ -1,8 +1,10 @@
 //! Implements `auto_shutdown` and `essential`, by which a child's exit also stops its supervisor or the tree.
 //!
 //! Both apply only when the child exits on its own and is not restarted. `ExecStopPost=` runs
-//! `woodward units ended` after every exit. If the unit has no job at that time, systemd did not stop it. The
-//! command's arguments are patterns that say which exits are final; the first match decides.
+//! `woodward units ended` after every exit. If the unit has no job at that time, systemd did not stop it. A
+//! failed start has a job, and counts only for an essential service.
+//!
+//! The command's arguments are patterns that say which exits are final; the first match decides.
 
 use woodward_engine::spec::{AutoShutdown, Ends, Restart, Status};
 
@@ -11,13 +13,17 @@ use super::layout::{Layout, Node, NodeIndex, NodeKind};
 use super::worker::{CLEAN_SIGNALS, format_status};
 use crate::units::{Options, Section, Unit, escape};
 
+/// The argument of `units ended` that marks the line of an essential service.
+pub(crate) const ESSENTIAL: &str = "essential";
+
 /// Adds the lines that stop the supervisor or the tree after a child's final exit.
 pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mut Unit) {
     let place = &layout.nodes[at];
     let Some((parent, supervisor)) = layout.supervisor_of(at) else { return };
     let mut line = |ended: NodeIndex, others: &[NodeIndex], key, rule| {
         let others = others.iter().map(|&other| format!("with={}", layout.nodes[other].unit));
-        let words: Vec<String> = others.chain(final_exit_patterns(place)).collect();
+        let mark = (key == ESSENTIAL).then(|| ESSENTIAL.to_owned());
+        let words: Vec<String> = others.chain(mark).chain(final_exit_patterns(place)).collect();
         let words = escape::words(words.iter().map(String::as_str));
         let command = gate::verb("ended", &layout.nodes[ended], &format!("%n {words}"), options);
         unit.set(Section::Service, "ExecStopPost", command, key, rule);
@@ -33,7 +39,7 @@ pub fn add_lines(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &m
     if let NodeKind::Worker(worker) = place.kind
         && worker.essential
     {
-        line(0, &[], "essential", "the tree stops when this service exits and is not restarted");
+        line(0, &[], ESSENTIAL, "the tree stops when this service exits and is not restarted");
     }
 }
 

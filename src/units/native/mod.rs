@@ -42,6 +42,7 @@ mod timer;
 pub(crate) mod waits;
 mod worker;
 
+pub(crate) use exits::ESSENTIAL;
 pub use first_start::UP;
 
 use super::{Error, Options, Rendering, Unit, sockets, template};
@@ -135,9 +136,10 @@ fn render_node(
     order::add_lines(layout, at, &mut unit);
     gate::of_child(layout, at, options, &mut unit);
     strategy::add_lines(layout, at, &mut unit);
-    exits::add_lines(layout, at, options, &mut unit);
     first_start::add_lines(layout, at, options, &mut unit);
     exits::add_alert(layout, at, options, &mut unit);
+    // These come last, because the commands above would take the stop of the tree for an operator's.
+    exits::add_lines(layout, at, options, &mut unit);
 
     rendering.units.push(unit);
     rendering.units.extend(beside);

@@ -198,6 +198,8 @@ impl Supervisor {
 
         match &*self.property_of(unit, "ActiveState") {
             "" => Condition::Unknown,
+            // The failure itself has stopped the tree, so that stop resolves nothing.
+            "failed" if is_supervisor_down && self.is_essential(unit) => Condition::Failed,
             _ if is_supervisor_down => Condition::Stopped,
             "active" | "reloading" => Condition::Healthy,
             "failed" => Condition::Failed,

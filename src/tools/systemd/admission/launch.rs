@@ -107,7 +107,7 @@ pub(crate) fn setup_failure(command: &str) -> Option<String> {
 }
 
 /// Returns the arguments with which the lines of `key` call `woodward units COMMAND`.
-fn arguments_of(state: &UnitProperties, key: &str, command: &str) -> Option<Args> {
+pub(super) fn arguments_of(state: &UnitProperties, key: &str, command: &str) -> Option<Args> {
     let call = format!(" units {command} ");
     let (_, rest) = state.all(key).find_map(|line| line.split_once(&call))?;
     let mut words = rest.split(' ').take_while(|word| *word != ";").map(str::to_owned);

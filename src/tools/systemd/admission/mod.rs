@@ -19,6 +19,7 @@
 #![allow(clippy::disallowed_methods, reason = "asks systemctl, and waits for it")]
 
 pub(crate) mod alerts;
+mod essential;
 pub(crate) mod launch;
 pub(crate) mod trial;
 mod waiting;
@@ -275,14 +276,19 @@ pub fn ended(args: &Args) -> ExitCode {
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::SUCCESS };
     outlast_stop_timeout();
 
-    // A unit that systemd is stopping or restarting has a job, so it did not exit on its own.
-    if !["", "0"].contains(&&*supervisor.property_of(unit, "Job")) {
-        return ExitCode::SUCCESS;
-    }
     let [result, code, status] = ["SERVICE_RESULT", "EXIT_CODE", "EXIT_STATUS"].map(env_var);
     if !is_final(words, &format!("{result}:{code}:{status}")) {
         return ExitCode::SUCCESS;
     }
+
+    // A unit that has a job did not exit on its own, unless that job is the start that has failed.
+    if !["", "0"].contains(&&*supervisor.property_of(unit, "Job")) {
+        if has_run_failed() && !supervisor.is_being_stopped(unit) {
+            supervisor.stop_tree_if_essential(unit);
+        }
+        return ExitCode::SUCCESS;
+    }
+
     let others: Vec<String> =
         words.iter().filter_map(|word| word.strip_prefix("with=").map(str::to_owned)).collect();
     if supervisor.query_states(others.iter().map(String::as_str)).values().any(|look| look.lives) {
@@ -433,6 +439,7 @@ impl Supervisor {
         print_stderr(format_args!("{unit} stays down: {why}"));
         self.schedule_retry(unit, retry_after);
         self.alert(unit, why);
+        self.stop_tree_if_essential(unit);
     }
 
     /// Starts `unit` after the delay with a transient timer. Stopping the unit's supervisor cancels the

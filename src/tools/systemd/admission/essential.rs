@@ -1,0 +1,39 @@
+//! Stops the tree when an essential service stays down after a failed start, or is parked.
+
+use super::launch::arguments_of;
+use super::{Supervisor, block_signals};
+use crate::tools::systemd::systemctl::UnitProperties;
+use crate::units::native::ESSENTIAL;
+use crate::util::report::print_stderr;
+
+impl Supervisor {
+    pub(super) fn is_essential(&self, unit: &str) -> bool {
+        let mark = format!(" {ESSENTIAL} ");
+        let state = UnitProperties(self.show(&[unit], &["ExecStopPost"]));
+
+        state.all("ExecStopPost").any(|line| line.contains(" units ended ") && line.contains(&mark))
+    }
+
+    /// Stops the tree of a unit that has failed for good, if the unit is essential.
+    pub(super) fn stop_tree_if_essential(&self, unit: &str) {
+        if !self.is_essential(unit) {
+            return;
+        }
+
+        let state = UnitProperties(self.show(&[unit], &["ExecCondition"]));
+        let Some(call) = arguments_of(&state, "ExecCondition", "admit") else { return };
+        let own = Supervisor::from_state_dir(&call.state);
+
+        // A bad release must not stop the other services, and a supervisor that gives up may be restarted.
+        if own.is_on_trial(unit) || own.lock_budget().is_none_or(|book| book.account.over) {
+            return;
+        }
+
+        if let Some(root) = std::iter::successors(Some(own), Supervisor::parent).last() {
+            // The stop also reaches this process, which still has to report the failure.
+            block_signals();
+            print_stderr(format_args!("{} stops because {unit} has failed", root.unit));
+            root.systemctl(&["stop", "--no-block"], &[&root.unit]);
+        }
+    }
+}
