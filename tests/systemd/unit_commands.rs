@@ -113,3 +113,14 @@ fn a_stopped_supervised_unit_is_started_through_systemd() {
     follow_hint(&bed, "start t", 69);
     bed.sh("woodward is-up --wait 5m");
 }
+
+#[test]
+fn a_tree_that_never_started_is_not_attributed_to_an_operator() {
+    let bed = Systemd::with(TREE, |_, _| ());
+    bed.sh(&format!("woodward units install {FILE} --mode native"));
+
+    for command in ["status", "status --json"] {
+        let output = refused(&bed, command, 69);
+        assert!(output.contains("is inactive") && !output.contains("operator"), "{output}");
+    }
+}

@@ -91,6 +91,8 @@ pub(crate) enum Cause {
         operator: Option<Who>,
         saved: bool,
     },
+    /// Its systemd unit is inactive. systemd does not show whether it was stopped, has finished or never ran.
+    Inactive,
     Started {
         operator: Option<Who>,
     },

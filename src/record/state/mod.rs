@@ -185,9 +185,10 @@ impl ChildState {
         })
     }
 
-    /// Returns whether the child itself is down, or going down, because an operator has stopped it.
+    /// Returns whether the child itself is down, or going down, because an operator has stopped it. An
+    /// inactive unit counts too, because it likewise stays down until an operator starts it.
     pub(crate) fn is_stopped_by_operator(&self) -> bool {
-        self.wanted == Wanted::Down && matches!(self.cause(), Some(Cause::Stopped { .. }))
+        self.wanted == Wanted::Down && matches!(self.cause(), Some(Cause::Stopped { .. } | Cause::Inactive))
     }
 
     /// Returns whether the child has exited normally, and its restart type leaves it down.

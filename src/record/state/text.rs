@@ -53,6 +53,7 @@ impl Display for Cause {
             Cause::Restarted { operator } => write!(f, "restarted by {}", name(operator.as_ref())),
             Cause::Held { operator } => write!(f, "held by {}", name(operator.as_ref())),
             Cause::Removed => f.write_str("stopped by apply: no longer in the tree"),
+            Cause::Inactive => f.write_str("its unit is inactive"),
             Cause::Manual => f.write_str("manual start only"),
 
             Cause::WaitingFor { path } => write!(f, "waiting for {path}"),

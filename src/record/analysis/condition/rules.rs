@@ -290,6 +290,9 @@ impl<'a> Forest<'a> {
             let verb = if row.state == State::Stopping { "is being" } else { "was" };
             return Verdict::new(Stopped, format!("It {verb} {why}."));
         }
+        if row.cause() == Some(&Cause::Inactive) {
+            return Verdict::new(Stopped, "Its systemd unit is inactive.");
+        }
         if let Some(Cause::InvalidConfiguration { detail }) = row.cause() {
             return Verdict::new(Failed, sentence("Its configuration is invalid", detail));
         }

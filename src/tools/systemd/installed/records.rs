@@ -287,6 +287,7 @@ fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Optio
         _ if node.started_through.is_none() && !node.is_root() => {
             (State::Stopped, Some(Wanted::Down), Some(Cause::Manual))
         }
+        _ if node.is_supervisor() => (State::Stopped, Some(Wanted::Down), Some(Cause::Inactive)),
         _ => (State::Stopped, Some(Wanted::Down), Some(Cause::Stopped { operator: None, saved: false })),
     }
 }
