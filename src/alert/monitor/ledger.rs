@@ -145,7 +145,8 @@ impl Ledger {
 
     fn item(&self, now: u64, key: &str, problem: &Problem, silences: &Silences) -> Option<Item> {
         let before = self.announced.get(key).cloned().flatten();
-        let is_delegated = problem.fault.cluster.as_ref().is_some_and(|details| details.is_delegated);
+        // A receiver that lets alerts expire needs this node's alert, in case the other node is gone.
+        let is_delegated = problem.is_delegated() || problem.was_announced_elsewhere && !self.renews;
         let is_silenced = problem.is_open() && silences.covering(&problem.fault).is_some();
 
         let after = if problem.is_open() && !is_silenced && (!is_delegated || self.has_announced(key)) {

@@ -584,3 +584,22 @@ fn a_service_that_keeps_bringing_its_supervisor_down_is_one_problem() {
     assert_eq!(night.subjects(), ["t/a keeps crashing"; 2]);
     assert_eq!(night.severities(), ["warning", "critical"]);
 }
+
+#[test]
+fn a_node_that_gets_a_group_does_not_repeat_the_warning_of_its_previous_node() {
+    let is_sent = |fault: Fault, moves_at: u64| {
+        let mut state = State::default();
+        let mut ledger = Ledger::default();
+
+        (0..120).map(|second| second * SECOND).any(|now| {
+            let cluster = Some(ClusterDetails { is_delegated: now < moves_at, ..ClusterDetails::default() });
+            let finding = Finding { cluster, opens_after: Some(15 * SECOND), ..fault.clone().into() };
+            state.observe(now, &Survey { faults: vec![finding], ..Survey::default() }, false);
+            ledger.begin(now, &state.tracker, &state.silences, false).is_some()
+        })
+    };
+
+    assert!(!is_sent(degraded("g", "node_outdated"), MINUTE));
+    assert!(is_sent(degraded("g", "node_outdated"), 16 * SECOND), "the other node may not have sent it");
+    assert!(is_sent(parked("g"), MINUTE));
+}

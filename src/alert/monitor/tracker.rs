@@ -29,6 +29,8 @@ const MEMORY: u64 = 3_600_000;
 const LOOP_CRASHES: usize = 3;
 /// The number of crashes that make a crash loop if each is within [`FLAP_WINDOW`] of the one before.
 const SLOW_LOOP_CRASHES: usize = 5;
+/// The time that another node gets to announce a problem of the cluster.
+const ANNOUNCED_WITHIN: u64 = 20_000;
 /// Starts the key of a single event. Such keys sort before all others, in the order of their events.
 const EVENT_KEY: &str = "!";
 /// How long an event that no condition shows counts as a fault.
@@ -101,6 +103,10 @@ pub(super) struct Problem {
     /// Whether the fault is gone only because the service's failover group gave up on this node.
     #[serde(default)]
     pub has_group_given_up: bool,
+    /// Whether this is a warning that another node has had the time to announce. A critical problem is taken
+    /// over instead, because it needs reminders.
+    #[serde(default)]
+    pub was_announced_elsewhere: bool,
 }
 
 impl Problem {
@@ -121,6 +127,7 @@ impl Problem {
             is_event: false,
             condition: None,
             has_group_given_up: false,
+            was_announced_elsewhere: false,
         }
     }
 
@@ -163,6 +170,10 @@ impl Problem {
         !matches!(self.phase, Phase::Resolved(..))
     }
 
+    pub(super) fn is_delegated(&self) -> bool {
+        self.fault.cluster.as_ref().is_some_and(|details| details.is_delegated)
+    }
+
     fn see(&mut self, now: u64, fault: &Finding) {
         self.is_flapping |= self.was_calm;
         self.is_repaired &= self.phase != Phase::Recovering;
@@ -178,6 +189,9 @@ impl Problem {
         if label.severity > self.label.severity || has_eased {
             self.label = label;
         }
+
+        self.was_announced_elsewhere |=
+            self.is_delegated() && !fault.is_failure && now >= self.opened + ANNOUNCED_WITHIN;
         self.fault.clone_from(fault);
     }
 
