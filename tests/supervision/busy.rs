@@ -329,3 +329,27 @@ async fn the_library_waits_for_a_busy_child() {
     assert!(row().generation > second);
     running.stop().await.expect("it stops");
 }
+
+#[test]
+fn the_only_instance_of_a_template_delays_an_apply_by_one_max() {
+    let bed = Bed::up(
+        r#"id = "t"
+vars.release = "1"
+[[child]]
+id = "pool"
+strategy = "simple_one_for_one"
+[child.template]
+id = "w"
+command = ["sleep", "100${release}", "${arg.n}"]
+busy = { file = "exposing", max = "1s", timeout = "1m" }
+"#,
+    );
+    bed.write("exposing", "");
+    bed.client_ok(&["start", "pool", "--arg", "n=1"]);
+    bed.wait("the probe", |bed| bed.status().iter().any(|row| row["busy"] == true));
+
+    bed.client_ok(&["apply", "--var", "release=2"]);
+    let events = bed.client_ok(&["events"]);
+    assert_eq!(events.matches("still busy after").count(), 1, "{events}");
+    bed.stop();
+}

@@ -83,6 +83,18 @@ impl BusyServices {
         &mut self.operations[at]
     }
 
+    /// Returns the apply whose wait this step of a rolling restart continues. An apply waits in advance for the
+    /// only instance of a template, which must not get another `max`.
+    fn apply_before(&self, step: &Interruption) -> Option<&Planned> {
+        let Operation::Roll(_) = step.operation else { return None };
+
+        self.operations.iter().rfind(|planned| {
+            matches!(planned.interruption.operation, Operation::Apply { .. })
+                && planned.proceeding.as_ref().is_some_and(|it| it.stops.contains(&step.path))
+                && !planned.signalled.contains(&step.path)
+        })
+    }
+
     fn has(&self, operation: &Operation) -> bool {
         self.operations
             .iter()
@@ -224,11 +236,15 @@ impl Dispatcher {
 
     fn add_own(&mut self, generation: Gen, operation: Operation, who: Who) {
         if let Some(id) = self.engine.path_of(generation).filter(|_| !self.busy.has(&operation)) {
-            self.busy.add(
-                Interruption { operation, path: self.engine.path(id), who },
-                None,
-                Owner::Dispatcher,
-            );
+            let interruption = Interruption { operation, path: self.engine.path(id), who };
+            let earlier =
+                self.busy.apply_before(&interruption).map(|apply| (apply.wait.clone(), apply.requested));
+
+            let planned = self.busy.add(interruption, None, Owner::Dispatcher);
+            if let Some((wait, requested)) = earlier {
+                planned.wait = wait.continued();
+                planned.requested = requested;
+            }
         }
     }
 
