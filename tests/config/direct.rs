@@ -43,15 +43,22 @@ fn a_supervisord_conf_is_run_and_applied_without_an_import() {
 }
 
 #[test]
-fn a_new_start_of_supervisord_suggests_no_rollback() {
+fn supervisord_creates_a_revision_only_after_an_edit_and_suggests_no_rollback() {
     let mut bed = Bed::new();
-    bed.write("site.conf", "[program:web]\ncommand=sleep 1000\nstartsecs=0\n");
+    let logs = format!("childlogdir={}", bed.path().display());
 
     // The `supervisord` command passes these variables, with a new suffix at each start.
-    for suffix in ["childlog_suffix=_a", "childlog_suffix=_b"] {
-        bed.run(&["site.conf", "--var", "supervisord=site", "--var", suffix]);
+    for (start, version) in [1, 1, 2].into_iter().enumerate() {
+        let suffix = format!("childlog_suffix=_{start}");
+        bed.write("site.conf", &format!("[program:web]\ncommand=sleep 100{version}\nstartsecs=0\n"));
+        bed.run(&["site.conf", "--var", "supervisord=site", "--var", &logs, "--var", &suffix]);
         bed.wait_until_up();
-        bed.wait("a live revision", |bed| bed.client_ok(&["revisions"]).contains("live"));
+        bed.wait("a live revision", |bed| {
+            let all: Vec<Value> =
+                serde_json::from_str(&bed.client_ok(&["revisions", "--json"])).expect("an array");
+            assert!(all.len() <= version, "{all:?}");
+            all.iter().any(|revision| revision["number"] == version && revision["state"] == "live")
+        });
         kill(bed.keeper_pid(), libc::SIGTERM);
         assert!(bed.wait_for_exit().success(), "{}", bed.output());
     }

@@ -118,6 +118,11 @@ impl Programs {
     }
 }
 
+/// Removes the random part from the names of the `AUTO` log files, so that two starts can be compared.
+pub(crate) fn without_log_suffix(text: &str, suffix: &str) -> String {
+    text.replace(&format!("{suffix}.log"), ".log")
+}
+
 fn stage(priority: i64) -> String {
     format!("priority-{priority}")
 }
@@ -205,7 +210,9 @@ impl Importer<'_> {
                     format!("two groups, or two processes of one group, have the same name: {name}"),
                 );
             }
-            let digest = format!("{:016x}", fnv1a(configuration.bytes()));
+
+            let suffix = self.direct.as_ref().map_or("", |direct| &direct.log_suffix);
+            let digest = format!("{:016x}", fnv1a(without_log_suffix(&configuration, suffix).bytes()));
             groups.push((Group { name, priority, digest, processes }, node));
         }
 

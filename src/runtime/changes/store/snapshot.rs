@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::import::supervisord::direct::{LOG_SUFFIX_VARIABLE, Programs, without_log_suffix};
 use crate::record::format::leaf;
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::set;
@@ -58,12 +59,29 @@ impl Snapshot {
         self.seen.contents().filter(|(path, _)| *path != overrides).collect()
     }
 
+    /// Returns the converted text of a `supervisord.conf` without the part that is new at each start.
+    fn stable_converted_text(&self) -> Option<String> {
+        let (_, suffix) = self.source.vars.iter().rfind(|(name, _)| name == LOG_SUFFIX_VARIABLE)?;
+        let main_file = from_path(&self.source.file);
+        let (_, text) = self.seen.contents().find(|(path, _)| *path == main_file)?;
+
+        Programs::from_text(text).map(|_| without_log_suffix(&String::from_utf8_lossy(text), suffix))
+    }
+
     /// Returns a digest of the contents and variables, followed by one of the paths.
     pub(in crate::runtime) fn identity(&self) -> String {
-        let files = self.files();
+        let mut vars = self.vars();
+        let main_file = from_path(&self.source.file);
+        let stable_text = self.stable_converted_text();
+        let mut files = self.files();
+        if let Some(text) = &stable_text {
+            files.insert(&main_file, text.as_bytes());
+            vars.retain(|name, _| *name != LOG_SUFFIX_VARIABLE);
+        }
+
         let mut parts: Vec<u64> = files.values().map(|content| fnv1a(content.iter().copied())).collect();
         parts.sort_unstable();
-        parts.extend(self.vars().iter().map(|(name, value)| fnv1a(format!("{name}={value}").bytes())));
+        parts.extend(vars.iter().map(|(name, value)| fnv1a(format!("{name}={value}").bytes())));
         let places = files.iter().flat_map(|(path, content)| path.bytes().chain(content.iter().copied()));
         format!("{:016x}-{:016x}", fnv1a(parts.iter().flat_map(|part| part.to_le_bytes())), fnv1a(places))
     }
