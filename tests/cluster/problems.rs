@@ -93,7 +93,7 @@ fn start_waits_for_the_cluster_to_place_a_group() {
     n0.client_ok(&["cluster", "stop", "g"]);
     n0.client_ok(&["cluster", "drain", "n0"]);
     for _ in 0..2 {
-        assert!(n0.client_ok(&["start", "g"]).contains("g is up on n1"));
+        assert!(n0.client_ok(&["start", "g"]).contains("g is active on n1"));
     }
 
     n0.client_ok(&["cluster", "stop", "g"]);
@@ -101,6 +101,32 @@ fn start_waits_for_the_cluster_to_place_a_group() {
     let refused = n0.client(&["start", "g"]);
     assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("no node is able to run it"), "{refused:?}");
+}
+
+#[test]
+fn start_of_a_group_fails_if_a_service_is_parked_on_this_node() {
+    let etcd = Etcd::with_members(1);
+    let nodes = pair(&etcd);
+    let child = "[[child]]\nid = 'b'\ncommand = ['sh', '-c', '[ ! -e ${dir}/broken ] && exec sleep 1000']\n";
+    let limit = "limit = { intensity = 0, period = '1h', exhausted = 'park', min_uptime = '3s' }";
+    for bed in &nodes {
+        bed.write("tree.toml", &format!("{GROUP}{child}{limit}"));
+        bed.client_ok(&["apply"]);
+        bed.write("broken", "");
+    }
+    nodes[0].client_ok(&["stop", "--save", "g/a"]);
+
+    // The second node has never run the group, so it has no rows for it.
+    for (bed, other) in nodes.iter().zip([None, Some("n0")]) {
+        bed.client_ok(&["cluster", "stop", "g"]);
+        if let Some(other) = other {
+            bed.client_ok(&["cluster", "drain", other]);
+        }
+
+        let output = bed.client(&["start", "g"]);
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains("g/b"), "{output:?}");
+    }
 }
 
 #[test]

@@ -3,10 +3,13 @@
 
 use std::time::Duration;
 
+use tokio::task::spawn;
 use tokio::time::{sleep, timeout};
 use woodward_engine::cluster::{Name, Request};
+use woodward_engine::{Reply, Verb};
 
-use super::{CommandTask, refusal};
+use super::outcome::{Concern, Follower, SeenEvents};
+use super::{ChildCommand, CommandTask, refusal};
 use crate::cluster::Handle;
 use crate::control::api::DaemonApi;
 use crate::control::cluster::condition::{is_retained, is_stopped, why_nowhere_to_go};
@@ -16,10 +19,18 @@ use crate::control::message::{Problem, Step};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
+use crate::runtime::verdict::{Goal, Judge, Phase};
 use crate::runtime::view::State;
 use crate::util::report::Code;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The node on which a group has become active.
+enum Placement {
+    Here,
+    /// Another node, whose services the cluster status does not show.
+    Elsewhere,
+}
 
 impl<H: DaemonApi> CommandTask<H> {
     /// Returns whether the path is a failover group that has run on this node, and no longer does.
@@ -34,6 +45,9 @@ impl<H: DaemonApi> CommandTask<H> {
         self.send(&Step::Plan { path: self.path.clone(), goes_along: Vec::new(), stays_up: Vec::new() })
             .await;
 
+        let plan = self.daemon.plan_of(&self.path);
+        let goal = self.goal(&ChildCommand::Engine("start", Verb::Start), &self.path, &[], plan.as_deref());
+
         let result = match self.request_placement(&cluster).await {
             Ok(epoch) => tokio::select! {
                 result = self.wait_for_placement(&cluster, epoch) => result,
@@ -42,12 +56,36 @@ impl<H: DaemonApi> CommandTask<H> {
             Err(problem) => Err(problem),
         };
 
+        if let (Ok(Placement::Here), Some(goal)) = (&result, goal) {
+            return self.judge_services(goal).await;
+        }
+
         let problem = result.err().map(|mut problem| {
             problem.hint.get_or_insert_with(|| format!("woodward cluster why {}", self.path));
             problem
         });
         self.daemon.caught_up().await;
         self.send(&self.outcome(&self.path, problem, Vec::new())).await;
+    }
+
+    /// Sends the verdict on the services of a group that is active here. A group is active even if one of its
+    /// services is parked.
+    async fn judge_services(&self, goal: Goal) {
+        let follower = Follower {
+            task: self,
+            verb: "start",
+            facts: self.daemon.follow_facts(),
+            concerned: Concern { paths: [self.path.clone()].into(), wait_id: None },
+            starts_instance: false,
+            seen: SeenEvents::default(),
+        };
+
+        // The cluster has already carried the request out.
+        let request = spawn(async { Ok(Reply::Ok) });
+        let judge = Judge::new(goal, Phase::Requested);
+        if let Some(outcome) = follower.until_verdict(request, judge, &self.path).await {
+            self.send(&outcome).await;
+        }
     }
 
     /// Stores the request in the cluster state, and returns the group's epoch before it.
@@ -80,7 +118,7 @@ impl<H: DaemonApi> CommandTask<H> {
         }
     }
 
-    async fn wait_for_placement(&self, cluster: &Handle, epoch_before: u64) -> Result<(), Problem> {
+    async fn wait_for_placement(&self, cluster: &Handle, epoch_before: u64) -> Result<Placement, Problem> {
         let cannot = |why: &str| refusal::cannot("start", &self.path, why);
 
         loop {
@@ -90,13 +128,16 @@ impl<H: DaemonApi> CommandTask<H> {
             let is_new = part.epoch > epoch_before;
 
             match &part.node {
-                Some(node) if is_active && *node == sheet.node => return Ok(()),
+                Some(node) if is_active && *node == sheet.node => return Ok(Placement::Here),
                 Some(node) if is_active && sheet.node(node).is_some_and(|it| it.state == Seen::Alive) => {
-                    let text = format!("is up on {node}");
+                    let text = format!(
+                        "is active on {node}; check its services with woodward is-up {} -H {node}",
+                        self.path
+                    );
                     let event =
                         FactLine::note(clock::wall(), 0, &self.path, 0, EventKind::GroupActive.name(), text);
                     self.send(&Step::Fact(event.with("remote", true))).await;
-                    return Ok(());
+                    return Ok(Placement::Elsewhere);
                 }
                 Some(_) if is_retained(part) => return Err(cannot("an operator has stopped it again")),
                 None if is_new && is_stopped(part) => return Err(cannot(&part.why)),

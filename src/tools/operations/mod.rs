@@ -9,4 +9,4 @@ pub mod is_up;
 pub mod shutdown;
 #[cfg(feature = "full")]
 pub mod sweep;
-mod verdicts;
+pub(crate) mod verdicts;

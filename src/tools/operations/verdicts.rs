@@ -27,14 +27,14 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How a start is judged.
 #[derive(Clone, Copy)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
     pub proof: Proof,
     /// Retries of parked services and ends of holds are awaited if they are due within this time.
     pub retries_within: Duration,
 }
 
 /// How the wait for the verdicts has ended.
-pub(super) enum Waited {
+pub(crate) enum Waited {
     Met,
     /// The child at this path will not come up.
     Failed(String, Problem),
@@ -42,7 +42,7 @@ pub(super) enum Waited {
 }
 
 /// Waits until every path is up in its daemon, one of them has failed, or `is_over` returns true.
-pub(super) fn wait(
+pub(crate) fn wait(
     client: &Client,
     asked: &[(&Endpoint, String)],
     terms: Terms,
