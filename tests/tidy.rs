@@ -13,6 +13,7 @@ const MODULES: &[&str] = &[
     "engine",
     "keeper",
     "util::sync",
+    "util::hash",
     "util::atomic_file",
     "util::secrets",
     "util::input",

@@ -1,7 +1,6 @@
 //! Derives from the facts of each path the cause of its state, and how long it has been failing. The records
 //! of the view are built from both ([`super::rows`]).
 
-use std::collections::HashMap;
 use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +17,12 @@ use super::worker::StartError;
 use crate::record::condition::PROBLEM_AFTER;
 use crate::record::format::parent;
 use crate::record::state::{Cause, older};
+use crate::util::hash::FastMap;
 
 /// The details of each path's record that are derived from facts.
 #[derive(Default)]
 pub(super) struct Annotations {
-    by_path: HashMap<Box<str>, Annotation>,
+    by_path: FastMap<Box<str>, Annotation>,
     /// The paths whose annotation has changed since it was written to the state log.
     changed: Vec<Box<str>>,
 }

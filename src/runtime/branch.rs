@@ -1,6 +1,7 @@
 //! Subtrees that an embedding program adds to a running tree.
 
 use std::collections::HashMap;
+use std::hash::BuildHasher;
 
 use woodward_engine::{Key, spec};
 
@@ -88,7 +89,11 @@ impl Definition {
 }
 
 /// Swaps `value` with the entry of a map. `None` stands for a missing entry.
-pub(super) fn exchange_entry<T>(map: &mut HashMap<Box<str>, T>, key: &str, value: &mut Option<T>) {
+pub(super) fn exchange_entry<T>(
+    map: &mut HashMap<Box<str>, T, impl BuildHasher>,
+    key: &str,
+    value: &mut Option<T>,
+) {
     *value = match value.take() {
         Some(new) => map.insert(key.into(), new),
         None => map.remove(key),

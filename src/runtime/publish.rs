@@ -3,7 +3,7 @@
 //! Rows are stored in chunks of 64, which successive views share, so a change copies only its own chunk. The
 //! layout is rebuilt only when a child is added or removed, and unchanged rows are reused even then.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -17,6 +17,7 @@ use super::boot::InvalidTree;
 use super::compact_view::{CompactRow, CompactView, ROWS_PER_CHUNK};
 use super::path_index::PathIndex;
 use crate::os::clock;
+use crate::util::hash::FastMap;
 
 /// The smallest change of the wall clock, in milliseconds, that counts as a jump.
 pub(super) const MIN_CLOCK_JUMP: u64 = 1000;
@@ -50,7 +51,7 @@ pub(super) struct Publisher {
     publication: Arc<Publication>,
     chunks: Vec<Arc<Vec<CompactRow>>>,
     /// The index of each path's row.
-    positions: HashMap<PathId, usize>,
+    positions: FastMap<PathId, usize>,
     /// The index of the paths, which all views share until a child is added or removed.
     index: Arc<PathIndex>,
     version: u64,
@@ -86,7 +87,7 @@ impl Publisher {
             view,
             publication,
             chunks: Vec::new(),
-            positions: HashMap::new(),
+            positions: FastMap::default(),
             index: Arc::default(),
             version: 0,
             started,

@@ -5,7 +5,7 @@
 //! This table therefore assigns the keys that the engine sees. A worker keeps its key across an apply if it
 //! needs no restart ([`diff::is_same`]). A changed key is how the engine knows what to restart.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,20 +15,21 @@ use woodward_engine::{Key, Reason, share, spec, view};
 use super::branch::{exchange_entry, renumber_all};
 use super::running_plan::{RunningPlan, WorkerRef};
 use crate::plan::{KillMode, WorkerPlan, diff};
+use crate::util::hash::FastMap;
 
 /// All workers that can be started, by key, and all supervisors, by path.
 #[derive(Default)]
 pub(super) struct WorkerTable {
     workers: Vec<WorkerEntry>,
-    supervisors: HashMap<Box<str>, RestartBudget>,
+    supervisors: FastMap<Box<str>, RestartBudget>,
     /// For each child with dependencies, the IDs in its `after` list.
-    after: HashMap<Box<str>, Vec<String>>,
+    after: FastMap<Box<str>, Vec<String>>,
     /// For each pool that was added at run time, the ID and key of its template.
-    added_templates: HashMap<Box<str>, (String, Key)>,
+    added_templates: FastMap<Box<str>, (String, Key)>,
     /// The current plans, each with the keys of its workers.
     plans: Vec<KeyedPlan>,
     /// The paths of the current plans, and the removed paths that have not been forgotten yet.
-    paths: HashMap<Arc<str>, PlannedPath>,
+    paths: FastMap<Arc<str>, PlannedPath>,
     /// The unused indexes in `workers`, which removed children have left.
     free: BTreeSet<usize>,
     /// The paths that have left the plans since [`WorkerTable::take_unplanned`] was last called.

@@ -3,13 +3,14 @@
 //! Events are counted as they happen, because only the recent ones are in memory and the history is too long
 //! to scan. Like all counters of a process, these start from zero in each daemon.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use woodward_engine::{ByApply, Time};
 
 use crate::record::fact::FactLine;
 use crate::record::meaning::{Command, Failure, Meaning};
+use crate::util::hash::FastMap;
 
 /// The reason why a child was restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -61,7 +62,7 @@ pub struct Counts {
 /// The counters of all children. The values are boxed, because a hash table allocates up to twice as many
 /// slots as it uses.
 #[derive(Debug, Default)]
-pub(in crate::record) struct Tally(HashMap<Box<str>, Box<ChildTally>>);
+pub(in crate::record) struct Tally(FastMap<Box<str>, Box<ChildTally>>);
 
 #[derive(Debug, Default)]
 struct ChildTally {

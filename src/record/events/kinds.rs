@@ -4,7 +4,10 @@
 //! `units/woodward.catalog` is generated from this table. After `journalctl --update-catalog`,
 //! `journalctl -x` explains every record.
 
+use std::sync::LazyLock;
+
 pub use super::released_kinds::FactKind;
+use crate::util::hash::FastMap;
 
 /// The severity of an event, as a syslog priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,15 +56,10 @@ macro_rules! kinds {
                     EventKind::Unknown => "unknown",
                 }
             }
-
-            /// Returns the kind with this name.
-            pub(crate) fn named(name: &str) -> EventKind {
-                match name {
-                    $($name => EventKind::$variant,)*
-                    _ => EventKind::Unknown,
-                }
-            }
         }
+
+        /// The variant of each row of [`KINDS`].
+        const VARIANTS: &[EventKind] = &[$(EventKind::$variant),*];
 
         /// All kinds of events.
         pub const KINDS: &[Kind] = &[$(Kind { name: $name, weight: $weight, subject: $subject, text: $text }),*];
@@ -476,9 +474,25 @@ kinds! {
         "A part of the daemon failed and was restarted. Services are not affected. Please report this bug and include this record.";
 }
 
+impl EventKind {
+    /// Returns the kind with this name.
+    pub(crate) fn named(name: &str) -> EventKind {
+        position(name).map_or(EventKind::Unknown, |at| VARIANTS[at])
+    }
+}
+
+/// Returns the index of a kind in [`KINDS`]. Each event is looked up several times, and a `match` would
+/// compare its kind with every name in turn.
+pub(super) fn position(name: &str) -> Option<usize> {
+    static POSITIONS: LazyLock<FastMap<&str, usize>> =
+        LazyLock::new(|| KINDS.iter().enumerate().map(|(at, kind)| (kind.name, at)).collect());
+
+    POSITIONS.get(name).copied()
+}
+
 /// Returns the description of a kind, or `None` if this version does not know it.
 pub fn find(name: &str) -> Option<&'static Kind> {
-    KINDS.iter().find(|kind| kind.name == name)
+    KINDS.get(position(name)?)
 }
 
 /// Returns a kind's `MESSAGE_ID`: the 128-bit FNV-1a hash of `woodward:KIND`, marked as a custom UUID (RFC
@@ -514,6 +528,15 @@ pub fn catalog() -> String {
 mod tests {
     use super::*;
     use std::path::Path;
+
+    #[test]
+    fn every_kind_is_found_by_its_name() {
+        for kind in KINDS {
+            assert_eq!(EventKind::named(kind.name).name(), kind.name);
+            assert_eq!(find(kind.name).map(|found| found.name), Some(kind.name));
+        }
+        assert_eq!(EventKind::named("from_a_later_release"), EventKind::Unknown);
+    }
 
     #[test]
     fn the_catalog_file_matches_the_table() {

@@ -12,7 +12,7 @@
 //! * `fields` is JSON, or empty.
 
 use super::fact::FactLine;
-use super::kinds::KINDS;
+use super::kinds::{self, KINDS};
 
 /// The encoded events of one child, oldest first.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ impl PackedEvents {
     /// Appends an event. `fields` must equal [`FactLine::fields_as_json`].
     pub(in crate::record) fn push(&mut self, fact: &FactLine, fields: &[u8]) {
         let mut entry = Vec::with_capacity(64 + fact.text.len() + fields.len());
-        let kind = KINDS.iter().position(|kind| kind.name == fact.kind).map_or(0, |at| at as u64 + 1);
+        let kind = kinds::position(&fact.kind).map_or(0, |at| at as u64 + 1);
         for number in [fact.seq, fact.incident, fact.at, fact.generation, kind] {
             write_varint(&mut entry, number);
         }

@@ -73,6 +73,7 @@ use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::format::rfc3339;
 use crate::record::{Record, steady};
+use crate::util::hash::FastMap;
 use group::ActiveGroups;
 use persist::Persistence;
 use reporting::PendingFact;
@@ -194,8 +195,8 @@ struct Dispatcher {
     tasks: Tasks,
     record: Record,
     table: WorkerTable,
-    children: HashMap<Arc<str>, Arc<Child>>,
-    live: HashMap<Gen, LiveGeneration>,
+    children: FastMap<Arc<str>, Arc<Child>>,
+    live: FastMap<Gen, LiveGeneration>,
     removed: removed::RemovedChildren,
     dynamic: dynamic::DynamicChildren,
     starts: StartQueue,
@@ -310,8 +311,8 @@ impl Dispatcher {
             tasks,
             record,
             table: WorkerTable::default(),
-            children: HashMap::new(),
-            live: HashMap::new(),
+            children: FastMap::default(),
+            live: FastMap::default(),
             removed: Default::default(),
             dynamic: Default::default(),
             starts: StartQueue::default(),

@@ -1,7 +1,6 @@
 //! Remembers which runs of a service were long enough. The records alone do not show this, because a service
 //! can exit and be up again between two of them.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use woodward_engine::Time;
@@ -9,10 +8,11 @@ use woodward_engine::Time;
 use super::Goal;
 use crate::record::state::{Cause, ChildState, Moment};
 use crate::runtime::view::{Kind, State};
+use crate::util::hash::FastMap;
 
 /// The services that were seen before they had reached their uptime, by path.
 #[derive(Default)]
-pub(super) struct Runs(HashMap<Box<str>, History>);
+pub(super) struct Runs(FastMap<Box<str>, History>);
 
 #[derive(Default)]
 struct History {
