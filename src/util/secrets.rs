@@ -216,14 +216,21 @@ fn replace(text: &str, mut ranges: Vec<Range<usize>>, mask: impl Fn(&str) -> Str
 
 /// Returns where `text` has secrets of a recognised form.
 fn find(text: &str) -> Vec<Range<usize>> {
-    let mut found: Vec<Range<usize>> = Vec::new();
-    // Every form contains one of these characters, and the text of most events has none.
-    if memchr::memchr3(b':', b'=', b'-', text.as_bytes()).is_none() {
-        return found;
-    }
-    if text.contains('@') {
-        found = logins_in_addresses(text);
-    }
+    if may_have_secrets(text) { search(text) } else { Vec::new() }
+}
+
+/// Rules out the text of most events, such as `ended: exit 1`, much faster than [`search`] does. Every form
+/// needs a quote, `=`, `-` or `@`, except for the header `Authorization`.
+fn may_have_secrets(text: &str) -> bool {
+    text.bytes().enumerate().any(|(at, byte)| match byte {
+        b'"' | b'\'' | b'\0' | b'=' | b'-' | b'@' => true,
+        b':' => ends_with(&text[..at], "authorization"),
+        _ => false,
+    })
+}
+
+fn search(text: &str) -> Vec<Range<usize>> {
+    let mut found = if text.contains('@') { logins_in_addresses(text) } else { Vec::new() };
 
     let mut at = 0;
     while let Some(start) = next_name(text, at) {
@@ -511,6 +518,13 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn the_quick_check_rules_out_no_secret(
+            text in r#"(password|Authorization|x-secret|--token|https://a)[ :=]{1,2}["'\x00]?[aä]{1,2}[@ ]?"#
+        ) {
+            prop_assert_eq!(find(&text), search(&text));
+        }
+
         #[test]
         fn masking_keeps_the_arguments_and_columns_of_any_text(
             arguments in prop::collection::vec(

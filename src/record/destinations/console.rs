@@ -151,20 +151,19 @@ impl Console {
         text
     }
 
-    fn format_event(&self, line: &FactLine) -> Vec<u8> {
-        let mut text = Vec::new();
+    fn push_event(&self, text: &mut Vec<u8>, line: &FactLine) {
         match self.format {
             Format::Text => {
-                let (on, off) = if self.colour { ("\x1b[1m", "\x1b[0m") } else { ("", "") };
-                let space = if line.path.is_empty() { "" } else { " " };
                 let time = self.timestamp(line.at);
-                text.extend_from_slice(
-                    format!("{time}{on}woodward:{off} {}{space}{}\n", line.path, line.text).as_bytes(),
-                );
+                let name = if self.colour { "\x1b[1mwoodward:\x1b[0m " } else { "woodward: " };
+                let space = if line.path.is_empty() { "" } else { " " };
+
+                for part in [time.as_str(), name, line.path.as_str(), space, line.text.as_str(), "\n"] {
+                    text.extend_from_slice(part.as_bytes());
+                }
             }
-            Format::Json => push_json_line(&mut text, line),
+            Format::Json => push_json_line(text, line),
         }
-        text
     }
 }
 
@@ -197,8 +196,10 @@ impl Console {
             }
             Job::Text(out, entry) => self.write_output(*out, &entry.text, entry.repeats.as_ref()),
             Job::Facts(lines) => {
-                let shown = lines.iter().filter(|line| is_shown(line));
-                let text: Vec<u8> = shown.flat_map(|line| self.format_event(line)).collect();
+                let mut text = Vec::new();
+                for line in lines.iter().filter(|line| is_shown(line)) {
+                    self.push_event(&mut text, line);
+                }
                 self.write(StdStream::Error, &text);
             }
             Job::Diagnostic(text) => {

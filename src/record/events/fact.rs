@@ -569,11 +569,15 @@ impl FactWriter<'_> {
     }
 
     fn report(&mut self, kind: EventKind, reason: Option<Reason>, count: Option<u32>) -> (EventKind, String) {
-        let mut text = kind.name().replacen("report_", "report: ", 1);
-        if let Some(reason) = reason {
-            self.put("reason", reason.to_string());
-            text.push_str(&format!(", {reason}"));
-        }
+        let subject = kind.name().strip_prefix("report_").unwrap_or_default();
+        let mut text = match reason {
+            Some(reason) => {
+                self.put("reason", reason.to_string());
+                format!("report: {subject}, {reason}")
+            }
+            None => format!("report: {subject}"),
+        };
+
         if let Some(count) = count {
             self.put("count", count);
             text.push_str(&format!(", {count} instances"));
