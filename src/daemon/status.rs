@@ -19,9 +19,10 @@ const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 /// Reports the status to the service manager with sd_notify, and extends its timeout while services are
 /// starting or stopping.
 pub(super) async fn notify_service_manager(handle: Handle, os: Os) {
-    let mut facts = handle.record().follow_facts();
     let mut last = String::new();
     loop {
+        let mut facts = handle.record().follow_facts();
+
         // The view lags slightly behind the events, and the next event may not come for days.
         handle.wait_until_view_is_current().await;
         let (line, settled) = status_line(&handle);
@@ -44,8 +45,9 @@ pub(super) async fn notify_service_manager(handle: Handle, os: Os) {
             let _ = tokio::time::timeout(EXTEND_INTERVAL, fact).await;
         }
 
+        // A subscription would keep a thousand unread events in memory during the pause.
+        drop(facts);
         tokio::time::sleep(STATUS_INTERVAL).await;
-        facts = facts.resubscribe();
     }
 }
 

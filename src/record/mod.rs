@@ -321,10 +321,11 @@ impl Record {
         self.keep();
     }
 
-    /// Returns the events in memory, oldest first, except those of children that have only ever started.
+    /// Returns the events in memory that follow number `seq`, oldest first, except those of children that
+    /// have only ever started.
     #[cfg(feature = "full")]
-    pub(crate) fn notable_facts(&self) -> Vec<FactLine> {
-        self.0.store.locked().notable()
+    pub(crate) fn notable_facts_after(&self, seq: u64) -> Vec<FactLine> {
+        self.0.store.locked().notable_after(seq)
     }
 
     /// Returns the events in memory at or below `path`, oldest first. An empty path selects all.

@@ -121,6 +121,28 @@ impl CompactView {
         self.chunks.iter().flat_map(|chunk| chunk.iter()).filter(is_notable).map(CompactRow::expand)
     }
 
+    /// Yields enough rows to find all faults and conditions, but not to count the services. Of adjacent
+    /// siblings that are simply up, only the youngest matters, because it shows that a start makes progress.
+    #[cfg(feature = "full")]
+    pub(super) fn rows_to_survey(&self) -> impl Iterator<Item = Cow<'_, ChildState>> {
+        fn up_since(row: &CompactRow) -> Option<Time> {
+            let CompactRow::Plain(row) = row else { return None };
+            (row.state == State::Up && row.restarts == 0).then(|| row.entered.into())
+        }
+        fn are_alike(a: &CompactRow, b: &CompactRow) -> bool {
+            up_since(a).is_some() && up_since(b).is_some() && parent(a.path()) == parent(b.path())
+        }
+
+        let runs = self.chunks.iter().flat_map(|chunk| chunk.chunk_by(are_alike));
+        runs.filter_map(|run| run.iter().max_by_key(|row| up_since(row))).map(CompactRow::expand)
+    }
+
+    /// Yields the path of every row.
+    #[cfg(feature = "full")]
+    pub(super) fn all_paths(&self) -> impl Iterator<Item = &str> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter()).map(CompactRow::path)
+    }
+
     /// Returns the path that equals `end`, or else all paths whose last components are `end`.
     pub(super) fn paths_matching(&self, end: &str) -> Vec<String> {
         self.paths().matching(end).into_iter().map(|at| self.at(at).path().to_owned()).collect()
@@ -332,6 +354,25 @@ mod tests {
             assert_eq!(view.around("t/s1"), [0, 2]);
             assert_eq!((view.around("t").len(), view.children("t").len()), (size + 1, size));
         }
+    }
+
+    #[test]
+    #[cfg(feature = "full")]
+    fn a_survey_gets_only_the_youngest_of_the_siblings_that_are_simply_up() {
+        let up = |path, at| PlainRow { entered: Time(at).into(), ..plain(path, State::Up) };
+        let rows = [
+            up("t/g/a", 1),
+            up("t/g/b", 3),
+            up("t/g/c", 2),
+            up("t/a", 1),
+            PlainRow { restarts: 3, ..up("t/b", 2) },
+            plain("t/c", State::Waiting),
+            plain("t/d", State::Waiting),
+        ];
+        let view = view_of(rows.map(CompactRow::Plain).into());
+
+        let paths: Vec<String> = view.rows_to_survey().map(|row| row.path.clone()).collect();
+        assert_eq!(paths, ["t/g/b", "t/a", "t/b", "t/c", "t/d"]);
     }
 
     proptest::proptest! {

@@ -291,14 +291,14 @@ impl Handle {
     )> {
         use crate::record::condition::{Condition, Conditions};
         let view = Some(self.view.load_full()).filter(|view| view.version > 0)?;
-        let mut paths = Vec::new();
-        let rows = view.rows().inspect(|row| paths.extend(wanted(&row.path).then(|| row.path.clone())));
-        let (conditions, faults) = Conditions::with_faults(rows, crate::record::state::Moment::now());
-        let with_condition = |path: String| {
-            let condition = conditions.at(&path).map_or(Condition::Healthy, |verdict| verdict.condition);
-            (path, condition)
+        let (conditions, faults) =
+            Conditions::with_faults(view.rows_to_survey(), crate::record::state::Moment::now());
+
+        let with_condition = |path: &str| {
+            let condition = conditions.at(path).map_or(Condition::Healthy, |verdict| verdict.condition);
+            (path.to_owned(), condition)
         };
-        Some((faults, paths.into_iter().map(with_condition).collect()))
+        Some((faults, view.all_paths().filter(|path| wanted(path)).map(with_condition).collect()))
     }
 
     /// Returns by how many milliseconds the wall clock has been changed since the view was published, if it

@@ -43,7 +43,8 @@ struct Notes {
 
 #[derive(Default)]
 pub(super) struct EventReader {
-    last_seq: u64,
+    /// The number of the last event that was read.
+    pub(super) last_seq: u64,
     services: BTreeMap<String, Notes>,
     /// The trees that have given up.
     ended: BTreeMap<String, Fault>,

@@ -216,7 +216,7 @@ impl Task {
 
         // Earlier daemons have counted their own events.
         let now = self.now();
-        let events = runtime.record().notable_facts();
+        let events = runtime.record().notable_facts_after(self.events.last_seq);
         let own = events.iter().rposition(|event| event.has_kind(EventKind::DaemonStarted)).unwrap_or(0);
         let mut uncounted = Tracker::default();
         for (at, event) in events.iter().enumerate() {

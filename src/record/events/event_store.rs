@@ -117,11 +117,13 @@ impl EventStore {
         decode_sorted(self.entries(path))
     }
 
-    /// Returns the events of the daemon and of the notable paths, oldest first.
+    /// Returns the events of the daemon and of the notable paths that follow number `seq`, oldest first.
     #[cfg(feature = "full")]
-    pub(in crate::record) fn notable(&self) -> Vec<FactLine> {
+    pub(in crate::record) fn notable_after(&self, seq: u64) -> Vec<FactLine> {
         let paths = self.notable.iter().filter_map(|path| self.paths.get_key_value(&**path));
-        decode_sorted(paths.flat_map(|(key, facts)| facts.iter(key)).chain(self.daemon_events()))
+        let events = paths.flat_map(|(key, facts)| facts.iter(key)).chain(self.daemon_events());
+
+        decode_sorted(events.filter(|event| event.seq > seq))
     }
 
     /// Like [`EventStore::within`], but corrects the timestamps for later changes of the wall clock.
