@@ -301,7 +301,10 @@ impl DaemonApi for Handle {
 
     #[cfg(feature = "full")]
     async fn remove_tree(&self, tree: String, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
-        self.submit(Operation::Remove(tree), Terms { who, dry, ..Terms::default() }).into_reloads(dry).await
+        self.changes()
+            .submit(Operation::Remove(tree), Terms { who, dry, ..Terms::default() })
+            .into_reloads(dry)
+            .await
     }
 
     #[cfg(feature = "full")]
@@ -311,7 +314,7 @@ impl DaemonApi for Handle {
 
     #[cfg(feature = "full")]
     async fn roll_back(&self, trees: Vec<String>, who: Who) -> Result<Vec<Reload>, Refused> {
-        if !self.can_undo(&trees) {
+        if !self.revisions().can_undo(&trees) {
             let trees = trees.join(", ");
             return Err(Refused::Broken(format!("cannot undo: the last change was not applied to {trees}")));
         }

@@ -69,18 +69,18 @@ pub(super) async fn list<H: DaemonApi>(
 
     let runtime = server.daemon.handle()?;
     let trees = match name {
-        None if number.is_none() && with_removed => runtime.trees_with_revisions(),
+        None if number.is_none() && with_removed => runtime.revisions().trees(),
         None if number.is_none() => {
             server.daemon.heads().iter().map(|plan| plan.tree.id.to_string()).collect()
         }
         // The revisions of a tree remain when it is removed.
-        Some(name) if runtime.has_revisions(&name) => vec![name],
+        Some(name) if runtime.revisions().has_tree(&name) => vec![name],
         name => vec![resolve_tree(&server.daemon, name.as_deref())?],
     };
 
     let mut all = Vec::new();
     for tree in &trees {
-        all.extend(runtime.revisions(tree, number).await);
+        all.extend(runtime.revisions().list(tree, number).await);
     }
     if let (Some(number), [tree], true) = (number, trees.as_slice(), all.is_empty()) {
         let error =
@@ -109,7 +109,7 @@ pub(super) async fn roll_back<H: DaemonApi>(
     let (terms, wait) = parse_terms(&peer, params)?;
     let terms = Terms { rollout, keeps_environment: keeps_environment.unwrap_or(false), ..terms };
     let tree = resolve_tree(&server.daemon, name.as_deref())?;
-    let following = server.daemon.handle()?.submit(Operation::Rollback { tree, to }, terms.clone());
+    let following = server.daemon.handle()?.changes().submit(Operation::Rollback { tree, to }, terms.clone());
     respond(server.daemon, following, terms, wait).await
 }
 
@@ -274,7 +274,7 @@ impl<H: DaemonApi> Relay<H> {
         if !terms.save.is_empty()
             && let Ok(runtime) = self.daemon.handle()
         {
-            runtime.save_after_success(&terms.save, &terms.who, &mut outcomes).await;
+            runtime.changes().save_after_success(&terms.save, &terms.who, &mut outcomes).await;
         }
         outcomes
     }

@@ -104,7 +104,7 @@ pub(super) async fn wait<H: DaemonApi>(
             && proof == Proof::Uptime
             && let Ok(runtime) = daemon.handle()
         {
-            runtime.wait_for_first_revisions().await;
+            runtime.changes().wait_for_first_revisions().await;
         }
 
         // A client that has disconnected is not an error.

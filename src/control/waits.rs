@@ -68,7 +68,7 @@ pub(super) async fn follow<H: DaemonApi>(
     if matches!(wait.kind, WaitKind::Restart | WaitKind::Stop) {
         return Ok(follow_wait(server.daemon, wait));
     }
-    if let Some((following, terms)) = runtime.take_resumed_change(&id) {
+    if let Some((following, terms)) = runtime.changes().take_resumed(&id) {
         return respond(server.daemon, following, terms, true).await;
     }
 

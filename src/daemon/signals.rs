@@ -241,7 +241,7 @@ async fn apply_on_sighup(
     os.notify(&[Some(NotifyState::Reloading), now.ok()].into_iter().flatten().collect::<Vec<_>>());
 
     let terms = Terms { who: Who { by: "SIGHUP".to_owned(), text: None }, ..Terms::default() };
-    let mut following = handle.submit(Operation::Wanted(Wanted::File(None, Vec::new())), terms);
+    let mut following = handle.changes().submit(Operation::Wanted(Wanted::File(None, Vec::new())), terms);
     let result = match following.switched().await {
         Ok(forecasts) => {
             forecasts.iter().for_each(|it| print_stderr(format_args!("applied {}: {}", it.tree, it.count())));

@@ -62,7 +62,7 @@ pub(super) async fn trim_memory_after_changes(handle: Handle) {
     }
     loop {
         woodward_keeper::trim_memory();
-        handle.wait_for_next_apply().await;
+        handle.changes().wait_for_next_apply().await;
         // The reply to the apply is still being read.
         tokio::time::sleep(STATUS_INTERVAL).await;
     }

@@ -9,10 +9,10 @@ use tokio::sync::oneshot;
 use woodward_engine::Exit;
 use woodward_engine::spec::{self, Status};
 
-use super::apply::{Forecast, PathForecast, Proposal, Purpose, Refused, What};
+use super::Who;
+use super::apply::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
 use super::changes::{FOLLOWED, Update};
 use super::inbox::{ApplyStep, Input};
-use super::{Handle, Who};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::plan::diff::{self, Effect};
@@ -121,7 +121,7 @@ impl Attempt<'_> {
     }
 }
 
-impl Handle {
+impl Applier<'_> {
     /// Runs the one-shots with `apply_first` for the change `id`, and notes in the proposal which of them the
     /// engine is to skip. Going back skips them all: an old migration must not run against a newer schema,
     /// and its failure must not keep the old release down.
@@ -156,9 +156,9 @@ impl Handle {
         let all = children(&proposal.plan.tree).into_iter().filter(|(_, child)| is_oneshot(child));
         let paths = all.map(|(path, _)| path).collect();
         let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::AlreadyRun { paths, answer })));
+        self.runtime.inbox.post(Input::ApplyStep(Box::new(ApplyStep::AlreadyRun { paths, answer })));
         let paths = answered.await.map_err(|_| Refused::Closed)?;
-        let running = self.plans.load();
+        let running = self.runtime.plans.load();
         let differs = |path: String| {
             let old = running.iter().flat_map(|plan| &plan.workers).find(|worker| *worker.path == *path);
             let new = proposal.plan.workers.iter().find(|worker| worker.path == path);
@@ -193,8 +193,8 @@ impl Handle {
                 return Ok(forecast);
             };
 
-            self.changes.waiting_for(attempt.id, format!("an earlier run of {path} to finish"));
-            if *self.changes.abort_signal(attempt.id).borrow() {
+            self.progress.waiting_for(attempt.id, format!("an earlier run of {path} to finish"));
+            if *self.progress.abort_signal(attempt.id).borrow() {
                 return Err(attempt.refused(path, "it was not started".to_owned()));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -209,25 +209,25 @@ impl Handle {
         let kind = children(&plan.tree).get(path).map(|child| &child.kind);
         let (Some(worker), Some(spec::Kind::Worker(spec))) = (worker, kind) else { return Ok(()) };
 
-        let mut abort = self.changes.abort_signal(id);
+        let mut abort = self.progress.abort_signal(id);
         if *abort.borrow_and_update() {
             return Err(attempt.refused(path, "it was not started".to_owned()));
         }
 
-        self.changes.waiting_for(id, format!("{path} to finish; it was killed"));
+        self.progress.waiting_for(id, format!("{path} to finish; it was killed"));
         let (started, generation) = oneshot::channel();
         let (ended, mut end) = oneshot::channel();
         let step = ApplyStep::Run { plan: Arc::new(worker.clone()), started, ended };
-        self.inbox.post(Input::ApplyStep(Box::new(step)));
+        self.runtime.inbox.post(Input::ApplyStep(Box::new(step)));
         let generation = generation.await.map_err(|_| Refused::Closed)?;
 
         let record = |kind: &str, text: String| {
             let mut fact = FactLine::note(clock::wall(), 0, path, generation.0, kind, text).wanted_by(who);
             fact.fields.insert(KEY.to_owned(), true.into());
             fact.fields.extend(revision.as_ref().map(|it| ("revision".to_owned(), it.number.into())));
-            self.record().fact(fact.clone());
-            self.record().keep();
-            self.changes.notify(id, Update::Event(fact.with(FOLLOWED, revision.is_some())));
+            self.runtime.record().fact(fact.clone());
+            self.runtime.record().keep();
+            self.progress.notify(id, Update::Event(fact.with(FOLLOWED, revision.is_some())));
         };
         record("started_by_apply", "started before the apply changes anything (`apply_first`)".to_owned());
 
@@ -238,7 +238,7 @@ impl Handle {
             _ = abort.changed() => Err("the timeout of the apply has expired".to_owned()),
         };
         if exited.is_err() {
-            self.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Kill(generation))));
+            self.runtime.inbox.post(Input::ApplyStep(Box::new(ApplyStep::Kill(generation))));
             // The one-shot of the next change must not overlap with this one.
             let _ = tokio::time::timeout(EXIT_TIMEOUT, end).await;
         }

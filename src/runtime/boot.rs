@@ -11,6 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::applied::{Applied, StartCommand};
+use super::apply::Applier;
 use super::compact_view::CompactRow;
 use super::saved::{Saved, overlay};
 use super::{Handle, set};
@@ -219,18 +220,20 @@ impl Handle {
         }
         self.record.keep();
     }
+}
 
+impl Applier<'_> {
     /// Stops reporting the trees whose `installed` files have been fixed or removed.
     pub(super) fn forget_invalid_trees(&self, installed: &[PathBuf]) -> io::Result<()> {
         if installed.is_empty() {
             return Ok(());
         }
 
-        let mut applied = Applied::clone(&self.applied.load());
+        let mut applied = Applied::clone(&self.runtime.applied.load());
         applied.invalid.retain(|invalid| !installed.contains(&invalid.installed));
         applied.keep()?;
-        self.applied.store(Arc::new(applied));
-        self.inbox.request_turn();
+        self.runtime.applied.store(Arc::new(applied));
+        self.runtime.inbox.request_turn();
         Ok(())
     }
 }

@@ -114,7 +114,7 @@ impl Handle {
         for (path, link) in super::runbooks::find(workers, &view) {
             externals.entry(path).or_default().runbook = Some(link);
         }
-        self.add_revisions(&mut externals);
+        self.revisions.add_to_status(&mut externals);
         for wait in self.open_waits() {
             externals.entry(wait.path.clone()).or_default().waits.push(wait);
         }

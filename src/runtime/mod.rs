@@ -122,12 +122,9 @@ pub struct Handle {
     record: Record,
     plans: Arc<ArcSwap<Vec<Arc<RunningPlan>>>>,
     applied: Arc<ArcSwap<Applied>>,
-    changes: Arc<changes::Changes>,
-    /// See [`apply_first::left_over`].
-    left_over_one_shots: Arc<[(String, i32, u64)]>,
+    revisions: Arc<changes::Revisions>,
+    change_progress: Arc<changes::Progress>,
     saved: Arc<saved::Saved>,
-    /// Notified when an apply or a dry run no longer needs what it has read.
-    apply_finished: Arc<tokio::sync::Notify>,
     /// The number of stop signals that [`Handle::end`] has sent.
     own_stop_signals: Arc<std::sync::atomic::AtomicUsize>,
     faults: Faults,
@@ -241,14 +238,13 @@ pub(crate) async fn start_with_saved(
     saved: saved::Saved,
     node: Option<&str>,
 ) -> (Handle, oneshot::Receiver<Ends>) {
-    let (changes, snapshots) =
-        changes::Changes::open(&mut config.applied, config.run.clone(), saved.state_directory());
-    let (handle, ended) = dispatcher::start(config, plans, Arc::new(saved), Arc::new(changes)).await;
+    let snapshots = config.applied.narrow_snapshots();
+    let (handle, ended) = dispatcher::start(config, plans, Arc::new(saved), &snapshots).await;
     // The operations that are resumed next must know that other hosts may depend on them.
     if let Some(node) = node {
         handle.join_directory(node);
     }
-    handle.resume_changes(snapshots);
+    handle.changes().resume(snapshots);
     tokio::spawn(handle.clone().resume_deferred());
     tokio::spawn(handle.clone().tidy_saved());
     (handle, ended)
@@ -353,12 +349,6 @@ impl Handle {
             // The timeout is needed because a dispatcher that has exited publishes nothing.
             let _ = tokio::time::timeout(Duration::from_secs(1), next).await;
         }
-    }
-
-    /// Waits until the next apply or dry run has been read and handed to the engine, which takes a lot of
-    /// memory for large trees.
-    pub(crate) async fn wait_for_next_apply(&self) {
-        self.apply_finished.notified().await;
     }
 
     /// Signals or reloads a service. If the reload is a command, this waits for the command to exit.

@@ -103,7 +103,7 @@ impl Handle {
         who: Who,
     ) -> Result<(), Refusal> {
         let is_removal = matches!(change, GroupChange::Remove(_));
-        let mut following = self.submit(Operation::Groups(tree.to_owned(), change), terms(who));
+        let mut following = self.changes().submit(Operation::Groups(tree.to_owned(), change), terms(who));
         following.switched().await?;
         if is_removal {
             following.finished().await?;
@@ -127,7 +127,7 @@ impl Handle {
         Ok(async move {
             handle.change_groups(&tree, GroupChange::Remove(None), who.clone()).await?;
             let operation = Operation::Wanted(Wanted::File(Some(file), Vec::new()));
-            handle.submit(operation, terms(who)).switched().await.map(drop)
+            handle.changes().submit(operation, terms(who)).switched().await.map(drop)
         })
     }
 }

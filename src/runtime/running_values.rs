@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::Handle;
-use super::apply::Refused;
+use super::apply::{Applier, Refused};
 use super::set::Set;
 use super::worker::WorkerState;
 use crate::plan::Plan;
@@ -21,11 +21,11 @@ impl Drop for TrialLimits {
     }
 }
 
-impl Handle {
+impl Applier<'_> {
     /// Gives a running service its limits from `plan` and reads them back, so that a limit which Linux does
     /// not enforce is neither applied nor saved. Returns `None` if the service is not running.
     pub(super) async fn try_limits(&self, set: &Set, plan: &Plan) -> Result<Option<TrialLimits>, Refused> {
-        let found = self.find_service(&set.path).await.map_err(|_| Refused::Closed)?;
+        let found = self.runtime.find_service(&set.path).await.map_err(|_| Refused::Closed)?;
         let worker = found.and_then(|found| found.worker).filter(|worker| worker.pid().is_some());
         let planned = plan.workers.iter().find(|worker| worker.path == set.path);
         let Some((worker, planned)) = worker.zip(planned) else { return Ok(None) };
@@ -33,10 +33,10 @@ impl Handle {
         let limits = planned.cgroup_limits();
         let trial = TrialLimits(worker);
         let keys: Vec<&str> = set.values.iter().map(|(key, _)| key.as_str()).collect();
-        let written = self.os.limit_anew(&set.path, generation, &limits);
+        let written = self.runtime.os.limit_anew(&set.path, generation, &limits);
         match written
             .map_err(|error| error.to_string())
-            .and_then(|()| self.os.check_limits(&set.path, &limits, &keys))
+            .and_then(|()| self.runtime.os.check_limits(&set.path, &limits, &keys))
         {
             Ok(()) => Ok(Some(trial)),
             Err(why) => Err(Refused::NotSet {
@@ -45,7 +45,9 @@ impl Handle {
             }),
         }
     }
+}
 
+impl Handle {
     /// Returns the command that an outdated generation was started with, if it is known. Its secrets are
     /// masked.
     pub(crate) fn outdated_command(&self, generation: u64) -> Option<Vec<String>> {

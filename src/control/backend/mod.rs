@@ -168,14 +168,14 @@ impl<H: DaemonApi> Backend<H> {
 
     #[cfg(feature = "full")]
     pub(super) fn has_revisions(&self, tree: &str) -> bool {
-        self.runtime.as_ref().is_some_and(|runtime| runtime.has_revisions(tree))
+        self.runtime.as_ref().is_some_and(|runtime| runtime.revisions().has_tree(tree))
     }
 
     /// Submits a change of the configuration.
     #[cfg(feature = "full")]
     pub(super) async fn submit(&self, operation: Operation, terms: Terms) -> Result<Following, Refused> {
         match &self.runtime {
-            Some(runtime) => Ok(runtime.submit(operation, terms)),
+            Some(runtime) => Ok(runtime.changes().submit(operation, terms)),
             None => foreign_apply::submit(&self.api, operation, terms).await,
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tokio::task::spawn_blocking;
 
 use super::proposal::{self, source_of};
-use super::{Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
+use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::runtime::Handle;
@@ -169,9 +169,11 @@ impl Batch {
                 self.skips_hooks = set.save;
                 self.limits = Some(set);
             }
-            Operation::Wanted(Wanted::Before) => self.read_undo(handle, None, &running)?,
-            Operation::Undo(tree) => self.read_undo(handle, Some(&tree), &running)?,
-            Operation::Rollback { tree, to } => self.read_rollback(handle, &tree, to, &running)?,
+            Operation::Wanted(Wanted::Before) => self.read_undo(handle.revisions(), None, &running)?,
+            Operation::Undo(tree) => self.read_undo(handle.revisions(), Some(&tree), &running)?,
+            Operation::Rollback { tree, to } => {
+                self.read_rollback(handle.revisions(), &tree, to, &running)?
+            }
             Operation::Remove(tree) => {
                 if source_of(&self.earlier, &tree).is_none() || self.earlier.sources().len() == 1 {
                     let why = "it is already being removed, or it is the only remaining tree";
@@ -195,14 +197,14 @@ impl Batch {
 /// What a change would do to each tree, and the files of the revisions that it would create.
 type Candidates = (Vec<(String, Candidate)>, Vec<Snapshot>);
 
-impl Handle {
+impl Applier<'_> {
     /// Reads and validates a request, also against the other trees and against the digests that it must have.
     pub(in crate::runtime) async fn read_batch(
         &self,
         operation: Operation,
         terms: Terms,
     ) -> Result<Batch, Refusal> {
-        let earlier = self.applied.load_full();
+        let earlier = self.runtime.applied.load_full();
         if earlier.sources().is_empty() {
             let failure =
                 Failure::usage("cannot change the tree: the program that embeds woodward defines it");
@@ -211,7 +213,7 @@ impl Handle {
 
         if !terms.dry && matches!(operation, Operation::Wanted(Wanted::File(..))) {
             // logrotate and operators send SIGHUP to make woodward reopen its log files.
-            self.record().look_at_files();
+            self.runtime.record().look_at_files();
         }
 
         let mut batch = Batch {
@@ -228,7 +230,7 @@ impl Handle {
             notices: Vec::new(),
             terms,
         };
-        let handle = self.clone();
+        let handle = self.runtime.clone();
         let read = spawn_blocking(move || batch.read(&handle, operation).map(|()| batch));
         let mut batch = read.await.map_err(|_| Refused::Closed)??;
 
@@ -236,7 +238,7 @@ impl Handle {
         proposals.iter_mut().for_each(|proposal| proposal.skips_trials = terms.skips_trials);
         for id in proposals.iter().map(|proposal| &proposal.source.id) {
             if source_of(earlier, id).is_none()
-                && self.plan_headers().iter().any(|plan| *plan.tree.id == **id)
+                && self.runtime.plan_headers().iter().any(|plan| *plan.tree.id == **id)
             {
                 let why = "it is being removed; try again when it has stopped";
                 return Err(Refused::Broken(format!("cannot apply {id}: {why}")).into());
@@ -271,7 +273,7 @@ impl Handle {
         terms: &Terms,
     ) -> Result<(Vec<FactLine>, Vec<Forecast>), Refusal> {
         let batch = self.read_batch(operation, terms.clone()).await;
-        self.apply_finished.notify_one();
+        self.progress.notify_apply_finished();
         let Batch { removals, proposals, announcements, .. } = batch?;
         let mut reloads = Vec::new();
         for (tree, expected) in removals {
@@ -288,7 +290,7 @@ impl Handle {
     pub(in crate::runtime) async fn candidates(&self, batch: &Batch) -> Result<Candidates, Refusal> {
         let mut trees: Vec<_> =
             batch.removals.iter().map(|(tree, _)| (tree.clone(), Candidate::Remove)).collect();
-        let running = self.plans();
+        let running = self.runtime.plans();
         let mut snapshots = Vec::new();
         for proposal in &batch.proposals {
             let tree = proposal.source.id.clone();

@@ -8,8 +8,8 @@ use crate::plan::Plan;
 use crate::record::fact::FactLine;
 use crate::runtime::changes::machine::{Cause, Ledger, Revision, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
-use crate::runtime::changes::{OLDER_VARIABLES, Refusal, notice};
-use crate::runtime::{Handle, set};
+use crate::runtime::changes::{OLDER_VARIABLES, Refusal, Revisions, notice};
+use crate::runtime::set;
 use crate::util::input;
 use crate::util::report::{Code, Failure};
 
@@ -39,15 +39,15 @@ impl Batch {
     /// Reads revision `to` of a tree, or the last one that has served.
     pub(super) fn read_rollback(
         &mut self,
-        handle: &Handle,
+        revisions: &Revisions,
         tree: &str,
         to: Option<u64>,
         running: &[Arc<Plan>],
     ) -> Result<(), Refusal> {
         self.cause = Cause::Rollback;
-        let ledger = handle.changes.stored().ledgers.get(tree).cloned().unwrap_or_default();
+        let ledger = revisions.stored().ledgers.get(tree).cloned().unwrap_or_default();
         let target = rollback_target(&ledger, tree, to)?;
-        let snapshot = self.read_revision(handle, tree, target, running)?;
+        let snapshot = self.read_revision(revisions, tree, target, running)?;
 
         let current = ledger.current().filter(|current| current.has_served());
         let text = if current.is_some_and(|current| current.configuration.identity == snapshot.identity()) {
@@ -64,12 +64,12 @@ impl Batch {
     /// tree removes the tree.
     pub(super) fn read_undo(
         &mut self,
-        handle: &Handle,
+        revisions: &Revisions,
         only: Option<&str>,
         running: &[Arc<Plan>],
     ) -> Result<(), Refusal> {
         self.cause = Cause::Undo;
-        let stored = handle.changes.stored();
+        let stored = revisions.stored();
         let undo = match only {
             None => stored.undo.clone(),
             Some(tree) => stored.undo.as_ref().and_then(|undo| undo.of_tree(tree)).or_else(|| {
@@ -93,7 +93,7 @@ impl Batch {
                         continue;
                     };
                     let revision = stored.revision(&tree, number).ok_or(Refused::NothingBefore)?;
-                    self.read_revision(handle, &tree, revision, running)?;
+                    self.read_revision(revisions, &tree, revision, running)?;
                 }
             }
         }
@@ -108,13 +108,13 @@ impl Batch {
     /// Adds the proposal that restores a revision, and returns the files that it has read.
     fn read_revision(
         &mut self,
-        handle: &Handle,
+        revisions: &Revisions,
         tree: &str,
         revision: &Revision,
         running: &[Arc<Plan>],
     ) -> Result<Snapshot, Refusal> {
         let number = revision.number;
-        let stored = handle.changes.store().read_snapshot(tree, &revision.configuration.identity);
+        let stored = revisions.store().read_snapshot(tree, &revision.configuration.identity);
         let mut snapshot = stored.map_err(|error| {
             let why = format!("cannot read the files of revision {number}: {error}");
             Failure::new(Code::Failed, format!("cannot roll back {tree}: {why}"))

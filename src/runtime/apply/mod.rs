@@ -1,5 +1,5 @@
-//! The steps of a change: reading its files, preparing it, and handing it to the dispatcher. `changes`
-//! decides when each step runs.
+//! The steps of a change: reading its files, preparing it, and handing it to the dispatcher. They are
+//! methods of `Applier`, and `changes` decides when each step runs.
 //!
 //! The client supplies only a file name and variables. The daemon reads the file as its own user, with the
 //! environment and host name that `woodward run` started with. Earlier variables stay in effect unless they
@@ -26,7 +26,7 @@ use tokio::task::{spawn, spawn_blocking};
 use woodward_engine::{Reply, Verb};
 
 use super::changes::machine::{Cause, Event, Revision, Undo};
-use super::changes::{Terms, notice};
+use super::changes::{Changes, Progress, Terms, notice};
 use super::inbox::{ApplyStep, Input};
 use super::set::{self, Set};
 use super::{Handle, Who, command, values};
@@ -92,18 +92,10 @@ impl Handle {
 
     /// Like [`Handle::apply`], but for any kind of change.
     pub async fn change(&self, wanted: Wanted, dry: bool, who: Who) -> Result<Vec<Reload>, Refused> {
-        self.submit(Operation::Wanted(wanted), Terms { who, dry, ..Terms::default() }).into_reloads(dry).await
-    }
-
-    /// Returns whether the last apply has changed one of these trees.
-    #[cfg(feature = "full")]
-    pub(crate) fn can_undo(&self, trees: &[String]) -> bool {
-        let stored = self.changes.stored();
-        trees.iter().any(|tree| {
-            let current = stored.ledgers.get(tree).and_then(|ledger| ledger.current());
-            stored.undo.as_ref().is_some_and(|undo| undo.of_tree(tree).is_some())
-                && current.is_none_or(|it| !matches!(it.configuration.cause, Cause::Undo | Cause::Rollback))
-        })
+        self.changes()
+            .submit(Operation::Wanted(wanted), Terms { who, dry, ..Terms::default() })
+            .into_reloads(dry)
+            .await
     }
 
     /// Returns the paths of a tree that an apply has started and that have not come up, or `None` if the
@@ -114,6 +106,36 @@ impl Handle {
         answered.await.ok()
     }
 
+    /// Returns the limits of a service that `woodward set` has overridden, each with its value in the tree
+    /// files.
+    pub fn set_values(&self, path: &str) -> Vec<(String, Option<String>)> {
+        let applied = self.applied.load();
+        let Some(source) = source_of(&applied, path) else { return Vec::new() };
+        let Some((layer, beneath)) = applied.unsaved_overrides(&source.file) else { return Vec::new() };
+        let keys = set::differing(layer, beneath, path);
+        if keys.is_empty() {
+            return Vec::new();
+        }
+        let options =
+            Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, beneath) };
+        let plan = tree::load(&source.file, &options).ok().map(|(plan, _)| plan);
+        let worker = plan.as_ref().and_then(|plan| plan.workers.iter().find(|worker| worker.path == path));
+        let of_files = |key: &String| worker.and_then(|worker| worker.resources.text(key));
+        keys.into_iter().map(|key| (key.clone(), of_files(&key))).collect()
+    }
+}
+
+/// Runs the steps of a change on behalf of [`Changes`].
+pub(crate) struct Applier<'a> {
+    pub(super) runtime: &'a Handle,
+    /// It is notified of each tree that has been switched.
+    pub(super) changes: &'a Changes,
+    pub(super) progress: &'a Progress,
+    /// See [`super::apply_first::left_over`].
+    pub(super) left_over_one_shots: &'a [(String, i32, u64)],
+}
+
+impl Applier<'_> {
     /// Previews the removals and proposals of a request, and refuses unless they have one of the digests in
     /// `expect`. Each tree is given its own digest, which the dispatcher checks again when it makes the
     /// change.
@@ -149,13 +171,13 @@ impl Handle {
     ) -> Result<Reload, Refused> {
         let (answer, answered) = oneshot::channel();
         let step = ApplyStep::Remove { tree: tree.clone(), dry, expected, who: who.clone(), answer };
-        self.inbox.post(Input::ApplyStep(Box::new(step)));
+        self.runtime.inbox.post(Input::ApplyStep(Box::new(step)));
         let forecast = answered.await.map_err(|_| Refused::Closed)??;
         if dry {
             return Ok(Reload { forecast, done: None });
         }
 
-        let handle = self.clone();
+        let handle = self.runtime.clone();
         let (removed, done) = oneshot::channel();
         spawn(async move {
             // An operator may start the tree again between its stop and the moment it is forgotten.
@@ -179,7 +201,7 @@ impl Handle {
         if batch.skips_hooks {
             return Ok(());
         }
-        self.changes.waiting_for(id, "`before_apply`".to_owned());
+        self.progress.waiting_for(id, "`before_apply`".to_owned());
         self.run_before_apply_hooks(batch).await?;
         for proposal in batch.proposals.iter_mut().filter(|proposal| !proposal.is_joined) {
             self.run_one_shots_first(id, proposal, &batch.terms.who).await?;
@@ -211,8 +233,8 @@ impl Handle {
             Some((set, proposal)) => self.try_limits(set, &proposal.plan).await?,
             None => None,
         };
-        let running = self.plans();
-        let last_generation = self.view.load().rows().map(|row| row.generation).max().unwrap_or(0);
+        let running = self.runtime.plans();
+        let last_generation = self.runtime.view.load().rows().map(|row| row.generation).max().unwrap_or(0);
 
         let mut forecasts: Vec<Forecast> = Vec::new();
         let after = |refused: Refused, done: &[Forecast]| match refused {
@@ -226,7 +248,7 @@ impl Handle {
             let removed = self.remove_tree(tree, false, expected, who.clone()).await;
             let reload = removed.map_err(|refused| after(refused, &forecasts))?;
             forecasts.push(reload.forecast.clone());
-            self.report_switch(id, reload, last_generation, false).await;
+            self.changes.report_switch(id, reload, last_generation, false).await;
         }
 
         for proposal in proposals {
@@ -236,7 +258,7 @@ impl Handle {
             });
             if let Some(revision) = proposal.revision.as_ref().filter(|_| proposal.is_joined) {
                 let counts = format!("the same as revision {}, which is under way", revision.number);
-                self.record.fact(applied_event(&proposal.source.id, &counts, None, &who));
+                self.runtime.record.fact(applied_event(&proposal.source.id, &counts, None, &who));
             }
 
             let is_joined = proposal.is_joined;
@@ -246,9 +268,9 @@ impl Handle {
             forecasts.push(reload.forecast.clone());
 
             if let Some(undo) = undo {
-                self.feed(Event::Undoable(undo)).await;
+                self.changes.feed(Event::Undoable(undo)).await;
             }
-            self.report_switch(id, reload, last_generation, changes_only_limits).await;
+            self.changes.report_switch(id, reload, last_generation, changes_only_limits).await;
         }
 
         self.forget_invalid_trees(&no_longer_invalid)?;
@@ -264,7 +286,7 @@ impl Handle {
         let (old_keys, new_keys) = (proposal.keys_before.clone(), proposal.keys.clone());
         let is_from_disk = proposal.is_from_disk;
         let (answer, answered) = oneshot::channel();
-        self.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
+        self.runtime.inbox.post(Input::Apply { proposal: Box::new(proposal), dry, who: who.clone(), answer });
         let (mut forecast, done) = answered.await.map_err(|_| Refused::Closed)??;
         // The keys of a large tree are compared in a thread, so that the dispatcher is not held up.
         let explained = spawn_blocking(move || {
@@ -278,7 +300,7 @@ impl Handle {
     /// restarted. If there are several trees, all are previewed first, so that a refusal comes before any
     /// command has run and any tree has changed.
     async fn run_before_apply_hooks(&self, batch: &mut Batch) -> Result<(), Refused> {
-        let plans = self.plan_headers();
+        let plans = self.runtime.plan_headers();
         let mut due = Vec::new();
         for proposal in batch.proposals.iter().filter(|proposal| !proposal.is_joined) {
             let running = plans.iter().find(|plan| plan.tree.id == proposal.plan.tree.id);
@@ -295,7 +317,7 @@ impl Handle {
             batch.terms.timeout.filter(|_| is_going_back).map_or(HOOK_TIMEOUT, |it| it.min(HOOK_TIMEOUT));
 
         for plan in due {
-            let done = command::run_all(&self.os, "+before_apply", &plan.before_apply, within).await;
+            let done = command::run_all(&self.runtime.os, "+before_apply", &plan.before_apply, within).await;
             let hide = |text: String| crate::util::secrets::hide(&plan.secrets, &text);
             let Err((command, why)) = done.map_err(|(command, why)| (hide(command), hide(why))) else {
                 continue;
@@ -314,7 +336,7 @@ impl Handle {
     pub(super) async fn preview(&self, proposal: &Proposal, who: &Who) -> Result<Forecast, Refused> {
         let (answer, answered) = oneshot::channel();
         let asked = Box::new(proposal.clone());
-        self.inbox.post(Input::Apply { proposal: asked, dry: true, who: who.clone(), answer });
+        self.runtime.inbox.post(Input::Apply { proposal: asked, dry: true, who: who.clone(), answer });
         let (forecast, _) = answered.await.map_err(|_| Refused::Closed)??;
         Ok(forecast)
     }
@@ -322,7 +344,7 @@ impl Handle {
     /// Writes the runtime overrides of the tree that contains `path` to its layer file, so that they survive
     /// a restart of woodward.
     async fn save_overrides(&self, path: &str) -> Result<(), Refused> {
-        let mut applied = (*self.applied.load_full()).clone();
+        let mut applied = (*self.runtime.applied.load_full()).clone();
         let Some(source) = source_of(&applied, path).cloned() else { return Ok(()) };
         let layer = set::layer_of(&source.file);
         // Write atomically, because a partial file on a full disk would make the tree unreadable.
@@ -343,26 +365,8 @@ impl Handle {
         })?;
         applied.set_overrides(&source.file, None);
         applied.keep()?;
-        self.applied.store(Arc::new(applied));
+        self.runtime.applied.store(Arc::new(applied));
         Ok(())
-    }
-
-    /// Returns the limits of a service that `woodward set` has overridden, each with its value in the tree
-    /// files.
-    pub fn set_values(&self, path: &str) -> Vec<(String, Option<String>)> {
-        let applied = self.applied.load();
-        let Some(source) = source_of(&applied, path) else { return Vec::new() };
-        let Some((layer, beneath)) = applied.unsaved_overrides(&source.file) else { return Vec::new() };
-        let keys = set::differing(layer, beneath, path);
-        if keys.is_empty() {
-            return Vec::new();
-        }
-        let options =
-            Options { vars: source.vars.clone(), ..applied.options_with_overrides(&source.file, beneath) };
-        let plan = tree::load(&source.file, &options).ok().map(|(plan, _)| plan);
-        let worker = plan.as_ref().and_then(|plan| plan.workers.iter().find(|worker| worker.path == path));
-        let of_files = |key: &String| worker.and_then(|worker| worker.resources.text(key));
-        keys.into_iter().map(|key| (key.clone(), of_files(&key))).collect()
     }
 }
 

@@ -127,7 +127,7 @@ async fn no_tree_changes_if_one_tree_is_refused() {
     assert_eq!(handle.plans()[0].workers[0].command, ["sleep", "1000"]);
 
     // A refused apply also triggers memory trimming, because it has read the files.
-    handle.wait_for_next_apply().await;
+    handle.changes().wait_for_next_apply().await;
     handle.shut_down(Who::default());
     ended.await.expect("its end");
 }

@@ -21,7 +21,7 @@ impl Handle {
                     spawn(self.clone().resume_request(id, interruption));
                 }
                 Operation::Apply { change: Some(change), .. } => {
-                    self.resume_change(id, change, interruption.who)
+                    self.changes().resubmit(id, change, interruption.who)
                 }
                 _ => {}
             }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::machine::Phase;
-use super::{Following, Refusal, Terms, Update};
+use super::{Changes, Following, Refusal, Terms, Update};
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
 use crate::record::waits::{WaitKind, WaitState};
+use crate::runtime::Who;
 use crate::runtime::apply::{Batch, Operation, Refused, Wanted};
 use crate::runtime::busy::{self, Decision, Deferral, Interruption};
-use crate::runtime::{Handle, Who};
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 
@@ -61,9 +61,9 @@ fn not_applied(why: &str) -> Refusal {
     Failure::new(Code::TryAgain, format!("cannot apply: {why}; nothing was changed")).into()
 }
 
-impl Handle {
+impl Changes {
     /// Submits a change that was waiting when the previous daemon exited.
-    pub(in crate::runtime) fn resume_change(&self, id: String, change: SavedChange, who: Who) {
+    pub(in crate::runtime) fn resubmit(&self, id: String, change: SavedChange, who: Who) {
         let operation = match change.request {
             SavedRequest::File(file, vars) => Operation::Wanted(Wanted::File(file, vars)),
             SavedRequest::Undo(None) => Operation::Wanted(Wanted::Before),
@@ -85,9 +85,9 @@ impl Handle {
 
         let mut updates = self.submit(operation, terms.clone());
         let (client, following) = Following::new();
-        self.changes.resumed.locked().insert(id.clone(), (following, terms));
+        self.progress.resumed.locked().insert(id.clone(), (following, terms));
 
-        let handle = self.clone();
+        let changes = self.clone();
         tokio::spawn(async move {
             let result = loop {
                 match updates.next().await {
@@ -99,7 +99,8 @@ impl Handle {
 
             // A change that was refused before it could wait again must not leave its services drained.
             if let Err(refusal) = &result {
-                let _ = handle.end_wait(&id, Decision::Cancel(refusal.failure.message.clone())).await;
+                let _ =
+                    changes.runtime.end_wait(&id, Decision::Cancel(refusal.failure.message.clone())).await;
             }
             let _ = client.send(Update::Finished(result));
         });
@@ -107,13 +108,13 @@ impl Handle {
 
     /// Returns all updates of the change that continues this wait of the previous daemon. Only one client
     /// gets them.
-    pub(crate) fn take_resumed_change(&self, id: &str) -> Option<(Following, Terms)> {
-        self.changes.resumed.locked().remove(id)
+    pub(crate) fn take_resumed(&self, id: &str) -> Option<(Following, Terms)> {
+        self.progress.resumed.locked().remove(id)
     }
 
     /// Returns the ID of the wait at which a rolling restart in this tree was last cancelled, and the reason.
     pub(super) fn cancelled_roll(&self, tree: &str) -> Option<(String, String)> {
-        let waits = self.waits.borrow();
+        let waits = self.runtime.waits.borrow();
         let mut rolls =
             waits.iter().filter(|it| it.kind == WaitKind::RollingRestart && is_within(&it.path, tree));
         let wait = rolls.rfind(|wait| wait.state == WaitState::Cancelled)?;
@@ -126,12 +127,12 @@ impl Handle {
         if batch.terms().resumes.as_ref().is_some_and(|identities| *identities != batch.identities()) {
             return Err(not_applied("the files were edited while the apply was waiting for a busy service"));
         }
-        if self.trees_with_busy().is_empty() && batch.terms().wait_id.is_none() {
-            return Ok(self.prepare(id, batch).await?);
+        if self.runtime.trees_with_busy().is_empty() && batch.terms().wait_id.is_none() {
+            return Ok(self.applier().prepare(id, batch).await?);
         }
 
         self.wait_for_busy_services(id, batch).await?;
-        self.prepare(id, batch).await?;
+        self.applier().prepare(id, batch).await?;
         // A migration may have taken long enough for the next exposure to begin.
         self.wait_for_busy_services(id, batch).await
     }
@@ -139,7 +140,7 @@ impl Handle {
     /// Waits for all trees of a change at once. A second call for the same change continues the first wait.
     async fn wait_for_busy_services(&self, id: u64, batch: &Batch) -> Result<(), Refusal> {
         let terms = batch.terms();
-        let request = self.changes.with_pending(id, |pending| pending.saved_request.clone());
+        let request = self.progress.with_pending(id, |pending| pending.saved_request.clone());
         let saved = |request| SavedChange {
             request,
             rollback: terms.rollback,
@@ -149,7 +150,7 @@ impl Handle {
             identities: batch.identities(),
         };
 
-        let stopped = self.stopped_by(batch).await?;
+        let stopped = self.applier().stopped_by(batch).await?;
         let first = stopped.iter().find(|(_, stops)| !stops.is_empty()).or(stopped.first());
         let Some(path) = first.map(|(tree, _)| tree.clone()) else { return Ok(()) };
         let (trees, stops): (Vec<String>, Vec<Vec<String>>) = stopped.into_iter().unzip();
@@ -157,11 +158,11 @@ impl Handle {
         let interruption = Interruption { operation, path, who: terms.who.clone() };
 
         let earlier =
-            self.changes.with_pending(id, |pending| Some(pending.deferral.as_ref()?.id()?.to_owned()));
+            self.progress.with_pending(id, |pending| Some(pending.deferral.as_ref()?.id()?.to_owned()));
         let mut deferral =
-            self.continue_wait(interruption, terms.now, earlier.or_else(|| terms.wait_id.clone()));
+            self.runtime.continue_wait(interruption, terms.now, earlier.or_else(|| terms.wait_id.clone()));
         self.follow_deferral(id, batch, &mut deferral).await?;
-        self.changes.with_pending(id, |pending| pending.deferral = Some(deferral));
+        self.progress.with_pending(id, |pending| pending.deferral = Some(deferral));
         Ok(())
     }
 
@@ -179,12 +180,12 @@ impl Handle {
                 Ok(busy::Update::Event(event)) => {
                     if event.has_kind(EventKind::Deferred) {
                         is_delayed = true;
-                        self.changes.waiting_for(id, format!("{}, which is busy", event.path));
+                        self.progress.waiting_for(id, format!("{}, which is busy", event.path));
                     }
-                    self.changes.notify(id, Update::Event(event));
+                    self.progress.notify(id, Update::Event(event));
                 }
                 Err(_) if is_delayed => {
-                    let is_cancelled = self.changes.with_pending(id, |pending| {
+                    let is_cancelled = self.progress.with_pending(id, |pending| {
                         let has_left = pending.follower.as_ref().is_some_and(|follower| follower.is_closed());
                         *pending.abort.borrow() || (has_left && batch.terms().is_attached)
                     });
@@ -203,16 +204,16 @@ impl Handle {
     /// Returns whether a valid change of one of the same trees is queued. `examined` has the changes that are
     /// not.
     async fn is_superseded(&self, batch: &Batch, examined: &mut HashSet<u64>) -> bool {
-        let stored = self.changes.stored();
+        let stored = self.revisions.stored();
         for change in &stored.changes {
             if change.phase != Phase::Queued || !examined.insert(change.id) {
                 continue;
             }
-            let request = self.changes.pending.locked().get(&change.id).and_then(|it| it.request.clone());
+            let request = self.progress.pending.locked().get(&change.id).and_then(|it| it.request.clone());
             let Some((operation, terms)) = request.filter(|(it, _)| SavedRequest::of(it).is_some()) else {
                 continue;
             };
-            let later = self.read_batch(operation, Terms { dry: true, ..terms }).await;
+            let later = self.applier().read_batch(operation, Terms { dry: true, ..terms }).await;
             if later.is_ok_and(|later| later.trees().any(|tree| batch.trees().any(|own| own == tree))) {
                 return true;
             }

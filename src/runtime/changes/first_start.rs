@@ -5,10 +5,10 @@ use std::time::Duration;
 use tokio::task::spawn;
 use tokio::time::timeout;
 
+use super::Changes;
 use super::machine::{Cause, Event, Fault, Machine, Subject, Verdict};
 use super::watch::{interrupted, tree_down};
 use crate::record::state::{self, Moment};
-use crate::runtime::Handle;
 use crate::runtime::verdict::{self, Goal, Judge, Phase, Proof, Retries};
 use crate::runtime::view::State;
 
@@ -17,9 +17,9 @@ const INTERVAL_WHILE_STARTING: Duration = Duration::from_secs(1);
 /// How long a slow disk may delay a client that waits for a start.
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Handle {
+impl Changes {
     fn first_start_judge(&self, tree: &str, proof: Proof) -> Judge {
-        let goal = Goal::all_up(tree, self.uptimes(proof, tree), Retries::WithinLimits);
+        let goal = Goal::all_up(tree, self.runtime.uptimes(proof, tree), Retries::WithinLimits);
         Judge::new(Goal { excuses_decisions: true, ..goal }, Phase::CarriedOut)
     }
 
@@ -29,15 +29,15 @@ impl Handle {
             return Some(Ok(()));
         }
 
-        self.wait_for_new_view(0).await;
+        self.runtime.wait_for_new_view(0).await;
         let mut judge = self.first_start_judge(tree, Proof::Uptime);
         let mut is_starting = self.root(tree).is_some_and(|root| root.state == State::Starting);
 
         let verdict = loop {
             _ = timeout(INTERVAL_WHILE_STARTING, self.wait_while_starting(tree)).await;
-            let (verdict, wake) = self.assess(&mut judge, tree).await;
+            let (verdict, wake) = self.runtime.assess(&mut judge, tree).await;
             // A revision that is superseded meanwhile is noticed with the next view.
-            if !self.changes.stored().awaits(tree, subject) {
+            if !self.revisions.stored().awaits(tree, subject) {
                 break None;
             }
 
@@ -56,22 +56,22 @@ impl Handle {
             match verdict {
                 verdict::Verdict::Met => break Some(Ok(())),
                 verdict::Verdict::Failed(unmet) => break Some(Err(Fault::from(&*unmet))),
-                verdict::Verdict::Pending { .. } => self.sleep(wake).await,
+                verdict::Verdict::Pending { .. } => self.runtime.sleep(wake).await,
             }
         };
 
         // This makes the daemon return the judge's memory to the system.
-        self.apply_finished.notify_one();
+        self.progress.notify_apply_finished();
         verdict
     }
 
     async fn wait_while_starting(&self, tree: &str) {
         loop {
-            let version = self.states().version;
+            let version = self.runtime.states().version;
             if self.root(tree).is_none_or(|root| root.state != State::Starting) {
                 return;
             }
-            self.wait_for_new_view(version).await;
+            self.runtime.wait_for_new_view(version).await;
         }
     }
 
@@ -80,7 +80,7 @@ impl Handle {
     pub(super) fn accept_ready_starts(&self, machine: &Machine) -> Vec<Event> {
         let is_ready = |tree: &str| {
             let mut judge = self.first_start_judge(tree, Proof::Readiness);
-            judge.assess(self.states().rows(), Moment::now()) == verdict::Verdict::Met
+            judge.assess(self.runtime.states().rows(), Moment::now()) == verdict::Verdict::Met
         };
 
         let mut events = Vec::new();
@@ -101,12 +101,12 @@ impl Handle {
     /// Stores the success of the first starts before a client is told that all trees are up, so that its next
     /// command finds them live.
     pub(crate) async fn wait_for_first_revisions(&self) {
-        let handle = self.clone();
+        let changes = self.clone();
         let stored = spawn(async move {
-            let machine = handle.changes.machine.clone().lock_owned().await;
-            let events = handle.accept_ready_starts(&machine);
+            let machine = changes.revisions.lock().await;
+            let events = changes.accept_ready_starts(&machine);
             if !events.is_empty() {
-                handle.advance(machine, events, Vec::new()).await;
+                changes.advance(machine, events, Vec::new()).await;
             }
         });
         _ = timeout(STORE_TIMEOUT, stored).await;

@@ -7,12 +7,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::machine::{Cause, Machine, Revision, Stage};
-use super::report;
 use super::store::{Snapshot, Store, digest_of, revisions_directory};
+use super::{Revisions, report};
 use crate::record::condition::Externals;
 use crate::record::format::rfc3339;
 use crate::runtime::applied::Applied;
-use crate::runtime::{Handle, values};
+use crate::runtime::values;
 use crate::tree;
 use crate::util::input::{self, hang};
 use crate::util::secrets::hide_value;
@@ -154,19 +154,10 @@ pub(crate) fn stored_revisions(state: &Path, only: Option<&str>, number: Option<
     all
 }
 
-impl Handle {
-    pub(crate) fn has_revisions(&self, tree: &str) -> bool {
-        self.changes.stored().ledgers.contains_key(tree)
-    }
-
-    /// Returns the trees that have revisions, including the removed ones.
-    pub(crate) fn trees_with_revisions(&self) -> Vec<String> {
-        self.changes.stored().ledgers.keys().cloned().collect()
-    }
-
+impl Revisions {
     /// Adds the revision in effect to the status rows of the roots.
-    pub(in crate::runtime) fn add_revisions(&self, extras: &mut Externals) {
-        for (tree, ledger) in &self.changes.stored().ledgers {
+    pub(in crate::runtime) fn add_to_status(&self, extras: &mut Externals) {
+        for (tree, ledger) in &self.stored().ledgers {
             if let Some(current) = ledger.current() {
                 let extra = extras.entry(tree.clone()).or_default();
                 extra.revision = Some(current.number);
@@ -176,10 +167,10 @@ impl Handle {
     }
 
     /// Returns the revisions of a tree, newest first, or only the one with this `number`.
-    pub(crate) async fn revisions(&self, tree: &str, number: Option<u64>) -> Vec<Listed> {
+    pub(crate) async fn list(&self, tree: &str, number: Option<u64>) -> Vec<Listed> {
         // An outcome that is already visible in the status is usually being stored.
-        drop(tokio::time::timeout(STORE_TIMEOUT, self.changes.machine.lock()).await);
-        let machine = self.changes.stored();
+        drop(tokio::time::timeout(STORE_TIMEOUT, self.lock()).await);
+        let machine = self.stored();
         let Some(ledger) = machine.ledgers.get(tree) else { return Vec::new() };
 
         let mut all = Vec::new();
@@ -189,8 +180,8 @@ impl Handle {
             let mut listed = describe(&machine, tree, revision);
             if listed.in_effect {
                 listed.notices = self.next_start(tree, revision.stage, true).await;
-                listed.notices.extend(self.changes.store.error(tree));
-                if !self.changes.store.has_state_directory() && revision.number > 1 {
+                listed.notices.extend(self.store().error(tree));
+                if !self.store().has_state_directory() && revision.number > 1 {
                     listed.notices.push(
                         "the revisions will not survive a reboot: there is no state directory".to_owned(),
                     );
@@ -199,7 +190,7 @@ impl Handle {
 
             if let Some(earlier) = ledger.before(revision.number).next().filter(|_| number.is_some()) {
                 let [old, new] = [earlier, revision].map(Revision::clone);
-                let store = self.changes.store.clone();
+                let store = self.store().clone();
                 let applied = self.applied.load_full();
                 let tree = tree.to_owned();
                 let compare = move || compare(&store, &applied, &tree, [&old, &new]);

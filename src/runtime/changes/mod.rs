@@ -1,48 +1,54 @@
 //! Takes every change of configuration from its request to its outcome.
 //!
-//! The [`machine`] makes all decisions. This module stores it after each step, carries out its effects in
+//! The [`machine`] makes all decisions. [`Changes`] stores it after each step, carries out its effects in
 //! tasks of their own, and passes the results to whoever follows a change. A change continues when its
 //! follower is dropped.
+//!
+//! | Type | Purpose |
+//! |---|---|
+//! | [`Changes`] | Accepts changes, steps the machine, and watches each change until it has an outcome. |
+//! | [`Revisions`] | Owns the machine and its store, and answers queries about revisions. |
+//! | [`Progress`] | Owns what is not stored: the requests, their followers and what they wait for. |
+//! | [`Applier`] | Reads, prepares and switches the trees of one change. |
+//! | [`Following`] | Delivers the updates of one change to its client. |
 
 mod deferral;
 mod first_start;
+mod following;
 mod list;
 pub(crate) mod machine;
 mod next_start;
 #[cfg(feature = "full")]
 pub(crate) mod release;
 mod report;
+mod revisions;
 mod served;
 pub(crate) mod store;
 mod watch;
 
-use std::collections::{HashMap, VecDeque};
-use std::path::PathBuf;
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use tokio::sync::{OwnedMutexGuard, broadcast, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
 use tokio::task::spawn;
-use woodward_engine::Reply;
-use woodward_engine::effect::ErrorKind;
 
-use super::applied::Applied;
-use super::apply::{Batch, Forecast, Operation, Refused, Reload};
-use super::{Handle, Who};
-use crate::os::clock;
-use crate::record::Line;
+use super::apply::{Applier, Batch, Operation, Refused, Reload};
+use super::{Handle, Who, apply_first};
+use crate::os::{Os, clock};
 use crate::record::fact::FactLine;
 use crate::record::format::span;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::sync::Locked;
 pub(crate) use deferral::SavedChange;
+pub(crate) use following::{Following, Update};
 pub(crate) use list::{Listed, stored_revisions};
 use machine::{
     Cause, Change, Configuration, Effect, Event, Fault, Machine, Order, Origin, Phase, Role, Subject, Undo,
 };
 pub(crate) use report::{Outcome, Refusal};
-use store::{Snapshot, Store};
+pub(crate) use revisions::Revisions;
+use store::Snapshot;
 use watch::Watch;
 
 /// The kind of the events about revisions.
@@ -88,103 +94,6 @@ pub(crate) struct Terms {
     pub resumes: Option<Vec<String>>,
 }
 
-/// News about a change.
-pub(crate) enum Update {
-    /// An event of the change itself.
-    Event(FactLine),
-    /// The change or its automatic rollback has taken effect.
-    Switched {
-        forecasts: Vec<Forecast>,
-        /// The revision that it has created or joined, by tree.
-        revisions: HashMap<String, u64>,
-        /// The events of the change itself.
-        events: Vec<FactLine>,
-        /// All events since it began to take effect.
-        facts: Option<broadcast::Receiver<Arc<FactLine>>>,
-    },
-    /// The last output of the service that has failed in this tree.
-    Output(String, Vec<Line>),
-    /// The last update. A dry run has no outcomes.
-    Finished(Result<Vec<Outcome>, Refusal>),
-}
-
-impl Update {
-    /// Returns the update for forecasts that belong to no revision of the follower.
-    pub(crate) fn forecasts(forecasts: Vec<Forecast>, events: Vec<FactLine>) -> Update {
-        Update::Switched { forecasts, revisions: HashMap::new(), events, facts: None }
-    }
-}
-
-/// The updates of one change.
-pub(crate) struct Following {
-    read_ahead: VecDeque<Update>,
-    updates: mpsc::UnboundedReceiver<Update>,
-}
-
-impl Following {
-    /// Returns a follower, and the channel that feeds it.
-    pub(crate) fn new() -> (mpsc::UnboundedSender<Update>, Following) {
-        let (sender, updates) = mpsc::unbounded_channel();
-        (sender, Following { read_ahead: VecDeque::new(), updates })
-    }
-
-    pub(crate) async fn next(&mut self) -> Update {
-        match self.read_ahead.pop_front() {
-            Some(update) => update,
-            None => {
-                self.updates.recv().await.unwrap_or_else(|| Update::Finished(Err(Refused::Closed.into())))
-            }
-        }
-    }
-
-    /// Waits until the change has taken effect, and returns its forecasts. No update is consumed.
-    pub(crate) async fn switched(&mut self) -> Result<Vec<Forecast>, Refusal> {
-        loop {
-            let update = self.updates.recv().await.ok_or(Refused::Closed)?;
-            let forecasts = match update {
-                Update::Finished(Err(refusal)) => return Err(refusal),
-                Update::Switched { ref forecasts, .. } => Some(forecasts.clone()),
-                _ => None,
-            };
-            self.read_ahead.push_back(update);
-            if let Some(forecasts) = forecasts {
-                return Ok(forecasts);
-            }
-        }
-    }
-
-    pub(crate) async fn finished(mut self) -> Result<Vec<Outcome>, Refusal> {
-        loop {
-            if let Update::Finished(result) = self.next().await {
-                return result;
-            }
-        }
-    }
-
-    /// Converts the change into the form of the released API.
-    pub(crate) async fn into_reloads(mut self, dry: bool) -> Result<Vec<Reload>, Refused> {
-        let mut reloads = Vec::new();
-        let mut answers = HashMap::new();
-        for forecast in self.switched().await? {
-            let (answer, done) = oneshot::channel();
-            answers.insert(forecast.tree.clone(), answer);
-            reloads.push(Reload { forecast, done: (!dry).then_some(done) });
-        }
-        spawn(async move {
-            for Outcome { tree, failure, .. } in self.finished().await.unwrap_or_default() {
-                let reply = match failure.map(|failure| failure.code) {
-                    None => Reply::Ok,
-                    Some(Code::TryAgain) => Reply::Error(ErrorKind::Overtaken),
-                    Some(_) => Reply::Error(ErrorKind::StartFailed),
-                };
-                // The caller need not wait for the reply.
-                let _ = answers.remove(&tree).map(|answer| answer.send(reply));
-            }
-        });
-        Ok(reloads)
-    }
-}
-
 /// What this daemon has of an unfinished change besides its stored state.
 #[derive(Default)]
 struct Pending {
@@ -206,57 +115,28 @@ struct Pending {
     skips_trials: bool,
 }
 
-/// The machine and everything that is needed to carry out its effects.
+/// What this daemon keeps in memory about the changes that are under way.
 #[derive(Default)]
-pub(super) struct Changes {
-    /// The lock is held until a step has been stored.
-    machine: Arc<tokio::sync::Mutex<Machine>>,
-    /// The machine as it was last stored.
-    stored: ArcSwap<Machine>,
+pub(super) struct Progress {
     pending: Mutex<HashMap<u64, Pending>>,
     /// For each tree, what its latest change is waiting for.
     waits_for: Mutex<HashMap<String, String>>,
     /// The changes that the previous daemon had deferred, by the ID of their wait, until a client follows
     /// them.
     resumed: Mutex<HashMap<String, (Following, Terms)>>,
-    store: Store,
+    /// See [`apply_first::left_over`].
+    left_over_one_shots: Arc<[(String, i32, u64)]>,
+    apply_finished: Notify,
 }
 
-impl Changes {
-    /// Reads the revisions of the trees in `applied`, and returns the configuration that each tree starts
-    /// with.
-    pub(super) fn open(
-        applied: &mut Applied,
-        run: Option<PathBuf>,
-        state: Option<PathBuf>,
-    ) -> (Changes, Vec<Snapshot>) {
-        let snapshots = applied.narrow_snapshots();
-        if snapshots.is_empty() {
-            return (Changes::default(), snapshots);
-        }
-        let store = Store::new(run, state, applied.options().at);
-        let mut machine = store.read_machine();
-        if !applied.is_continued() {
-            machine.ledgers.retain(|tree, _| snapshots.iter().any(|snapshot| snapshot.source.id == *tree));
-        }
-        for tree in snapshots.iter().map(|snapshot| &snapshot.source.id) {
-            let known = machine.ledgers.get(tree).map_or(0, machine::Ledger::last_number);
-            // A daemon that follows another must not wait for a disk.
-            if known == 0 || !applied.is_continued() {
-                let newer = store.read_ledger(tree).filter(|ledger| ledger.last_number() > known);
-                machine.ledgers.extend(newer.map(|ledger| (tree.clone(), ledger)));
-            }
-        }
-        let stored = ArcSwap::from_pointee(machine.clone());
-        (Changes { machine: Arc::new(machine.into()), stored, store, ..Changes::default() }, snapshots)
+impl Progress {
+    pub(super) fn new(os: &Os) -> Progress {
+        Progress { left_over_one_shots: apply_first::left_over(os), ..Progress::default() }
     }
 
-    pub(super) fn stored(&self) -> Arc<Machine> {
-        self.stored.load_full()
-    }
-
-    pub(super) fn store(&self) -> &Store {
-        &self.store
+    /// Reports that an apply or a dry run no longer needs what it has read.
+    pub(super) fn notify_apply_finished(&self) {
+        self.apply_finished.notify_one();
     }
 
     fn with_pending<T>(&self, id: u64, access: impl FnOnce(&mut Pending) -> T) -> T {
@@ -280,14 +160,6 @@ impl Changes {
             let _ = follower.send(update);
         }
     }
-
-    /// Sends an update to each change that follows a revision.
-    fn notify_all(&self, tree: &str, number: u64, update: impl Fn() -> Update) {
-        let stored = self.stored();
-        let following =
-            stored.changes.iter().filter(|it| it.parts.iter().any(|part| part.follows(tree, number)));
-        following.for_each(|change| self.notify(change.id, update()));
-    }
 }
 
 /// Returns an event for the client of a change.
@@ -303,14 +175,38 @@ pub(crate) fn fuzz(data: &[u8]) {
     machine::fuzz::run(store::fuzz::machine(json), script.get(1..).unwrap_or_default());
 }
 
+/// Accepts changes of the configuration, and carries out what the machine decides about them.
+#[derive(Clone)]
+pub(crate) struct Changes {
+    runtime: Handle,
+    revisions: Arc<Revisions>,
+    progress: Arc<Progress>,
+}
+
 impl Handle {
+    /// Returns the interface through which every apply, rollback and removal is submitted.
+    pub(crate) fn changes(&self) -> Changes {
+        Changes {
+            runtime: self.clone(),
+            revisions: self.revisions.clone(),
+            progress: self.change_progress.clone(),
+        }
+    }
+
+    /// Returns the revisions of all trees.
+    pub(crate) fn revisions(&self) -> &Revisions {
+        &self.revisions
+    }
+}
+
+impl Changes {
     /// Submits a change. It is carried out whether or not anything follows it.
     pub(crate) fn submit(&self, operation: Operation, terms: Terms) -> Following {
         let (follower, following) = Following::new();
-        let handle = self.clone();
+        let changes = self.clone();
         spawn(async move {
-            if terms.dry || handle.applied.load().sources().is_empty() {
-                let previewed = handle.dry_run(operation, &terms).await;
+            if terms.dry || changes.runtime.applied.load().sources().is_empty() {
+                let previewed = changes.applier().dry_run(operation, &terms).await;
                 let result = previewed.map(|(notices, forecasts)| {
                     notices.into_iter().for_each(|notice| drop(follower.send(Update::Event(notice))));
                     drop(follower.send(Update::forecasts(forecasts, Vec::new())));
@@ -333,34 +229,34 @@ impl Handle {
                 save: terms.save.clone(),
             };
 
-            let machine = handle.changes.machine.clone().lock_owned().await;
-            handle.changes.with_pending(machine.next_id(), |pending| {
+            let machine = changes.revisions.lock().await;
+            changes.progress.with_pending(machine.next_id(), |pending| {
                 pending.skips_trials = terms.skips_trials;
                 pending.saved_request = deferral::SavedRequest::of(&operation);
                 (pending.request, pending.follower) = (Some((operation, terms)), Some(follower));
             });
 
-            let mut events = handle.accept_ready_starts(&machine);
+            let mut events = changes.accept_ready_starts(&machine);
             events.push(Event::Submit(order));
-            handle.advance(machine, events, Vec::new()).await;
+            changes.advance(machine, events, Vec::new()).await;
         });
         following
     }
 
     /// Tells the machine which configuration this daemon has started with.
-    pub(super) fn resume_changes(&self, mut snapshots: Vec<Snapshot>) {
-        let Ok(mut machine) = self.changes.machine.clone().try_lock_owned() else { return };
+    pub(super) fn resume(&self, mut snapshots: Vec<Snapshot>) {
+        let Some(mut machine) = self.revisions.try_lock() else { return };
         if snapshots.is_empty() {
             return;
         }
-        let applied = self.applied.load();
+        let applied = self.runtime.applied.load();
         let is_cold = !applied.is_continued();
         let (cause, by) = if is_cold { (Cause::Run, "run") } else { (Cause::Found, "an earlier version") };
         let origin = Origin { by: by.to_owned(), at: clock::wall(), ..Origin::default() };
         let describe = |it: &Snapshot| Configuration::new(it.identity(), cause, it.summary(None));
         let trees: Vec<_> = snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
         // `supervisord` names its `AUTO` log files differently at each start, so its revisions always differ.
-        let drop_in = self.drop_in_tree();
+        let drop_in = self.runtime.drop_in_tree();
         for (tree, running) in trees.iter().filter(|(tree, _)| drop_in.as_ref() != Some(tree)) {
             let last = machine.ledgers.get(tree).and_then(machine::Ledger::last_live);
             if let Some(last) = last.filter(|last| is_cold && last.configuration.identity != running.identity)
@@ -393,12 +289,35 @@ impl Handle {
         let mut events = vec![Event::Started { trees, origin, is_cold }];
         events.extend(undo.map(Event::Undoable));
         events.extend(self.fail_lost_deploys(&machine));
-        let handle = self.clone();
-        spawn(async move { handle.advance(machine, events, snapshots).await });
+        let changes = self.clone();
+        spawn(async move { changes.advance(machine, events, snapshots).await });
+    }
+
+    /// Waits until the next apply or dry run has been read and handed to the engine, which takes a lot of
+    /// memory for large trees.
+    pub(crate) async fn wait_for_next_apply(&self) {
+        self.progress.apply_finished.notified().await;
+    }
+
+    fn applier(&self) -> Applier<'_> {
+        Applier {
+            runtime: &self.runtime,
+            changes: self,
+            progress: &self.progress,
+            left_over_one_shots: &self.progress.left_over_one_shots,
+        }
+    }
+
+    /// Sends an update to each change that follows a revision.
+    fn notify_all(&self, tree: &str, number: u64, update: impl Fn() -> Update) {
+        let stored = self.revisions.stored();
+        let following =
+            stored.changes.iter().filter(|it| it.parts.iter().any(|part| part.follows(tree, number)));
+        following.for_each(|change| self.progress.notify(change.id, update()));
     }
 
     pub(super) async fn feed(&self, event: Event) {
-        self.advance(self.changes.machine.clone().lock_owned().await, vec![event], Vec::new()).await;
+        self.advance(self.revisions.lock().await, vec![event], Vec::new()).await;
     }
 
     /// Steps the machine, stores it with the files of its new revisions, and only then acts.
@@ -408,53 +327,53 @@ impl Handle {
         events: Vec<Event>,
         snapshots: Vec<Snapshot>,
     ) {
-        let before = self.changes.stored();
+        let before = self.revisions.stored();
         let effects: Vec<Effect> = events.into_iter().flat_map(|event| machine.step(event)).collect();
-        for (tree, text) in self.changes.store.write(&before, &machine, snapshots).await {
-            self.record.fact(notice(&tree, text));
+        for (tree, text) in self.revisions.store().write(&before, &machine, snapshots).await {
+            self.runtime.record.fact(notice(&tree, text));
         }
-        report::events(&before, &machine).into_iter().for_each(|event| self.record.fact(event));
-        self.record.keep();
-        self.changes.stored.store(Arc::new(machine.clone()));
-        self.changes.waits_for.locked().retain(|tree, _| machine.ledgers.contains_key(tree));
+        report::events(&before, &machine).into_iter().for_each(|event| self.runtime.record.fact(event));
+        self.runtime.record.keep();
+        self.revisions.publish(&machine);
+        self.progress.waits_for.locked().retain(|tree, _| machine.ledgers.contains_key(tree));
         self.watch_for_recovery(&before, &machine);
         effects.into_iter().for_each(|effect| self.perform(effect));
     }
 
     fn perform(&self, effect: Effect) {
-        let handle = self.clone();
+        let changes = self.clone();
         match effect {
-            Effect::Check(id) => drop(spawn(async move { handle.check(id).await })),
-            Effect::Prepare(id) => drop(spawn(async move { handle.prepare_change(id).await })),
-            Effect::Commit(id) => drop(spawn(async move { handle.commit(id).await })),
+            Effect::Check(id) => drop(spawn(async move { changes.check(id).await })),
+            Effect::Prepare(id) => drop(spawn(async move { changes.prepare(id).await })),
+            Effect::Commit(id) => drop(spawn(async move { changes.commit(id).await })),
             Effect::Abort(id) => {
-                _ = self.changes.with_pending(id, |pending| pending.abort.send_replace(true))
+                _ = self.progress.with_pending(id, |pending| pending.abort.send_replace(true))
             }
             Effect::Watch(tree, number) => self.watch(Watch::resumed(tree, number)),
             Effect::Arm(id) => {
-                let finished = self.changes.abort_signal(id);
-                spawn(async move { handle.time_out(id, finished).await });
+                let finished = self.progress.abort_signal(id);
+                spawn(async move { changes.time_out(id, finished).await });
             }
             Effect::Finish(change) => {
-                let pending = self.changes.pending.locked().remove(&change.id);
-                let machine = self.changes.stored();
-                spawn(async move { handle.finish(&change, pending.unwrap_or_default(), &machine).await });
+                let pending = self.progress.pending.locked().remove(&change.id);
+                let machine = self.revisions.stored();
+                spawn(async move { changes.finish(&change, pending.unwrap_or_default(), &machine).await });
             }
         }
     }
 
     async fn check(&self, id: u64) {
         self.review_revisions().await;
-        let stored = self.changes.stored();
-        let request = self.changes.with_pending(id, |pending| pending.request.take());
+        let stored = self.revisions.stored();
+        let request = self.progress.with_pending(id, |pending| pending.request.take());
         let Some((operation, terms)) = request.or_else(|| rollback_request(&stored, stored.change(id)?))
         else {
             return self.refuse(id, Refused::Closed.into(), None).await;
         };
 
-        let invalid = operation.as_invalid_revision(&self.applied.load());
-        let checked = match self.read_batch(operation, terms).await {
-            Ok(batch) => self.candidates(&batch).await.map(|candidates| (batch, candidates)),
+        let invalid = operation.as_invalid_revision(&self.runtime.applied.load());
+        let checked = match self.applier().read_batch(operation, terms).await {
+            Ok(batch) => self.applier().candidates(&batch).await.map(|candidates| (batch, candidates)),
             Err(refusal) => Err(refusal),
         };
         let (batch, (trees, snapshots)) = match checked {
@@ -469,29 +388,29 @@ impl Handle {
         for tree in
             snapshots.iter().map(|it| &it.source.id).filter(|tree| !stored.ledgers.contains_key(*tree))
         {
-            let ledger = self.changes.store.recall_ledger(tree).await;
+            let ledger = self.revisions.store().recall_ledger(tree).await;
             events.extend(ledger.map(|ledger| Event::Recalled { tree: tree.clone(), ledger }));
         }
         events.push(Event::Checked { id, trees });
 
-        batch.announcements.iter().for_each(|it| self.changes.notify(id, Update::Event(it.clone())));
-        self.changes.with_pending(id, |pending| {
+        batch.announcements.iter().for_each(|it| self.progress.notify(id, Update::Event(it.clone())));
+        self.progress.with_pending(id, |pending| {
             pending.restores.clone_from(&batch.restores);
             pending.batch = Some(batch);
         });
-        self.advance(self.changes.machine.clone().lock_owned().await, events, snapshots).await;
+        self.advance(self.revisions.lock().await, events, snapshots).await;
     }
 
-    async fn prepare_change(&self, id: u64) {
-        let Some(mut batch) = self.changes.with_pending(id, |pending| pending.batch.take()) else { return };
-        let stored = self.changes.stored();
+    async fn prepare(&self, id: u64) {
+        let Some(mut batch) = self.progress.with_pending(id, |pending| pending.batch.take()) else { return };
+        let stored = self.revisions.stored();
         for part in stored.change(id).iter().flat_map(|change| &change.parts) {
             let revision = part.revision().and_then(|number| stored.revision(&part.tree, number));
             batch.assign(&part.tree, revision.cloned(), matches!(part.role, Role::Joins(_)));
         }
         match self.prepare_when_idle(id, &mut batch).await {
             Ok(()) => {
-                self.changes.with_pending(id, |pending| pending.batch = Some(batch));
+                self.progress.with_pending(id, |pending| pending.batch = Some(batch));
                 self.feed(Event::Prepared { id }).await;
             }
             Err(refusal) => self.refuse(id, refusal, None).await,
@@ -499,14 +418,14 @@ impl Handle {
     }
 
     async fn commit(&self, id: u64) {
-        let Some(batch) = self.changes.with_pending(id, |pending| pending.batch.take()) else { return };
-        let stored = self.changes.stored();
+        let Some(batch) = self.progress.with_pending(id, |pending| pending.batch.take()) else { return };
+        let stored = self.revisions.stored();
         let Some(change) = stored.change(id) else { return };
-        let facts = self.record.follow_facts();
+        let facts = self.runtime.record.follow_facts();
         let notices = batch.notices();
         let all_notices = [&batch.announcements[..], &notices].concat();
         let warnings = batch.warnings();
-        let forecasts = match self.switch(id, batch).await {
+        let forecasts = match self.applier().switch(id, batch).await {
             Ok(forecasts) => forecasts,
             Err(refused) => return self.refuse(id, refused.into(), None).await,
         };
@@ -514,23 +433,22 @@ impl Handle {
             change.parts.iter().filter_map(|part| report::followed(&stored, part)).collect();
         events.extend(notices.into_iter().chain(warnings));
         if let Some((tree, failed)) = &change.reverts {
-            self.changes
-                .notify_all(tree, *failed, || Update::forecasts(forecasts.clone(), all_notices.clone()));
+            self.notify_all(tree, *failed, || Update::forecasts(forecasts.clone(), all_notices.clone()));
         }
         let revisions =
             change.parts.iter().filter_map(|part| Some((part.tree.clone(), part.revision()?))).collect();
-        self.changes.notify(id, Update::Switched { forecasts, revisions, events, facts: Some(facts) });
-        all_notices.into_iter().for_each(|notice| self.record.fact(notice));
-        self.apply_finished.notify_one();
+        self.progress.notify(id, Update::Switched { forecasts, revisions, events, facts: Some(facts) });
+        all_notices.into_iter().for_each(|notice| self.runtime.record.fact(notice));
+        self.progress.notify_apply_finished();
         self.feed(Event::Committed { id }).await;
     }
 
     /// Reports that the engine has one tree of a change, and watches what comes of it.
     pub(super) async fn report_switch(&self, id: u64, reload: Reload, last_generation: u64, is_limit: bool) {
         let tree = reload.forecast.tree.clone();
-        let stored = self.changes.stored();
+        let stored = self.revisions.stored();
         let part = stored.change(id).and_then(|change| change.parts.iter().find(|part| part.tree == tree));
-        let skips_trials = self.changes.with_pending(id, |pending| pending.skips_trials);
+        let skips_trials = self.progress.with_pending(id, |pending| pending.skips_trials);
         self.feed(Event::Switched { id, tree }).await;
         let (subject, includes_unfinished) = match part.map(|part| part.role) {
             Some(Role::Creates(number)) => (Subject::Revision(number), true),
@@ -545,28 +463,30 @@ impl Handle {
         let Failure { code, message, .. } = &refusal.failure;
         let error = message.lines().rfind(|line| !line.starts_with("hint: ")).unwrap_or_default().to_owned();
         let fault = Fault::Refused { code: code.number(), error };
-        self.changes.with_pending(id, |pending| pending.refusal = Some(refusal));
-        self.apply_finished.notify_one();
+        self.progress.with_pending(id, |pending| pending.refusal = Some(refusal));
+        self.progress.notify_apply_finished();
         self.feed(Event::Refused { id, fault, invalid }).await;
     }
 
     /// Reports the timeout of a change, unless the change finishes first and `finished` is closed.
     async fn time_out(&self, id: u64, mut finished: tokio::sync::watch::Receiver<bool>) {
-        let Some(order) = self.changes.stored().change(id).map(|change| change.order.clone()) else { return };
+        let Some(order) = self.revisions.stored().change(id).map(|change| change.order.clone()) else {
+            return;
+        };
         let timeout = order.timeout.unwrap_or_default();
         let left = order.deadline.map_or(timeout, |at| at.saturating_sub(clock::now().0));
         if tokio::time::timeout(Duration::from_millis(left), finished.changed()).await.is_ok() {
             return;
         }
-        let stored = self.changes.stored();
+        let stored = self.revisions.stored();
         let Some(change) = stored.change(id) else { return };
         let what = match change.phase {
             Phase::Queued => Some("an earlier change".to_owned()),
             Phase::Waiting => {
                 let open = change.parts.iter().find(|part| part.verdict.is_none());
-                open.and_then(|part| self.changes.waits_for.locked().get(&part.tree).cloned())
+                open.and_then(|part| self.progress.waits_for.locked().get(&part.tree).cloned())
             }
-            _ => self.changes.with_pending(id, |pending| pending.waits_for.clone()),
+            _ => self.progress.with_pending(id, |pending| pending.waits_for.clone()),
         };
         let what = what.unwrap_or_else(|| "the apply to finish".to_owned());
         let why = format!("timed out after {} waiting for {what}", span(Duration::from_millis(timeout)));
@@ -593,7 +513,7 @@ impl Handle {
             let stored = || ledger.restored_by(ledger.get(outcome.revision?)?);
             let Some(number) = pending.restores.get(&outcome.tree).copied().or_else(stored) else { continue };
 
-            match self.restore_saved(&outcome.tree, ledger.saved_since(number), &who).await {
+            match self.runtime.restore_saved(&outcome.tree, ledger.saved_since(number), &who).await {
                 Ok(text) => notices.extend(text.map(|text| notice(&outcome.tree, text))),
                 Err(failure) => outcome.failure = Some(failure),
             }
@@ -606,7 +526,7 @@ impl Handle {
             let Some(revision) = revision else { continue };
             // An apply has just read the files on disk.
             let compares_files = revision.configuration.cause != Cause::Apply;
-            for text in self.next_start(&outcome.tree, revision.stage, compares_files).await {
+            for text in self.revisions.next_start(&outcome.tree, revision.stage, compares_files).await {
                 let _ = follower.send(Update::Event(notice(&outcome.tree, text)));
             }
         }
@@ -627,7 +547,7 @@ impl Handle {
             if let Some(failure) = failure {
                 failure.message.push_str("; the variables were not saved");
             } else if !has_failed {
-                let unsaved = self.save_variables(tree, vars, who).await.err();
+                let unsaved = self.runtime.save_variables(tree, vars, who).await.err();
                 *failure =
                     unsaved.map(|it| Failure { message: format!("applied, but {}", it.message), ..it });
             }

@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::Revisions;
 use super::machine::Stage;
 use super::store::Snapshot;
 use crate::import::supervisord::direct::Programs;
 use crate::runtime::applied::Applied;
 use crate::runtime::boot::NextStart;
-use crate::runtime::{Handle, set};
+use crate::runtime::set;
 use crate::tree::files::Files;
 use crate::tree::{self, Options};
 use crate::util::input::{self, hang};
@@ -86,7 +87,7 @@ fn differing_files(running: &Snapshot) -> Option<String> {
     ))
 }
 
-impl Handle {
+impl Revisions {
     /// Returns a sentence for each way in which the next start of a tree would differ from what runs. `stage`
     /// is that of the revision in effect.
     pub(super) async fn next_start(&self, tree: &str, stage: Stage, compares_files: bool) -> Vec<String> {

@@ -34,7 +34,7 @@ impl Releases {
 
         let mut release = Release::default();
         release.files = *self.files.get(tree)?;
-        release.deployed = handle.changes.stored().ledgers.get(tree).and_then(deployed).unwrap_or(0);
+        release.deployed = handle.revisions.stored().ledgers.get(tree).and_then(deployed).unwrap_or(0);
 
         let saved: BTreeMap<String, String> = handle.saved.with_variables(tree, &[]).into_iter().collect();
         for (name, value) in &applied.sources().iter().find(|source| source.id == tree)?.vars {

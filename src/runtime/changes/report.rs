@@ -2,10 +2,9 @@
 
 use super::machine::{Cause, Change, Fault, Machine, Part, Revision, Role, Stage};
 use super::store::digest_of;
-use super::{EVENT, FOLLOWED};
+use super::{Changes, EVENT, FOLLOWED};
 use crate::os::clock;
 use crate::record::fact::FactLine;
-use crate::runtime::Handle;
 use crate::runtime::apply::Refused;
 use crate::util::report::{Code, Failure};
 
@@ -150,7 +149,7 @@ pub(super) fn events(before: &Machine, after: &Machine) -> Vec<FactLine> {
     events
 }
 
-impl Handle {
+impl Changes {
     /// Returns the outcome of one part of a change that has taken effect.
     pub(super) fn outcome(&self, change: &Change, part: &Part, machine: &Machine) -> Outcome {
         let tree = &part.tree;
@@ -190,7 +189,7 @@ impl Handle {
     /// Returns a hint for examining the failure of `path`. After a rollback, `why` would only describe the
     /// restored configuration.
     fn hint_after_rollback(&self, path: &str) -> String {
-        match self.view().row(path) {
+        match self.runtime.view().row(path) {
             Some(_) => format!("find the cause with woodward events {path} and woodward logs {path}"),
             None => format!(
                 "the rollback removed {path}; to examine it, apply again without --rollback and run woodward why {path}"

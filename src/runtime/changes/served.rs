@@ -6,9 +6,9 @@ use std::time::Duration;
 use tokio::task::spawn;
 use tokio::time::sleep;
 
+use super::Changes;
 use super::machine::{Cause, Event, Fault, Ledger, Machine, Revision, Stage};
 use crate::record::state::Moment;
-use crate::runtime::Handle;
 use crate::runtime::verdict::{Proof, is_up};
 
 /// How long the services of a failed revision must keep running before it counts as having served.
@@ -19,10 +19,10 @@ fn failed(ledger: &Ledger) -> Option<&Revision> {
     ledger.current().filter(|current| current.stage == Stage::Failed && !current.has_served())
 }
 
-impl Handle {
+impl Changes {
     /// Brings the revisions in effect up to date, because a change is about to replace them.
     pub(super) async fn review_revisions(&self) {
-        for (tree, ledger) in &self.changes.stored().ledgers {
+        for (tree, ledger) in &self.revisions.stored().ledgers {
             let Some(current) = ledger.current() else { continue };
 
             let is_in_doubt = current.stage == Stage::Failed || current.configuration.cause == Cause::Run;
@@ -30,7 +30,7 @@ impl Handle {
                 self.feed(Event::Recovered { tree: tree.clone(), number: current.number }).await;
             }
 
-            let names = self.variables_as_saved(tree);
+            let names = self.runtime.variables_as_saved(tree);
             if !names.is_subset(&current.saved_variables) {
                 self.feed(Event::Saved { tree: tree.clone(), names }).await;
             }
@@ -51,17 +51,17 @@ impl Handle {
     async fn await_recovery(self, tree: String, revision: Revision) {
         let number = revision.number;
         let is_open = || {
-            self.changes.stored().ledgers.get(&tree).and_then(failed).is_some_and(|it| it.number == number)
+            self.revisions.stored().ledgers.get(&tree).and_then(failed).is_some_and(|it| it.number == number)
         };
 
         while is_open() {
-            let version = self.view.load().version;
+            let version = self.runtime.view.load().version;
             let serving = self.serving_processes(&tree, &revision).await;
             sleep(RECOVERY_TIME).await;
 
             let still_serving = self.serving_processes(&tree, &revision).await;
             if still_serving.is_none() {
-                self.wait_for_new_view(version).await;
+                self.runtime.wait_for_new_view(version).await;
             } else if still_serving == serving {
                 return self.feed(Event::Recovered { tree, number }).await;
             }
@@ -71,14 +71,14 @@ impl Handle {
     /// Returns the generations of the services that have kept a revision from going live, if they all run
     /// now.
     async fn serving_processes(&self, tree: &str, revision: &Revision) -> Option<Vec<u64>> {
-        let mut scopes = self.unfinished_paths(tree).await?;
+        let mut scopes = self.runtime.unfinished_paths(tree).await?;
         scopes.push(match &revision.fault {
             Some(Fault::NotUp { path, .. }) => path.clone(),
             _ => tree.to_owned(),
         });
 
-        let view = self.view.load_full();
-        let uptimes = self.uptimes(Proof::Uptime, tree);
+        let view = self.runtime.view.load_full();
+        let uptimes = self.runtime.uptimes(Proof::Uptime, tree);
         let now = Moment::now();
 
         let mut generations = Vec::new();

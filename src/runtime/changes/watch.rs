@@ -7,12 +7,11 @@ use tokio::task::spawn;
 use woodward_engine::Reply;
 use woodward_engine::effect::ErrorKind;
 
-use super::Update;
 use super::machine::{Cause, Event, Fault, Machine, Subject, Verdict};
+use super::{Changes, Update};
 use crate::record::Line;
 use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
-use crate::runtime::Handle;
 use crate::runtime::apply::{Forecast, Reload, What};
 use crate::runtime::verdict::{
     self, Announcer, GRACE, Goal, Judge, Phase, Proof, Retries, Unmet, is_below_any,
@@ -81,23 +80,23 @@ fn include(judge: &mut Judge, paths: Vec<String>) -> bool {
     children.len() > known
 }
 
-impl Handle {
+impl Changes {
     /// Watches a change in a task of its own, and reports the verdict to the machine.
     pub(super) fn watch(&self, watch: Watch) {
-        let handle = self.clone();
+        let changes = self.clone();
         spawn(async move {
             let tree = watch.reload.forecast.tree.clone();
             let subject = watch.subject;
             let is_first_start = matches!(subject, Subject::Revision(number)
-                if handle.changes.stored().revision(&tree, number).is_some_and(|it| it.configuration.cause == Cause::Run));
+                if changes.revisions.stored().revision(&tree, number).is_some_and(|it| it.configuration.cause == Cause::Run));
             let verdict = if is_first_start {
-                handle.watch_first_start(&tree, subject).await
+                changes.watch_first_start(&tree, subject).await
             } else {
-                handle.watch_change(watch).await
+                changes.watch_change(watch).await
             };
 
             if let Some(verdict) = verdict {
-                handle.feed(Event::Observed { tree, subject, verdict }).await;
+                changes.feed(Event::Observed { tree, subject, verdict }).await;
             }
         });
     }
@@ -107,9 +106,10 @@ impl Handle {
     /// proved themselves.
     pub(super) fn fail_lost_deploys(&self, machine: &Machine) -> Vec<Event> {
         let mut events = Vec::new();
-        for plan in self.plan_headers().iter().filter(|plan| plan.failover.is_some()) {
+        for plan in self.runtime.plan_headers().iter().filter(|plan| plan.failover.is_some()) {
             let tree = plan.tree.id.to_string();
-            let Some(ledger) = machine.ledgers.get(&tree).filter(|_| self.groups.epoch(&tree) == 0) else {
+            let Some(ledger) = machine.ledgers.get(&tree).filter(|_| self.runtime.groups.epoch(&tree) == 0)
+            else {
                 continue;
             };
             let why =
@@ -133,7 +133,7 @@ impl Handle {
         let has_retries = watch.skips_trials || done.is_none();
         let proof = if watch.skips_trials { Proof::Uptime } else { Proof::Trial };
         let mut goal = Goal {
-            uptimes: self.uptimes(proof, &forecast.tree),
+            uptimes: self.runtime.uptimes(proof, &forecast.tree),
             retries: if has_retries { Retries::WithinLimits } else { Retries::None },
             last_generation: Some(watch.last_generation),
             grace: GRACE,
@@ -155,7 +155,7 @@ impl Handle {
     /// Returns the children that a revision has started under an earlier daemon, whose forecast is lost. The
     /// engine knows only those that are on trial.
     fn started_by_revision(&self, tree: &str, number: u64) -> Vec<String> {
-        let facts = self.record.facts(tree);
+        let facts = self.runtime.record.facts(tree);
         let switched = facts
             .iter()
             .rposition(|fact| fact.has_kind(EventKind::Applied) && fact.number("revision") == Some(number));
@@ -180,15 +180,15 @@ impl Handle {
         let Watch { subject, reload: Reload { forecast, mut done }, includes_unfinished, .. } = watch;
         let tree = &forecast.tree;
 
-        if self.applied.load().sources().iter().all(|source| source.id != *tree) {
+        if self.runtime.applied.load().sources().iter().all(|source| source.id != *tree) {
             let is_removed = done.is_some() && next_phase(&mut done).await == Phase::CarriedOut;
             return if is_removed { Some(Ok(())) } else { interrupted("the daemon is stopping") };
         }
 
         // A standby node runs nothing, so it may never publish a view.
         let is_group = self.is_failover_group(tree);
-        if !is_group || self.groups.epoch(tree) != 0 {
-            self.wait_for_new_view(0).await;
+        if !is_group || self.runtime.groups.epoch(tree) != 0 {
+            self.runtime.wait_for_new_view(0).await;
         }
 
         let mut announcer = Announcer::new();
@@ -197,14 +197,14 @@ impl Handle {
         let earlier_roll = self.cancelled_roll(tree);
         loop {
             if std::mem::take(&mut needs_unfinished) || judge.phase == Phase::Unanswered {
-                let Some(paths) = self.unfinished_paths(tree).await else {
+                let Some(paths) = self.runtime.unfinished_paths(tree).await else {
                     return interrupted("the daemon is stopping");
                 };
                 include(&mut judge, paths);
             }
 
-            let (verdict, mut wake) = self.assess(&mut judge, tree).await;
-            if !self.changes.stored().awaits(tree, subject) {
+            let (verdict, mut wake) = self.runtime.assess(&mut judge, tree).await;
+            if !self.revisions.stored().awaits(tree, subject) {
                 return None;
             }
 
@@ -231,7 +231,7 @@ impl Handle {
                     // The children of a supervisor that an earlier change added are known once it has
                     // started.
                     if includes_unfinished
-                        && include(&mut judge, self.unfinished_paths(tree).await.unwrap_or_default())
+                        && include(&mut judge, self.runtime.unfinished_paths(tree).await.unwrap_or_default())
                     {
                         continue;
                     }
@@ -239,38 +239,38 @@ impl Handle {
                 }
             };
 
-            self.changes.waits_for.locked().insert(tree.clone(), awaited.to_string());
+            self.progress.waits_for.locked().insert(tree.clone(), awaited.to_string());
             if let Some(event) = announcer.event(tree, &awaited, &mut wake) {
                 self.notify_followers(tree, subject, || Update::Event(event.clone()));
             }
             tokio::select! {
                 phase = next_phase(&mut done) => judge.phase = phase,
-                () = self.sleep(wake) => {}
+                () = self.runtime.sleep(wake) => {}
             }
         }
     }
 
     fn notify_followers(&self, tree: &str, subject: Subject, update: impl Fn() -> Update) {
         match subject {
-            Subject::Revision(number) => self.changes.notify_all(tree, number, update),
-            Subject::Change(id) => self.changes.notify(id, update()),
+            Subject::Revision(number) => self.notify_all(tree, number, update),
+            Subject::Change(id) => self.progress.notify(id, update()),
         }
     }
 
     /// Returns whether the cluster decides where a tree runs.
     pub(super) fn is_failover_group(&self, tree: &str) -> bool {
-        self.plan_headers().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
+        self.runtime.plan_headers().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
     }
 
     pub(super) fn root(&self, tree: &str) -> Option<ChildState> {
-        self.states().rows().find(|child| child.path == tree).map(std::borrow::Cow::into_owned)
+        self.runtime.states().rows().find(|child| child.path == tree).map(std::borrow::Cow::into_owned)
     }
 
     /// Returns the last lines of one generation only, because the next one may already be writing.
     async fn last_lines(&self, path: &str, generation: u64) -> Vec<Line> {
         let path = [path.to_owned()];
-        self.record.read_out(&path).await;
-        let lines = self.record.lines(&path, usize::MAX);
+        self.runtime.record.read_out(&path).await;
+        let lines = self.runtime.record.lines(&path, usize::MAX);
         let own: Vec<_> = lines.iter().filter(|line| line.generation == generation).collect();
         own[own.len().saturating_sub(LAST_LINES)..].iter().map(|line| (***line).clone()).collect()
     }

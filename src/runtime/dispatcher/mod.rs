@@ -56,6 +56,8 @@ use woodward_engine::{Engine, Event, Gen, Incident, Output, PathId, Time};
 
 use super::annotations::Annotations;
 use super::applied::Applied;
+use super::changes::store::Snapshot;
+use super::changes::{Progress, Revisions};
 use super::compact_view::CompactView;
 use super::groups::Groups;
 use super::health::HealthMonitor;
@@ -98,9 +100,12 @@ pub(super) async fn start(
     config: KernelConfig,
     plans: Vec<Plan>,
     saved: Arc<Saved>,
-    changes: Arc<super::changes::Changes>,
+    snapshots: &[Snapshot],
 ) -> (Handle, oneshot::Receiver<Ends>) {
     let plans: Vec<_> = plans.into_iter().map(|plan| Arc::new(RunningPlan::new(plan))).collect();
+    let applied = Arc::new(ArcSwap::from_pointee(config.applied.clone()));
+    let revisions = Revisions::open(applied.clone(), saved.clone(), config.run.clone(), snapshots);
+
     let handle = Handle {
         os: config.os.clone(),
         inbox: Inbox::default(),
@@ -108,11 +113,10 @@ pub(super) async fn start(
         publication: Arc::default(),
         record: config.record.clone(),
         plans: Arc::new(ArcSwap::from_pointee(plans.clone())),
-        applied: Arc::new(ArcSwap::from_pointee(config.applied.clone())),
-        changes,
-        left_over_one_shots: super::apply_first::left_over(&config.os),
+        applied,
+        revisions: Arc::new(revisions),
+        change_progress: Arc::new(Progress::new(&config.os)),
         saved,
-        apply_finished: Arc::default(),
         own_stop_signals: Arc::default(),
         faults: config.faults.clone(),
         groups: config.groups.clone(),

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
-use crate::runtime::Handle;
-use crate::runtime::apply::Refused;
+use crate::runtime::apply::{Applier, Refused};
 
 /// How the cluster takes part in an apply.
 pub(crate) trait Review: Send + Sync {
@@ -29,23 +28,23 @@ impl super::Groups {
     }
 }
 
-impl Handle {
+impl Applier<'_> {
     /// Refuses changes of `[failover]` that cannot take effect. Call it with all trees of an apply, before
     /// any is changed.
     pub(in crate::runtime) fn check_failover(&self, proposed: &[Arc<Plan>]) -> Result<(), Refused> {
-        let Some(review) = self.groups.0.review.get() else { return Ok(()) };
+        let Some(review) = self.runtime.groups.0.review.get() else { return Ok(()) };
         review
-            .check(&self.plan_headers(), proposed)
+            .check(&self.runtime.plan_headers(), proposed)
             .map_err(|why| Refused::Broken(format!("cannot apply: {why}")))
     }
 
     /// Waits for the changes of `[failover]` since `before`, and records an event for each that is still
     /// pending.
     pub(in crate::runtime) async fn finish_failover(&self, before: &[Arc<Plan>]) {
-        for new in self.plan_headers() {
+        for new in self.runtime.plan_headers() {
             let id = &new.tree.id;
             let Some(old) = before.iter().find(|old| old.tree.id == *id) else { continue };
-            let mut notes = match self.groups.0.review.get() {
+            let mut notes = match self.runtime.groups.0.review.get() {
                 Some(review) => review.finish(old, &new).await,
                 None => Vec::new(),
             };
@@ -54,7 +53,8 @@ impl Handle {
                 notes.push(note.to_owned());
             }
             for note in notes {
-                self.record()
+                self.runtime
+                    .record()
                     .fact(FactLine::note(clock::wall(), 0, id, 0, "applied", note).with("pending", true));
             }
         }

@@ -77,7 +77,8 @@ impl Handle {
             if vars != source.vars {
                 let who = Who { by: BY_THE_CLUSTER.to_owned(), text: Some("saved variables".to_owned()) };
                 let operation = Operation::Variables(vec![Source { vars, ..source }], Purpose::Set);
-                let applied = self.submit(operation, Terms { who, ..Terms::default() }).switched().await;
+                let applied =
+                    self.changes().submit(operation, Terms { who, ..Terms::default() }).switched().await;
                 applied.map_err(|it| format!("cannot use its saved variables: {}", it.failure.message))?;
             }
         }
@@ -158,7 +159,7 @@ impl Handle {
         }
 
         let terms = Terms { saving: names.iter().map(|name| (name.clone(), None)).collect(), ..terms };
-        let mut following = self.submit(Operation::Variables(sources, Purpose::Files), terms);
+        let mut following = self.changes().submit(Operation::Variables(sources, Purpose::Files), terms);
         following.switched().await?;
 
         for (tree, keys) in

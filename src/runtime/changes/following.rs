@@ -1,0 +1,112 @@
+//! Delivers the updates of a change to the client that follows it.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::task::spawn;
+use woodward_engine::Reply;
+use woodward_engine::effect::ErrorKind;
+
+use super::{Outcome, Refusal};
+use crate::record::Line;
+use crate::record::fact::FactLine;
+use crate::runtime::apply::{Forecast, Refused, Reload};
+use crate::util::report::Code;
+
+/// News about a change.
+pub(crate) enum Update {
+    /// An event of the change itself.
+    Event(FactLine),
+    /// The change or its automatic rollback has taken effect.
+    Switched {
+        forecasts: Vec<Forecast>,
+        /// The revision that it has created or joined, by tree.
+        revisions: HashMap<String, u64>,
+        /// The events of the change itself.
+        events: Vec<FactLine>,
+        /// All events since it began to take effect.
+        facts: Option<broadcast::Receiver<Arc<FactLine>>>,
+    },
+    /// The last output of the service that has failed in this tree.
+    Output(String, Vec<Line>),
+    /// The last update. A dry run has no outcomes.
+    Finished(Result<Vec<Outcome>, Refusal>),
+}
+
+impl Update {
+    /// Returns the update for forecasts that belong to no revision of the follower.
+    pub(crate) fn forecasts(forecasts: Vec<Forecast>, events: Vec<FactLine>) -> Update {
+        Update::Switched { forecasts, revisions: HashMap::new(), events, facts: None }
+    }
+}
+
+/// The updates of one change.
+pub(crate) struct Following {
+    read_ahead: VecDeque<Update>,
+    updates: mpsc::UnboundedReceiver<Update>,
+}
+
+impl Following {
+    /// Returns a follower, and the channel that feeds it.
+    pub(crate) fn new() -> (mpsc::UnboundedSender<Update>, Following) {
+        let (sender, updates) = mpsc::unbounded_channel();
+        (sender, Following { read_ahead: VecDeque::new(), updates })
+    }
+
+    pub(crate) async fn next(&mut self) -> Update {
+        match self.read_ahead.pop_front() {
+            Some(update) => update,
+            None => {
+                self.updates.recv().await.unwrap_or_else(|| Update::Finished(Err(Refused::Closed.into())))
+            }
+        }
+    }
+
+    /// Waits until the change has taken effect, and returns its forecasts. No update is consumed.
+    pub(crate) async fn switched(&mut self) -> Result<Vec<Forecast>, Refusal> {
+        loop {
+            let update = self.updates.recv().await.ok_or(Refused::Closed)?;
+            let forecasts = match update {
+                Update::Finished(Err(refusal)) => return Err(refusal),
+                Update::Switched { ref forecasts, .. } => Some(forecasts.clone()),
+                _ => None,
+            };
+            self.read_ahead.push_back(update);
+            if let Some(forecasts) = forecasts {
+                return Ok(forecasts);
+            }
+        }
+    }
+
+    pub(crate) async fn finished(mut self) -> Result<Vec<Outcome>, Refusal> {
+        loop {
+            if let Update::Finished(result) = self.next().await {
+                return result;
+            }
+        }
+    }
+
+    /// Converts the change into the form of the released API.
+    pub(crate) async fn into_reloads(mut self, dry: bool) -> Result<Vec<Reload>, Refused> {
+        let mut reloads = Vec::new();
+        let mut answers = HashMap::new();
+        for forecast in self.switched().await? {
+            let (answer, done) = oneshot::channel();
+            answers.insert(forecast.tree.clone(), answer);
+            reloads.push(Reload { forecast, done: (!dry).then_some(done) });
+        }
+        spawn(async move {
+            for Outcome { tree, failure, .. } in self.finished().await.unwrap_or_default() {
+                let reply = match failure.map(|failure| failure.code) {
+                    None => Reply::Ok,
+                    Some(Code::TryAgain) => Reply::Error(ErrorKind::Overtaken),
+                    Some(_) => Reply::Error(ErrorKind::StartFailed),
+                };
+                // The caller need not wait for the reply.
+                let _ = answers.remove(&tree).map(|answer| answer.send(reply));
+            }
+        });
+        Ok(reloads)
+    }
+}

@@ -1,0 +1,109 @@
+//! Keeps the revisions of all trees. Queries read the machine as it was last stored, so they need neither its
+//! lock nor the dispatcher.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+#[cfg(feature = "full")]
+use super::machine::Cause;
+use super::machine::{Ledger, Machine};
+use super::store::{Snapshot, Store};
+use crate::runtime::applied::Applied;
+use crate::runtime::saved::Saved;
+
+/// The machine with the ledger of each tree, and the files in which they are stored.
+pub(crate) struct Revisions {
+    machine: Arc<Mutex<Machine>>,
+    stored: ArcSwap<Machine>,
+    store: Store,
+    /// The configuration in effect.
+    pub(super) applied: Arc<ArcSwap<Applied>>,
+    /// The saved variables, which the next start will use.
+    pub(super) saved: Arc<Saved>,
+}
+
+impl Revisions {
+    /// Reads the revisions of the trees that this daemon starts with. `snapshots` has their configurations,
+    /// and `run` is the directory of the run state.
+    pub(in crate::runtime) fn open(
+        applied: Arc<ArcSwap<Applied>>,
+        saved: Arc<Saved>,
+        run: Option<PathBuf>,
+        snapshots: &[Snapshot],
+    ) -> Revisions {
+        let mut store = Store::default();
+        let mut machine = Machine::default();
+        if !snapshots.is_empty() {
+            let applied = applied.load();
+            store = Store::new(run, saved.state_directory(), applied.options().at);
+            machine = read_machine(&store, snapshots, applied.is_continued());
+        }
+
+        let stored = ArcSwap::from_pointee(machine.clone());
+        Revisions { machine: Arc::new(Mutex::new(machine)), stored, store, applied, saved }
+    }
+
+    /// Locks the machine for a step. The caller holds the lock until the step has been stored.
+    pub(super) async fn lock(&self) -> OwnedMutexGuard<Machine> {
+        self.machine.clone().lock_owned().await
+    }
+
+    pub(super) fn try_lock(&self) -> Option<OwnedMutexGuard<Machine>> {
+        self.machine.clone().try_lock_owned().ok()
+    }
+
+    /// Makes a step that has been stored visible to queries.
+    pub(super) fn publish(&self, machine: &Machine) {
+        self.stored.store(Arc::new(machine.clone()));
+    }
+
+    /// Returns the machine as it was last stored.
+    pub(in crate::runtime) fn stored(&self) -> Arc<Machine> {
+        self.stored.load_full()
+    }
+
+    pub(in crate::runtime) fn store(&self) -> &Store {
+        &self.store
+    }
+
+    pub(crate) fn has_tree(&self, tree: &str) -> bool {
+        self.stored().ledgers.contains_key(tree)
+    }
+
+    /// Returns the trees that have revisions, including the removed ones.
+    pub(crate) fn trees(&self) -> Vec<String> {
+        self.stored().ledgers.keys().cloned().collect()
+    }
+
+    /// Returns whether the last apply has changed one of these trees.
+    #[cfg(feature = "full")]
+    pub(crate) fn can_undo(&self, trees: &[String]) -> bool {
+        let stored = self.stored();
+        trees.iter().any(|tree| {
+            let current = stored.ledgers.get(tree).and_then(|ledger| ledger.current());
+            stored.undo.as_ref().is_some_and(|undo| undo.of_tree(tree).is_some())
+                && current.is_none_or(|it| !matches!(it.configuration.cause, Cause::Undo | Cause::Rollback))
+        })
+    }
+}
+
+/// Reads the machine from the run state, and any newer ledgers from the state directory.
+fn read_machine(store: &Store, snapshots: &[Snapshot], is_continued: bool) -> Machine {
+    let mut machine = store.read_machine();
+    if !is_continued {
+        machine.ledgers.retain(|tree, _| snapshots.iter().any(|snapshot| snapshot.source.id == *tree));
+    }
+
+    for tree in snapshots.iter().map(|snapshot| &snapshot.source.id) {
+        let known = machine.ledgers.get(tree).map_or(0, Ledger::last_number);
+        // A daemon that follows another must not wait for a disk.
+        if known == 0 || !is_continued {
+            let newer = store.read_ledger(tree).filter(|ledger| ledger.last_number() > known);
+            machine.ledgers.extend(newer.map(|ledger| (tree.clone(), ledger)));
+        }
+    }
+    machine
+}
