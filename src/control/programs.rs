@@ -18,8 +18,8 @@ pub(super) async fn list<H: DaemonApi>(
     let tree = params.take("tree");
     let from_file = params.flag("from_file")?;
     params.finish()?;
-    let runtime = server.daemon.handle()?;
-    let listings = run_blocking(move || runtime.programs(tree.as_deref(), from_file)).await;
+    let groups = server.daemon.handle()?.program_groups();
+    let listings = run_blocking(move || groups.list(tree.as_deref(), from_file)).await;
     Ok(json(StatusCode::OK, &listings.map_err(refused)?))
 }
 
@@ -35,12 +35,12 @@ pub(super) async fn change<H: DaemonApi>(
     let who = peer.requester(&mut params);
     params.finish()?;
 
-    let runtime = server.daemon.handle()?;
+    let groups = server.daemon.handle()?.program_groups();
     let result = match (action.as_str(), group) {
-        ("add", Some(group)) => runtime.change_groups(&tree, GroupChange::Add(group), who).await,
-        ("remove", Some(group)) => runtime.change_groups(&tree, GroupChange::Remove(Some(group)), who).await,
+        ("add", Some(group)) => groups.change(&tree, GroupChange::Add(group), who).await,
+        ("remove", Some(group)) => groups.change(&tree, GroupChange::Remove(Some(group)), who).await,
         // The programs must start again even if the client disconnects while they are stopping.
-        ("reload", None) => match runtime.reload_programs(tree, who).await {
+        ("reload", None) => match groups.reload(tree, who).await {
             Ok(reload) => tokio::task::spawn(reload)
                 .await
                 .map_err(|_| refused(crate::runtime::apply::Refused::Closed))?,

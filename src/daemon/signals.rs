@@ -110,9 +110,11 @@ pub(super) async fn handle_signals(
     let first = loop {
         match signals.recv().await {
             Some(signal) if is_shutdown(signal) => break signal,
-            Some(libc::SIGUSR2) if handle.drop_in_tree().is_some() => handle.record().look_at_files(),
+            Some(libc::SIGUSR2) if handle.program_groups().drop_in_tree().is_some() => {
+                handle.record().look_at_files()
+            }
             Some(libc::SIGHUP) => {
-                if let Some(tree) = handle.drop_in_tree() {
+                if let Some(tree) = handle.program_groups().drop_in_tree() {
                     log_request(libc::SIGHUP, "restart");
                     drop(spawn(reload_on_sighup(handle.clone(), tree)));
                     continue;
@@ -133,7 +135,7 @@ pub(super) async fn handle_signals(
 
     // A `shutdown` command arrives as a signal too. It does not count, because Kubernetes sends its one
     // SIGTERM after the `preStop` hook that has run the command.
-    let is_drop_in = handle.drop_in_tree().is_some();
+    let is_drop_in = handle.program_groups().drop_in_tree().is_some();
     let mut received = 1;
     let mut is_repeated = || {
         received += 1;
@@ -210,7 +212,8 @@ fn stopping_services(handle: &Handle, only_names: bool) -> String {
 
 /// Handles SIGHUP as supervisord does, except that the programs keep running if the file is invalid.
 async fn reload_on_sighup(handle: Handle, tree: String) {
-    let result = match handle.reload_programs(tree, Who { by: "SIGHUP".to_owned(), text: None }).await {
+    let result = match handle.program_groups().reload(tree, Who { by: "SIGHUP".to_owned(), text: None }).await
+    {
         Ok(reload) => reload.await,
         Err(refusal) => Err(refusal),
     };

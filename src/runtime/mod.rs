@@ -30,6 +30,9 @@
 //! | `programs`, `supervisord` | Change the groups of a `supervisord.conf`, and serve its event listeners. |
 //! | `command` | Runs helper commands for woodward itself. |
 //! | `own_unit` | Keeps systemd from restarting woodward after a shutdown. |
+//!
+//! Other modules reach all of this through a [`Handle`]. Changes, revisions and supervisord's groups have
+//! types of their own, which its methods `changes`, `revisions` and `program_groups` return.
 
 mod annotations;
 pub mod applied;

@@ -2,12 +2,14 @@
 //! ordinary apply.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use serde::{Deserialize, Serialize};
 
 use super::applied::{Applied, Source};
 use super::apply::{Operation, Refused, Wanted};
-use super::changes::{Refusal, Terms};
+use super::changes::{Changes, Refusal, Terms};
 use super::{Handle, Who};
 use crate::import::supervisord::direct::{Group, Programs, TREE_VARIABLE};
 use crate::tree::{self, Files, Options};
@@ -70,10 +72,24 @@ fn terms(who: Who) -> Terms {
     Terms { who, skips_trials: true, ..Terms::default() }
 }
 
+/// The groups of all trees that run from a `supervisord.conf`.
+#[derive(Clone)]
+pub(crate) struct ProgramGroups {
+    applied: Arc<ArcSwap<Applied>>,
+    changes: Changes,
+}
+
 impl Handle {
+    /// Returns the interface to supervisord's groups.
+    pub(crate) fn program_groups(&self) -> ProgramGroups {
+        ProgramGroups { applied: self.applied.clone(), changes: self.changes() }
+    }
+}
+
+impl ProgramGroups {
     /// Returns the groups that are in use or, with `from_file`, those that the files have now. It blocks on
     /// the file system.
-    pub(crate) fn programs(&self, only: Option<&str>, from_file: bool) -> Result<Vec<Listing>, Refused> {
+    pub(crate) fn list(&self, only: Option<&str>, from_file: bool) -> Result<Vec<Listing>, Refused> {
         let applied = self.applied.load_full();
         let mut listings = Vec::new();
         for source in applied.sources().iter().filter(|source| only.is_none_or(|tree| source.id == tree)) {
@@ -96,14 +112,9 @@ impl Handle {
     }
 
     /// Applies a change. It waits until removed processes have exited, but not until added ones are up.
-    pub(crate) async fn change_groups(
-        &self,
-        tree: &str,
-        change: GroupChange,
-        who: Who,
-    ) -> Result<(), Refusal> {
+    pub(crate) async fn change(&self, tree: &str, change: GroupChange, who: Who) -> Result<(), Refusal> {
         let is_removal = matches!(change, GroupChange::Remove(_));
-        let mut following = self.changes().submit(Operation::Groups(tree.to_owned(), change), terms(who));
+        let mut following = self.changes.submit(Operation::Groups(tree.to_owned(), change), terms(who));
         following.switched().await?;
         if is_removal {
             following.finished().await?;
@@ -112,7 +123,7 @@ impl Handle {
     }
 
     /// Checks the file of a tree. The returned future stops all programs, and then starts those of the file.
-    pub(crate) async fn reload_programs(
+    pub(crate) async fn reload(
         &self,
         tree: String,
         who: Who,
@@ -123,11 +134,11 @@ impl Handle {
         let file: PathBuf = source.file.clone();
         let check = tokio::task::spawn_blocking(move || in_file(&applied, &source).map(drop));
         check.await.map_err(|_| Refused::Closed)??;
-        let handle = self.clone();
+        let groups = self.clone();
         Ok(async move {
-            handle.change_groups(&tree, GroupChange::Remove(None), who.clone()).await?;
+            groups.change(&tree, GroupChange::Remove(None), who.clone()).await?;
             let operation = Operation::Wanted(Wanted::File(Some(file), Vec::new()));
-            handle.changes().submit(operation, terms(who)).switched().await.map(drop)
+            groups.changes.submit(operation, terms(who)).switched().await.map(drop)
         })
     }
 }

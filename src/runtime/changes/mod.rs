@@ -256,7 +256,7 @@ impl Changes {
         let describe = |it: &Snapshot| Configuration::new(it.identity(), cause, it.summary(None));
         let trees: Vec<_> = snapshots.iter().map(|it| (it.source.id.clone(), describe(it))).collect();
         // `supervisord` names its `AUTO` log files differently at each start, so its revisions always differ.
-        let drop_in = self.runtime.drop_in_tree();
+        let drop_in = self.runtime.program_groups().drop_in_tree();
         for (tree, running) in trees.iter().filter(|(tree, _)| drop_in.as_ref() != Some(tree)) {
             let last = machine.ledgers.get(tree).and_then(machine::Ledger::last_live);
             if let Some(last) = last.filter(|last| is_cold && last.configuration.identity != running.identity)
