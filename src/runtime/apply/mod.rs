@@ -219,15 +219,9 @@ impl Applier<'_> {
     /// each.
     pub(super) async fn switch(&self, id: u64, batch: Batch) -> Result<Vec<Forecast>, Refused> {
         let Batch {
-            earlier,
-            removals,
-            proposals,
-            changes_only_limits,
-            no_longer_invalid,
-            limits,
-            terms: Terms { who, .. },
-            ..
+            earlier, removals, proposals, changes_only_limits, no_longer_invalid, limits, terms, ..
         } = batch;
+        let who = &terms.who;
 
         let _trial = match limits.as_ref().zip(proposals.first()) {
             Some((set, proposal)) => self.try_limits(set, &proposal.plan).await?,
@@ -248,7 +242,7 @@ impl Applier<'_> {
             let removed = self.remove_tree(tree, false, expected, who.clone()).await;
             let reload = removed.map_err(|refused| after(refused, &forecasts))?;
             forecasts.push(reload.forecast.clone());
-            self.changes.report_switch(id, reload, last_generation, false).await;
+            self.changes.report_switch(id, &terms, reload, last_generation, false).await;
         }
 
         for proposal in proposals {
@@ -258,11 +252,11 @@ impl Applier<'_> {
             });
             if let Some(revision) = proposal.revision.as_ref().filter(|_| proposal.is_joined) {
                 let counts = format!("the same as revision {}, which is under way", revision.number);
-                self.runtime.record.fact(applied_event(&proposal.source.id, &counts, None, &who));
+                self.runtime.record.fact(applied_event(&proposal.source.id, &counts, None, who));
             }
 
             let is_joined = proposal.is_joined;
-            let reload = self.propose(proposal, is_joined, &who).await;
+            let reload = self.propose(proposal, is_joined, who).await;
             let mut reload = reload.map_err(|refused| after(refused, &forecasts))?;
             reload.forecast.digest = None;
             forecasts.push(reload.forecast.clone());
@@ -270,7 +264,7 @@ impl Applier<'_> {
             if let Some(undo) = undo {
                 self.changes.feed(Event::Undoable(undo)).await;
             }
-            self.changes.report_switch(id, reload, last_generation, changes_only_limits).await;
+            self.changes.report_switch(id, &terms, reload, last_generation, changes_only_limits).await;
         }
 
         self.forget_invalid_trees(&no_longer_invalid)?;

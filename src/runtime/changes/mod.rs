@@ -111,8 +111,6 @@ struct Pending {
     refusal: Option<Refusal>,
     /// For a rollback or an undo, the revision that it restores in each tree.
     restores: HashMap<String, u64>,
-    /// See [`Terms::skips_trials`].
-    skips_trials: bool,
 }
 
 /// What this daemon keeps in memory about the changes that are under way.
@@ -231,7 +229,6 @@ impl Changes {
 
             let machine = changes.revisions.lock().await;
             changes.progress.with_pending(machine.next_id(), |pending| {
-                pending.skips_trials = terms.skips_trials;
                 pending.saved_request = deferral::SavedRequest::of(&operation);
                 (pending.request, pending.follower) = (Some((operation, terms)), Some(follower));
             });
@@ -444,11 +441,17 @@ impl Changes {
     }
 
     /// Reports that the engine has one tree of a change, and watches what comes of it.
-    pub(super) async fn report_switch(&self, id: u64, reload: Reload, last_generation: u64, is_limit: bool) {
+    pub(super) async fn report_switch(
+        &self,
+        id: u64,
+        terms: &Terms,
+        reload: Reload,
+        last_generation: u64,
+        is_limit: bool,
+    ) {
         let tree = reload.forecast.tree.clone();
         let stored = self.revisions.stored();
         let part = stored.change(id).and_then(|change| change.parts.iter().find(|part| part.tree == tree));
-        let skips_trials = self.progress.with_pending(id, |pending| pending.skips_trials);
         self.feed(Event::Switched { id, tree }).await;
         let (subject, includes_unfinished) = match part.map(|part| part.role) {
             Some(Role::Creates(number)) => (Subject::Revision(number), true),
@@ -456,7 +459,13 @@ impl Changes {
             Some(Role::Removes) => (Subject::Change(id), false),
             Some(Role::Joins(_)) | None => return,
         };
-        self.watch(Watch { subject, reload, last_generation, includes_unfinished, skips_trials });
+        self.watch(Watch {
+            subject,
+            reload,
+            last_generation,
+            includes_unfinished,
+            skips_trials: terms.skips_trials,
+        });
     }
 
     async fn refuse(&self, id: u64, refusal: Refusal, invalid: Option<(String, Configuration)>) {
