@@ -1,0 +1,228 @@
+//! Finds the running daemons, and queries them all at once, so that a hung daemon does not hide the others.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use http::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use super::request::{RequestError, fetch, get, parse, replaceable_daemon_pid};
+use crate::control::message::{Daemon, Problem};
+use crate::control::places::Host;
+use crate::util::report::Code;
+
+/// The shorter timeout that applies once another daemon has responded, so that its answer is not held back.
+const TIMEOUT_BESIDE_OTHERS: Duration = Duration::from_secs(2);
+
+/// A daemon that has responded.
+#[derive(Clone, Debug)]
+pub struct Endpoint {
+    /// The path of its socket.
+    pub socket: PathBuf,
+    /// The daemon's description of itself.
+    pub daemon: Daemon,
+}
+
+/// The fields of `GET /v1` that [`Daemon`] cannot gain, because it is public. Older daemons omit them.
+#[derive(Default, Deserialize)]
+pub(super) struct Details {
+    #[serde(default)]
+    pub warnings: Vec<String>,
+    #[cfg(feature = "full")]
+    pub in_cluster: Option<bool>,
+    pub has_problems: Option<bool>,
+}
+
+/// The details of the daemons that were found, by socket.
+pub(super) type DetailsBySocket = BTreeMap<PathBuf, Details>;
+
+/// The daemons that responded, of which there is at least one, and the error for those that did not.
+#[derive(Clone, Debug, Default)]
+pub struct Answers {
+    /// The daemons that responded, sorted by socket name.
+    pub endpoints: Vec<Endpoint>,
+    /// The error for the daemons that did not respond. Their trees may be running.
+    pub silent: Option<Problem>,
+}
+
+impl Answers {
+    /// Keeps the endpoints whose result in `results` is a success, and adds the errors to `silent`. Fails if
+    /// no endpoint is left.
+    pub fn without_silent<T>(&self, results: Vec<Result<T, Problem>>) -> Result<Answers, Problem> {
+        let mut endpoints = Vec::new();
+        let mut silent = Vec::from_iter(self.silent.clone());
+        for (endpoint, answer) in self.endpoints.iter().zip(results) {
+            match answer {
+                Ok(_) => endpoints.push(endpoint.clone()),
+                Err(problem) => silent.push(problem),
+            }
+        }
+        match together(silent) {
+            Some(problem) if endpoints.is_empty() => Err(problem),
+            silent => Ok(Answers { endpoints, silent }),
+        }
+    }
+}
+
+/// Returns the running daemons, or only the one at `socket` if that is given. This is the async form of
+/// [`Client::find`](super::Client::find).
+pub async fn find(socket: Option<&Path>, host: &Host) -> Result<Vec<Endpoint>, Problem> {
+    look(socket, host).await.map(|answers| answers.endpoints)
+}
+
+/// Like [`find`], but also returns the error for daemons that did not respond.
+pub async fn look(socket: Option<&Path>, host: &Host) -> Result<Answers, Problem> {
+    let found = match socket {
+        Some(socket) => discover_one(socket).await,
+        None => discover_all(host).await,
+    };
+    found.map(|(answers, _)| answers)
+}
+
+/// Queries these daemons again, because one may have hung since it was found. Returns those that respond, and
+/// the error for the others.
+pub async fn hear(endpoints: &[&Endpoint]) -> (Vec<Endpoint>, Option<Problem>) {
+    let mut there = Vec::new();
+    let mut away = Vec::new();
+    for (socket, answer) in identify_all(endpoints.iter().map(|one| one.socket.clone()).collect()).await {
+        match answer {
+            Ok((endpoint, _)) => there.push(endpoint),
+            Err(miss) => away.push(miss.into_problem(&socket)),
+        }
+    }
+    (there, together(away))
+}
+
+/// Sends the same GET request to all daemons at once, and returns the results in the same order. Once one
+/// daemon has responded, the others get a shorter timeout.
+pub async fn ask_all<T: DeserializeOwned + Send + 'static>(
+    endpoints: &[Endpoint],
+    uri: &'static str,
+) -> Vec<Result<T, Problem>> {
+    let sockets = endpoints.iter().map(|one| one.socket.clone()).collect();
+    let answers =
+        query_concurrently(sockets, |socket| async move { get(Method::GET, &socket, uri).await }).await;
+    answers.into_iter().map(|(socket, answer)| answer.map_err(|miss| miss.into_problem(&socket))).collect()
+}
+
+/// Queries one socket for its trees.
+pub(super) async fn discover_one(socket: &Path) -> Result<(Answers, DetailsBySocket), Problem> {
+    let (endpoint, details) = identify(socket).await.map_err(|miss| miss.into_problem(socket))?;
+    Ok((Answers { endpoints: vec![endpoint], silent: None }, [(socket.to_owned(), details)].into()))
+}
+
+/// Queries every socket of the host for its trees.
+pub(super) async fn discover_all(host: &Host) -> Result<(Answers, DetailsBySocket), Problem> {
+    let mut all_details = DetailsBySocket::new();
+    let mut endpoints: Vec<Endpoint> = Vec::new();
+    let mut others = Vec::new();
+    let mut silent = Vec::new();
+    for (socket, answer) in identify_all(host.sockets()).await {
+        match answer {
+            Ok((endpoint, details)) => {
+                endpoints.push(endpoint);
+                all_details.insert(socket, details);
+            }
+            Err(RequestError::Connect(error)) if error.kind() == ErrorKind::PermissionDenied => {
+                others.push(socket)
+            }
+            Err(RequestError::Connect(_)) => {}
+            Err(miss) => silent.push(miss.into_problem(&socket)),
+        }
+    }
+
+    for (at, one) in endpoints.iter().enumerate() {
+        for other in &endpoints[at + 1..] {
+            if let Some(id) = one.daemon.trees.iter().find(|id| other.daemon.trees.contains(id)) {
+                let (one, other) = (one.socket.display(), other.socket.display());
+                let error = format!("{id} is ambiguous: both {one} and {other} have a tree with that id");
+                return Err(Problem::with_code(Code::Usage, error)
+                    .hint("choose one with --socket PATH or WOODWARD_SOCKET"));
+            }
+        }
+    }
+
+    if !endpoints.is_empty() {
+        // A daemon that denies access belongs to another user, and is ignored.
+        silent.retain(|problem| problem.code == Code::TryAgain.number());
+        return Ok((Answers { endpoints, silent: together(silent) }, all_details));
+    }
+    if let Some(problem) = together(silent) {
+        return Err(problem);
+    }
+
+    let looked: Vec<String> = host.searched().iter().map(|dir| dir.display().to_string()).collect();
+    let error = format!("cannot reach a daemon: no woodward runs here (looked in {})", looked.join(", "));
+    Err(Problem::with_code(Code::NoDaemon, error).hint(match others.first() {
+        Some(socket) => {
+            format!("{} belongs to another user; run the command as that user or as root", socket.display())
+        }
+        None => {
+            let hint = "start one with woodward run FILE, or use --socket PATH if its socket is elsewhere";
+            match (host.uid == 0 && !host.named).then(|| host.socket_of_another_user()).flatten() {
+                Some(socket) => format!("{hint}; another user has the socket {}", socket.display()),
+                None => hint.to_owned(),
+            }
+        }
+    }))
+}
+
+/// Merges several problems into one, with the code and hint of the first.
+pub fn together(problems: Vec<Problem>) -> Option<Problem> {
+    problems.into_iter().reduce(|first, next| Problem { error: first.error + "\n" + &next.error, ..first })
+}
+
+async fn identify_all(sockets: Vec<PathBuf>) -> Vec<(PathBuf, Result<(Endpoint, Details), RequestError>)> {
+    query_concurrently(sockets, |socket| async move { identify(&socket).await }).await
+}
+
+/// Queries all sockets concurrently, and returns the results in the same order. Once one daemon has
+/// responded, the others get a shorter timeout.
+async fn query_concurrently<
+    T: Send + 'static,
+    A: Future<Output = Result<T, RequestError>> + Send + 'static,
+>(
+    sockets: Vec<PathBuf>,
+    ask: impl Fn(PathBuf) -> A,
+) -> Vec<(PathBuf, Result<T, RequestError>)> {
+    let mut asked = JoinSet::new();
+    for (at, socket) in sockets.iter().cloned().enumerate() {
+        let answer = ask(socket);
+        asked.spawn(async move { (at, answer.await) });
+    }
+
+    let mut answers = BTreeMap::new();
+    let mut until = None;
+    loop {
+        let next = match until {
+            Some(until) => timeout_at(until, asked.join_next()).await.unwrap_or(None),
+            None => asked.join_next().await,
+        };
+        let Some(next) = next else { break };
+        let Ok((at, answer)) = next else { continue };
+        if answer.is_ok() {
+            until.get_or_insert_with(|| Instant::now() + TIMEOUT_BESIDE_OTHERS);
+        }
+        answers.insert(at, answer);
+    }
+
+    let mut all = Vec::new();
+    for (at, socket) in sockets.into_iter().enumerate() {
+        let answer = match answers.remove(&at) {
+            Some(answer) => answer,
+            None => Err(RequestError::TimedOut(TIMEOUT_BESIDE_OTHERS, replaceable_daemon_pid(&socket).await)),
+        };
+        all.push((socket, answer));
+    }
+    all
+}
+
+async fn identify(socket: &Path) -> Result<(Endpoint, Details), RequestError> {
+    let body = fetch(Method::GET, socket, "/v1").await?;
+    Ok((Endpoint { socket: socket.to_owned(), daemon: parse(&body)? }, parse(&body).unwrap_or_default()))
+}

@@ -1,0 +1,284 @@
+//! The client of the control API: finds the running daemons and sends requests to them.
+//!
+//! If a socket is given, only that daemon is used. Otherwise every socket in the caller's own directories and
+//! in `/run/woodward` is queried for its trees, and the PATH argument selects the daemon. The methods of
+//! [`Client`] block, and drive the connections on a single-threaded runtime. They are built on the async
+//! functions in `discovery`, which finds the daemons, and in `request`, which talks to one daemon.
+
+mod discovery;
+mod request;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::time::Duration;
+
+use http::Method;
+use serde::de::DeserializeOwned;
+use tokio::runtime::{Builder, Runtime};
+use tokio::sync::mpsc;
+use tokio::task::spawn;
+use tokio::time::{sleep, timeout};
+
+use super::message::{Found, Problem, Shown};
+use super::places::Host;
+use super::resolve;
+use crate::record::condition::{Condition, Report};
+use crate::record::problems::ProblemList;
+use crate::util::report::Code;
+pub use discovery::{Answers, Endpoint, ask_all, find, hear, look, together};
+use discovery::{DetailsBySocket, discover_all, discover_one};
+pub(crate) use request::{REQUESTER_VARIABLE, with_requester};
+#[cfg(feature = "full")]
+pub(crate) use request::{act_for, replaceable_daemon_pid};
+pub use request::{ask, encode, follow, lines, open, silent};
+use request::{fetch, parse, stream};
+
+/// The exit code for a usage error, which a daemon also returns if it does not have the requested item.
+pub const MISSING: u8 = Code::Usage.number();
+
+/// A blocking client for one or more daemons.
+pub struct Client {
+    runtime: Runtime,
+    endpoints: Vec<Endpoint>,
+    silent: Option<Problem>,
+    details: DetailsBySocket,
+}
+
+impl Client {
+    /// Finds the running daemons, or only the one at `socket` if that is given. Fails if none responds.
+    pub fn find(socket: Option<&Path>, host: &Host) -> Result<Client, Problem> {
+        match socket {
+            Some(socket) => Client::at(socket),
+            None => Client::with(discover_all(host)),
+        }
+    }
+
+    /// Returns a client for the daemon at `socket`. Fails if it does not respond.
+    pub(crate) fn at(socket: &Path) -> Result<Client, Problem> {
+        Client::with(discover_one(socket))
+    }
+
+    fn with(
+        discovery: impl Future<Output = Result<(Answers, DetailsBySocket), Problem>>,
+    ) -> Result<Client, Problem> {
+        let runtime = Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| Problem::with_code(Code::Failed, format!("cannot query a daemon: {error}")))?;
+        let (Answers { endpoints, silent }, details) = runtime.block_on(discovery)?;
+        Ok(Client { runtime, endpoints, silent, details })
+    }
+
+    /// Runs a future, such as [`ask`] or [`open`], to completion on the client's runtime.
+    pub fn wait<F: Future>(&self, asks: F) -> F::Output {
+        self.runtime.block_on(asks)
+    }
+
+    /// Returns the daemons that were found, sorted by socket name.
+    pub fn endpoints(&self) -> &[Endpoint] {
+        &self.endpoints
+    }
+
+    /// Returns the error for daemons that did not respond. Their trees may be running, but their state is
+    /// unknown.
+    pub fn silent(&self) -> Option<&Problem> {
+        self.silent.as_ref()
+    }
+
+    /// Returns both [`Client::endpoints`] and [`Client::silent`], for callers that use the async functions.
+    pub fn answers(&self) -> Answers {
+        Answers { endpoints: self.endpoints.clone(), silent: self.silent.clone() }
+    }
+
+    /// Resolves the PATH argument `asked` to one daemon and a full path.
+    pub fn locate(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
+        let mut all = Vec::new();
+        let mut nearest = None;
+        for endpoint in &self.endpoints {
+            let found: Found = self.get(endpoint, &format!("/v1/find?path={}", encode(asked)))?;
+            nearest = nearest.or(found.nearest);
+            all.extend(found.paths.into_iter().map(|path| (endpoint, path)));
+        }
+
+        // An exact match wins over paths that merely end with the same components.
+        if let Some(at) = all.iter().position(|(_, path)| path == asked.trim_matches('/')) {
+            return Ok(all.swap_remove(at));
+        }
+        match all.len() {
+            1 => Ok(all.swap_remove(0)),
+            0 => {
+                // The path may belong to the daemon that does not respond.
+                if let Some(silent) = &self.silent {
+                    return Err(silent.clone());
+                }
+                let problem = Problem::with_code(Code::Usage, format!("cannot find {asked}: no such path"));
+                Err(match nearest {
+                    Some(path) => problem.hint(format!("did you mean {path}?")),
+                    None => problem.hint("list all paths with woodward status"),
+                })
+            }
+            _ => {
+                let paths: Vec<String> = all.into_iter().map(|(_, path)| path).collect();
+                let error = format!("{asked} is ambiguous; it matches:{}", resolve::listed(&paths));
+                Err(Problem { paths, ..Problem::with_code(Code::Usage, error).hint("use a longer path") })
+            }
+        }
+    }
+
+    /// Like [`Client::locate`], for queries about the past. It also finds the dynamic children that finished
+    /// last, which `/v1/find` leaves out because no command can act on them.
+    pub(crate) fn locate_recorded(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
+        let problem = match self.locate(asked) {
+            Err(problem) if problem.code == MISSING && problem.paths.is_empty() => problem,
+            result => return result,
+        };
+
+        let uri = format!("/v1/why?path={}", encode(asked));
+        let found = self.endpoints.iter().find_map(|endpoint| {
+            let why: crate::record::why::Why = self.get(endpoint, &uri).ok()?;
+            Some((endpoint, why.path))
+        });
+        found.ok_or(problem)
+    }
+
+    /// Like [`Client::locate`], for commands that change something. While a daemon is not responding, only a
+    /// full path is accepted, because a suffix could also match one of that daemon's paths.
+    pub fn locate_to_change(&self, asked: &str) -> Result<(&Endpoint, String), Problem> {
+        let (endpoint, path) = self.locate(asked)?;
+        match &self.silent {
+            Some(silent) if path != asked.trim_matches('/') => Err(silent.clone().hint(format!(
+                "the unresponsive daemon may also have a match for {asked}; if you mean {path}, use that full path"
+            ))),
+            _ => Ok((endpoint, path)),
+        }
+    }
+
+    /// Sends a GET request to one daemon and parses the JSON response.
+    pub fn get<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
+        self.request(Method::GET, &endpoint.socket, uri)
+    }
+
+    /// Returns the status of `top` and everything below it. `top` is a full path, or empty for all trees.
+    pub(crate) fn status(&self, endpoint: &Endpoint, top: &str) -> Result<Report, Problem> {
+        let separator = if top.is_empty() { "" } else { "/" };
+        match self.get(endpoint, &format!("/v1/status{separator}{}?compact", encode(top))) {
+            // An older daemon refuses the parameter. It may also report no conditions, which depend on the
+            // rest of the tree.
+            Err(problem) if problem.code == MISSING => {
+                Ok(self.get::<Report>(endpoint, "/v1/status")?.subtree(top))
+            }
+            response => response,
+        }
+    }
+
+    /// Returns the details of the child at the full path `path`. Its rows and siblings may be missing.
+    pub(crate) fn show_briefly(&self, endpoint: &Endpoint, path: &str) -> Result<Shown, Problem> {
+        let uri = format!("/v1/show/{}", encode(path));
+        match self.get(endpoint, &format!("{uri}?brief")) {
+            // An older daemon refuses the parameter.
+            Err(problem) if problem.code == MISSING => self.get(endpoint, &uri),
+            response => response,
+        }
+    }
+
+    /// Returns the open problems of a daemon. An older daemon, the small build and an embedded tree keep no
+    /// list.
+    pub(crate) fn problems(&self, endpoint: &Endpoint) -> Option<ProblemList> {
+        self.get(endpoint, "/v1/problems").ok()
+    }
+
+    /// Returns the open problems of a daemon, given the status of its subtree `top`. They are not requested
+    /// while all is well, because the daemon would survey all of its trees.
+    pub(crate) fn problems_beside(&self, endpoint: &Endpoint, top: &str, report: &Report) -> ProblemList {
+        let is_well = report.roots().all(|root| root.verdict.condition == Condition::Healthy);
+        let has_problems = self.details.get(&endpoint.socket).and_then(|details| details.has_problems);
+
+        let listed = match has_problems {
+            Some(false) | None if is_well => return ProblemList::default(),
+            Some(_) => self.problems(endpoint),
+            None => None,
+        };
+        // The root cause of a part of a tree may be outside of that part.
+        let derived = || (!top.contains('/')).then(|| ProblemList::derive(report, crate::os::clock::wall()));
+
+        listed.or_else(derived).unwrap_or_default().about(&[top.to_owned()])
+    }
+
+    /// Returns what a daemon could not read or keep when it was found. An older daemon reports nothing.
+    pub(crate) fn storage_warnings(&self, endpoint: &Endpoint) -> Vec<String> {
+        self.details.get(&endpoint.socket).map(|details| details.warnings.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether a daemon's list had a problem or a silence when the daemon was found.
+    #[cfg(feature = "full")]
+    pub(crate) fn may_have_problems(&self, endpoint: &Endpoint) -> bool {
+        self.details.get(&endpoint.socket).is_some_and(|details| details.has_problems == Some(true))
+    }
+
+    /// Returns whether a daemon is known not to be a node of a cluster.
+    #[cfg(feature = "full")]
+    pub(crate) fn is_standalone(&self, endpoint: &Endpoint) -> bool {
+        self.details.get(&endpoint.socket).is_some_and(|details| details.in_cluster == Some(false))
+    }
+
+    /// Sends a POST request that completes immediately, and parses the JSON response.
+    pub fn post<T: DeserializeOwned>(&self, endpoint: &Endpoint, uri: &str) -> Result<T, Problem> {
+        self.request(Method::POST, &endpoint.socket, uri)
+    }
+
+    fn request<T: DeserializeOwned>(&self, method: Method, socket: &Path, uri: &str) -> Result<T, Problem> {
+        let body = self.runtime.block_on(fetch(method, socket, uri));
+        body.and_then(|body| parse(&body)).map_err(|miss| miss.into_problem(socket))
+    }
+
+    /// Sends requests to several daemons at once, and calls `line` for each JSON line of their responses.
+    /// Returns when all responses have ended, or at the first error.
+    pub fn stream(
+        &self,
+        method: &Method,
+        questions: Vec<(&Endpoint, String)>,
+        mut line: impl FnMut(&str) -> Result<(), Problem>,
+    ) -> Result<(), Problem> {
+        self.stream_for(Duration::MAX, method, questions, &mut line).unwrap_or(Ok(()))
+    }
+
+    /// Like [`Client::stream`], but returns `None` once `time` has passed.
+    pub(crate) fn stream_for(
+        &self,
+        time: Duration,
+        method: &Method,
+        questions: Vec<(&Endpoint, String)>,
+        line: &mut dyn FnMut(&str) -> Result<(), Problem>,
+    ) -> Option<Result<(), Problem>> {
+        let streaming = async {
+            let (sender, mut receiver) = mpsc::channel(64);
+            for (endpoint, uri) in questions {
+                let sender = sender.clone();
+                let method = method.clone();
+                let socket = endpoint.socket.clone();
+                spawn(async move {
+                    if let Err(miss) = stream(method, &socket, &uri, &sender).await {
+                        // The receiver is dropped after the first error, so this send may fail.
+                        let _ = sender.send(Err(miss.into_problem(&socket))).await;
+                    }
+                });
+            }
+            drop(sender);
+
+            while let Some(item) = receiver.recv().await {
+                line(&item?)?;
+            }
+            Ok(())
+        };
+
+        self.runtime.block_on(async { timeout(time, streaming).await.ok() })
+    }
+
+    /// Sleeps for `time`, for use between polls.
+    pub fn pause(time: Duration) {
+        if let Ok(runtime) = Builder::new_current_thread().enable_time().build() {
+            runtime.block_on(async { sleep(time).await });
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Sends one request to one daemon, and turns each way in which it can fail into an error with a hint.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use http::{Method, Response};
+use serde::de::DeserializeOwned;
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::control::message::Problem;
+use crate::control::transport::{self, Incoming, TransportError};
+use crate::util::report::Code;
+use crate::util::values::durations;
+
+/// A daemon that does not respond within this time is considered hung.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The time between two attempts to connect to a daemon whose listen backlog is full.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// The exit code when permission was denied.
+const NOT_PERMITTED: u8 = Code::NotPermitted.number();
+
+/// The variable in which the bridge names the operator on another host that a command runs for.
+pub(crate) const REQUESTER_VARIABLE: &str = "WOODWARD_REQUESTER";
+
+static REQUESTER: OnceLock<Option<String>> = OnceLock::new();
+
+/// Names the operator in all later requests that change something.
+#[cfg(feature = "full")]
+pub(crate) fn act_for(operator: String) {
+    let _ = REQUESTER.set(Some(operator));
+}
+
+/// Returns `uri` with the operator that this process acts for, or `None` if there is none or `uri` names one
+/// already.
+pub(crate) fn with_requester(uri: &str) -> Option<String> {
+    let by = REQUESTER.get_or_init(|| std::env::var(REQUESTER_VARIABLE).ok()).as_ref()?;
+    let separator = if uri.contains('?') { '&' } else { '?' };
+    (!uri.split(['?', '&']).any(|pair| pair.starts_with("by=")))
+        .then(|| format!("{uri}{separator}by={}", encode(by)))
+}
+
+/// Sends one request to the daemon at `socket` and parses the JSON response.
+pub async fn ask<T: DeserializeOwned>(method: Method, socket: &Path, uri: &str) -> Result<T, Problem> {
+    get(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
+}
+
+/// Sends a request to the daemon at `socket` and returns the response for streaming. There is no timeout,
+/// because some responses take long.
+pub async fn open(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, Problem> {
+    send(method, socket, uri).await.map_err(|miss| miss.into_problem(socket))
+}
+
+/// Sends a request to the daemon at `socket` and forwards the lines of the response, until it ends or the
+/// receiver is dropped.
+pub async fn follow(
+    method: Method,
+    socket: &Path,
+    uri: &str,
+    lines: &mpsc::Sender<Result<String, Problem>>,
+) -> Result<(), Problem> {
+    stream(method, socket, uri, lines).await.map_err(|miss| miss.into_problem(socket))
+}
+
+/// Forwards the lines of a response, until it ends or the receiver is dropped.
+pub async fn lines(answer: Response<Incoming>, lines: &mpsc::Sender<Result<String, Problem>>) {
+    // An error only means that the daemon has gone away, which ends the stream too.
+    let _ = forward_lines(answer.into_body(), lines).await;
+}
+
+/// Returns the error for a daemon that has not responded for `time`.
+pub async fn silent(socket: &Path, time: Duration) -> Problem {
+    RequestError::TimedOut(time, replaceable_daemon_pid(socket).await).into_problem(socket)
+}
+
+/// Percent-encodes `text` for use in a URL. The characters that are common in paths stay as they are.
+pub fn encode(text: &str) -> String {
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        match byte {
+            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'.' | b'/' | b':' | b'@' | b',' => {
+                encoded.push(char::from(byte));
+            }
+            _ => encoded.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    encoded
+}
+
+/// Why a request failed.
+pub(super) enum RequestError {
+    Connect(std::io::Error),
+    /// The daemon did not respond for this long. The second field is its PID, if known.
+    TimedOut(Duration, Option<i32>),
+    /// The daemon exited or was replaced before its response was complete.
+    Disconnected,
+    InvalidResponse(String),
+    Refused(Problem),
+}
+
+impl From<TransportError> for RequestError {
+    fn from(error: TransportError) -> RequestError {
+        match error {
+            TransportError::Disconnected => RequestError::Disconnected,
+            TransportError::Invalid(why) => RequestError::InvalidResponse(why),
+        }
+    }
+}
+
+impl RequestError {
+    pub(super) fn into_problem(self, socket: &Path) -> Problem {
+        let socket = socket.display();
+
+        match self {
+            RequestError::Refused(problem) => problem,
+            RequestError::Connect(error) if error.kind() == ErrorKind::PermissionDenied => Problem::new(
+                NOT_PERMITTED,
+                format!("cannot access the daemon at {socket}: it belongs to another user"),
+            )
+            .hint("run the command as that user or as root"),
+            RequestError::Connect(error) => {
+                let why = match error.kind() {
+                    ErrorKind::NotFound => "no such socket".to_owned(),
+                    ErrorKind::ConnectionRefused => "no process is listening on it".to_owned(),
+                    _ => error.to_string(),
+                };
+                Problem::with_code(Code::NoDaemon, format!("cannot reach a daemon at {socket}: {why}"))
+                    .hint("start one with woodward run FILE, or choose another --socket")
+            }
+            RequestError::TimedOut(time, pid) => {
+                let time = durations::span(time);
+                let error = format!("no response from the daemon at {socket}: silent for {time}");
+                let hint = pid.map(|pid| {
+                    format!(
+                        "if it stays unresponsive, run kill -9 {pid}; the keeper starts a new daemon and services keep running"
+                    )
+                });
+                Problem { hint, ..Problem::with_code(Code::TryAgain, error) }
+            }
+            RequestError::Disconnected => {
+                Problem::with_code(Code::TryAgain, format!("lost the connection to the daemon at {socket}"))
+                    .hint("try again; after a crash or an upgrade, a new daemon starts within moments")
+            }
+            RequestError::InvalidResponse(why) => Problem::with_code(
+                Code::TryAgain,
+                format!("invalid response from the daemon at {socket}: {why}"),
+            ),
+        }
+    }
+}
+
+/// Returns the PID of the process that listens on `socket`, if it is a daemon that a keeper would replace.
+/// Returns `None` for a program that embeds woodward.
+pub(crate) async fn replaceable_daemon_pid(socket: &Path) -> Option<i32> {
+    let pid = UnixStream::connect(socket).await.ok()?.peer_cred().ok()?.pid()?;
+    let words = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    let mut words = words.split(|byte| *byte == 0).skip(1);
+    (words.next()? == b"daemon" && words.next()? == b"--socket").then_some(pid)
+}
+
+pub(super) async fn get<T: DeserializeOwned>(
+    method: Method,
+    socket: &Path,
+    uri: &str,
+) -> Result<T, RequestError> {
+    parse(&fetch(method, socket, uri).await?)
+}
+
+pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RequestError> {
+    serde_json::from_slice(body).map_err(|error| RequestError::InvalidResponse(error.to_string()))
+}
+
+/// Sends a request and returns the body of the response.
+pub(super) async fn fetch(method: Method, socket: &Path, uri: &str) -> Result<Vec<u8>, RequestError> {
+    let answer = async { read_body(send(method, socket, uri).await?).await };
+    match timeout(TIMEOUT, answer).await {
+        Ok(answer) => answer,
+        Err(_) => Err(RequestError::TimedOut(TIMEOUT, replaceable_daemon_pid(socket).await)),
+    }
+}
+
+pub(super) async fn stream(
+    method: Method,
+    socket: &Path,
+    uri: &str,
+    lines: &mpsc::Sender<Result<String, Problem>>,
+) -> Result<(), RequestError> {
+    forward_lines(send(method, socket, uri).await?.into_body(), lines).await
+}
+
+async fn forward_lines(
+    mut body: Incoming,
+    lines: &mpsc::Sender<Result<String, Problem>>,
+) -> Result<(), RequestError> {
+    let mut rest = Vec::new();
+    while let Some(data) = transport::next_chunk(&mut body).await? {
+        rest.extend_from_slice(&data);
+        let Some(end) = rest.iter().rposition(|byte| *byte == b'\n') else { continue };
+        let tail = rest.split_off(end + 1);
+        for line in String::from_utf8_lossy(&rest).lines() {
+            if lines.send(Ok(line.to_owned())).await.is_err() {
+                return Ok(());
+            }
+        }
+        rest = tail;
+    }
+    Ok(())
+}
+
+async fn read_body(response: Response<Incoming>) -> Result<Vec<u8>, RequestError> {
+    let mut body = response.into_body();
+    let mut bytes = Vec::new();
+    while let Some(data) = transport::next_chunk(&mut body).await? {
+        bytes.extend_from_slice(&data);
+    }
+    Ok(bytes)
+}
+
+/// Sends one request on a new connection. An unsuccessful response is turned into its [`Problem`].
+async fn send(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
+    if let Some(named) = with_requester(uri).filter(|_| method == Method::POST) {
+        match send_as_is(method.clone(), socket, &named).await {
+            // Some endpoints, and daemons of the first release, refuse the parameter before they do anything.
+            Err(RequestError::Refused(problem)) if problem.error.contains("unknown `by=`") => {}
+            response => return response,
+        }
+    }
+    send_as_is(method, socket, uri).await
+}
+
+async fn send_as_is(method: Method, socket: &Path, uri: &str) -> Result<Response<Incoming>, RequestError> {
+    if let Err(exceeded) = crate::util::input::limits::REQUEST_URL.check(uri.len()) {
+        return Err(RequestError::Refused(Problem::with_code(
+            Code::Usage,
+            format!("cannot send the request: {exceeded}"),
+        )));
+    }
+    let stream = loop {
+        match UnixStream::connect(socket).await {
+            // The daemon's listen backlog is full, because it has not accepted connections for a while.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => sleep(RETRY_DELAY).await,
+            connected => break connected.map_err(RequestError::Connect)?,
+        }
+    };
+    let response = transport::send(stream, method, uri).await?;
+    if response.status().is_success() {
+        return Ok(response);
+    }
+    let status = response.status();
+    let body = read_body(response).await?;
+    Err(match serde_json::from_slice(&body) {
+        Ok(problem) => RequestError::Refused(problem),
+        Err(_) => RequestError::InvalidResponse(format!("HTTP status {status}")),
+    })
+}
