@@ -1,0 +1,153 @@
+//! Turns the messages of etcd, the keeper, the dispatcher and clients into the engine's input events.
+
+use woodward_engine::ReqId;
+use woodward_engine::cluster::{Config, Event, Request};
+
+use super::{Requester, Task};
+use crate::cluster::handle::RequestMessage;
+use crate::cluster::runner::{GroupRunner, RunnerMessage};
+use crate::cluster::store::Snapshot;
+use crate::os::clock;
+use crate::os::lease::{LeaseEvent, Refusal};
+use crate::runtime::groups::{Happening, News};
+use crate::util::sync::Locked;
+
+impl Task {
+    pub(super) fn handle_snapshot(&mut self, Snapshot { revision, entries }: Snapshot) {
+        self.read_in_progress = false;
+        self.handle_watch(Event::Read { revision, entries });
+    }
+
+    pub(super) fn handle_watch(&mut self, event: Event) {
+        let read_at = if let Event::Read { revision, .. } = event { Some(revision) } else { None };
+        self.handle_event(event);
+        // The engine may have asked for another read at once, and the watch then starts from that one.
+        if let Some(revision) = read_at.filter(|_| !self.read_in_progress) {
+            self.watch.continue_from(revision, &mut self.cluster);
+        }
+    }
+
+    pub(super) fn handle_lease_event(&mut self, event: LeaseEvent) {
+        match event {
+            LeaseEvent::Began { means, .. } if !means.real_time => {
+                self.cluster.may_last(means.lengthens);
+                let text = "the keeper has no real-time priority: on a busy host it may kill a group too late when the lease expires";
+                self.record_note("kills_late", text.to_owned());
+            }
+            LeaseEvent::Began { means, .. } => self.cluster.may_last(means.lengthens),
+            LeaseEvent::NoWatchdog(why) => self.record_note("kills_late", why),
+            LeaseEvent::Armed { number, refused, .. } => {
+                if let Some(refused) = refused {
+                    self.repair_network(refused);
+                }
+                self.handle_event(Event::Armed { number });
+            }
+            LeaseEvent::Fired { term, ahead, .. } => {
+                self.handle_lease_end();
+                if !ahead.is_zero() {
+                    let ahead = u64::try_from(ahead.as_millis()).unwrap_or(u64::MAX);
+                    self.handle_event(Event::ClockSet { ahead });
+                }
+                self.handle_event(Event::Fired { term });
+            }
+            LeaseEvent::Unguarded => self.handle_event(Event::Unguarded),
+        }
+    }
+
+    /// Restores the addresses and the gate after the kernel has refused a renewal, which means that another
+    /// program has removed them.
+    fn repair_network(&self, refused: Refusal) {
+        let Refusal { messages, errno } = refused;
+        let why = std::io::Error::from_raw_os_error(errno);
+        self.record_network_events(self.network.restore());
+        let text = match self.network.restore_gate() {
+            Ok(false) => return,
+            Ok(true) => {
+                format!("{messages} parts of the nftables gate were missing ({why}) and have been restored")
+            }
+            Err(error) => {
+                format!(
+                    "{messages} parts of the nftables gate were missing ({why}) and cannot be restored: {error}"
+                )
+            }
+        };
+        self.record_note("network_mended", text);
+    }
+
+    /// Tells the network and all runners that the lease has ended.
+    fn handle_lease_end(&mut self) {
+        self.network.expire();
+        for life in self.runners.values() {
+            // A runner exits only together with this task.
+            let _ = life.send(RunnerMessage::LeaseEnded);
+        }
+    }
+
+    pub(super) fn handle_tree_news(&mut self, news: News) {
+        match news.what {
+            Happening::Wanted { by } => {
+                tracing::info!(group = %news.group, by = %by.by, "wanted up");
+                self.submit_request(Request::Start { group: news.group }, Requester::Internal);
+            }
+            Happening::Replanned => {
+                let config = self.current_config();
+                self.add_runners(&config);
+                self.cluster.configure(clock::lasting(), config);
+                self.failsafe.configure(&mut self.cluster, &self.dispatcher.plans());
+                self.check_links();
+                self.watch.review(&self.cluster);
+                self.handle_event(Event::Tick);
+                self.update_network();
+            }
+            _ => {
+                let group = news.group.clone();
+                self.send_to_runner(&group, RunnerMessage::Tree(news));
+            }
+        }
+    }
+
+    /// Launches a runner for each group that an apply has added.
+    fn add_runners(&mut self, config: &Config) {
+        for group in &config.groups {
+            if !self.runners.contains_key(&group.name) {
+                let (runner, sender) = GroupRunner::launch(&group.name, self.runner_context.clone(), None);
+                self.jobs.spawn(runner);
+                self.runners.insert(group.name.clone(), sender);
+            }
+        }
+    }
+
+    pub(super) fn handle_request(&mut self, RequestMessage { request, answer }: RequestMessage) {
+        panic_if_requested();
+        let asked = match request {
+            Request::Leave => {
+                self.mail.leave();
+                Requester::Leave(answer)
+            }
+            _ => Requester::Client(answer),
+        };
+        self.submit_request(request, asked);
+    }
+
+    fn submit_request(&mut self, request: Request, asked: Requester) {
+        if let Request::Start { group } = &request
+            && let Some(epoch) =
+                self.cluster.unstored_stops().get(group).filter(|_| self.cluster.is_retained(group))
+        {
+            self.runner_context.restarts.locked().insert((group.clone(), *epoch));
+        }
+
+        self.last_request += 1;
+        let id = ReqId(self.last_request);
+        self.requesters.insert(id, asked);
+        self.handle_event(Event::Request { id, request });
+    }
+}
+
+/// Panics if an end-to-end test asks for it. This does nothing in a release build.
+fn panic_if_requested() {
+    #[cfg(debug_assertions)]
+    if std::env::var("WOODWARD_DEBUG_PANIC").is_ok_and(|at| at == "cluster") {
+        panic!("a fault on purpose");
+    }
+}

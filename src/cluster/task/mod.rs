@@ -1,0 +1,326 @@
+//! The event loop around the engine's `Cluster`.
+//!
+//! Each turn does the following:
+//!
+//! 1. Passes one input event and the current time to the engine.
+//! 2. Saves the state for the next daemon.
+//! 3. Carries out the effects.
+//! 4. Publishes the new view.
+//!
+//! A turn never awaits. Transactions, reads and commands run as separate futures, so that nothing delays a
+//! heartbeat. Timers have the lowest priority: all pending input is handled before a node is found to be
+//! silent.
+//!
+//! [`setup`] builds the loop, [`inputs`] translates what it receives, and [`effects`] performs step 3.
+
+mod effects;
+mod inputs;
+mod setup;
+
+use std::collections::HashMap;
+use std::future::pending;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::sync::{RwLock, oneshot};
+use tokio::task::{JoinError, JoinSet};
+use woodward_engine::ReqId;
+use woodward_engine::Time;
+use woodward_engine::cluster::{Cluster, Config, Effect, Event, Fact, Name, Sight, Term, Timing, View};
+
+use super::deaths::Deaths;
+use super::failsafe::{Failsafe, Statuses};
+use super::handle::RequestMessage;
+use super::links::Links;
+use super::looks::AgentChecks;
+use super::mail::Mail;
+use super::network::Network;
+use super::problems::ReleaseChange;
+use super::runner::{RunnerContext, RunnerMessage};
+use super::saved::SavedFile;
+use super::state_watch::StateWatch;
+use super::stops::StopsFile;
+use super::{config, deferral, failovers, messages};
+use crate::cluster::store::{Snapshot, Store};
+use crate::os::lease::{Lease, LeaseEvent};
+use crate::os::{Os, clock};
+use crate::record::Record;
+use crate::record::fact::FactLine;
+use crate::runtime::Handle;
+use crate::runtime::changes::release::Releases;
+use crate::runtime::directory;
+use crate::runtime::groups::News;
+
+/// How often links are checked, and addresses between lease renewals. A pause has no renewals.
+const ADDRESS_CHECK: Duration = Duration::from_secs(1);
+
+/// The state of the event loop.
+pub(super) struct Task {
+    cluster: Cluster,
+    effects: Vec<Effect>,
+    node: Name,
+    /// The timing in effect, shared with [`Changes`](super::changes::Changes).
+    timing: Arc<ArcSwap<Timing>>,
+    dispatcher: Handle,
+    record: Record,
+    store: Arc<dyn Store>,
+    mail: Mail,
+    os: Os,
+    lease: Lease,
+    network: Network,
+    after: Term,
+    settings: Name,
+    keeper: i32,
+    saved: SavedFile,
+    stops: StopsFile,
+    releases: Releases,
+    deaths: Deaths,
+    pub(super) is_cut_off: Arc<AtomicBool>,
+    runners: HashMap<Name, UnboundedSender<RunnerMessage>>,
+    runner_context: RunnerContext,
+    /// Each runner holds a read lock while it runs late `after_stop` hooks.
+    late_hooks_lock: Arc<RwLock<()>>,
+    /// All background work. A panic in a job is propagated to this task.
+    jobs: JoinSet<()>,
+    /// The channel for input events from jobs and runners.
+    event_sender: UnboundedSender<Event>,
+    event_receiver: UnboundedReceiver<Event>,
+    /// The channel for snapshots of the cluster state.
+    snapshot_sender: UnboundedSender<Snapshot>,
+    snapshot_receiver: UnboundedReceiver<Snapshot>,
+    /// Whether a read of the cluster state is in progress.
+    read_in_progress: bool,
+    watch: StateWatch,
+    links: Links,
+    failsafe: Failsafe,
+    lease_events: UnboundedReceiver<LeaseEvent>,
+    news: UnboundedReceiver<News>,
+    requesters: HashMap<ReqId, Requester>,
+    /// The groups whose handover is being prepared. Dropping the sender ends a wait for busy services.
+    handovers: HashMap<Name, oneshot::Sender<()>>,
+    last_request: u64,
+    view: Arc<ArcSwap<View>>,
+    has_left: bool,
+}
+
+/// The caller that waits for the response to a request.
+enum Requester {
+    Client(oneshot::Sender<Result<(), String>>),
+    /// The caller of `Request::Leave`, which gets its response only when this node has left.
+    Leave(oneshot::Sender<Result<(), String>>),
+    Internal,
+}
+
+impl Task {
+    pub(super) fn failsafe_statuses(&self) -> Statuses {
+        self.failsafe.statuses.clone()
+    }
+
+    /// Runs the loop until this node has left the cluster.
+    pub(super) async fn run(
+        mut self,
+        mut asks: UnboundedReceiver<RequestMessage>,
+        mut refreshes: UnboundedReceiver<oneshot::Sender<()>>,
+        looks: AgentChecks,
+    ) {
+        self.jobs.spawn(looks.run());
+        self.publish_releases();
+        // An earlier release may have accepted other addresses without using them.
+        self.update_network();
+        self.check_links();
+        self.mail.review(self.view.load_full(), Arc::default());
+        self.handle_event(Event::Tick);
+
+        let mut address_check = tokio::time::interval(ADDRESS_CHECK);
+        address_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        while !self.has_left {
+            self.watch.read_if_needed(&mut self.cluster);
+            tokio::select! {
+                biased;
+                Some(event) = self.lease_events.recv() => self.handle_lease_event(event),
+                Some(event) = self.event_receiver.recv() => self.handle_event(event),
+                Some(snapshot) = self.snapshot_receiver.recv() => self.handle_snapshot(snapshot),
+                event = self.watch.next() => self.handle_watch(event),
+                Some(news) = self.news.recv() => self.handle_tree_news(news),
+                Some(ask) = asks.recv() => self.handle_request(ask),
+                Some(client) = refreshes.recv() => self.watch.refresh_for(client),
+                Some(done) = self.jobs.join_next() => propagate_panic(done),
+                Some(message) = self.failsafe.messages.recv() => {
+                    self.cluster.receive_failsafe(message);
+                    self.handle_event(Event::Tick);
+                }
+                () = sleep_until(self.cluster.next_deadline()) => self.handle_event(Event::Tick),
+                _ = address_check.tick() => {
+                    self.record_network_events(self.network.restore());
+                    self.publish_releases();
+                    self.report_lasting_silences();
+                    self.check_links();
+                    self.watch.review(&self.cluster);
+                    self.failsafe.publish(&self.cluster, &self.record);
+                    self.mail.review(self.view.load_full(), self.failsafe.statuses.load_full());
+                }
+            }
+        }
+
+        // The daemon exits as soon as it has the response, which would kill hooks that are still running.
+        let _idle = self.late_hooks_lock.write().await;
+        for (_, asked) in self.requesters.drain() {
+            if let Requester::Leave(answer) = asked {
+                // The caller may have gone away.
+                let _ = answer.send(Ok(()));
+            }
+        }
+    }
+
+    /// Passes one input event to the engine and carries out the effects.
+    fn handle_event(&mut self, event: Event) {
+        let mut effects = std::mem::take(&mut self.effects);
+        self.cluster.set_busy_groups(&self.dispatcher.trees_with_busy());
+        self.cluster.handle(clock::lasting(), clock::wall(), event, &mut effects);
+        self.propagate_timing();
+        self.saved.set_failsafe(self.cluster.saved_failsafe());
+        self.stops.set(self.cluster.unstored_stops());
+        match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
+            Ok(false) => {}
+            Ok(true) => {
+                let text = "saving the cluster state for the next daemon works again";
+                self.record_note("kept_again", text.to_owned());
+            }
+            Err(error) => {
+                let text = format!("cannot save the cluster state for the next daemon: {error}");
+                self.record_note("not_kept", text);
+            }
+        }
+        let has_events = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
+        effects.drain(..).for_each(|effect| self.carry_out(effect));
+        self.effects = effects;
+        self.failsafe.send(&mut self.cluster);
+        self.handovers.retain(|group, _| self.cluster.preparing_for(group).is_some());
+        if has_events {
+            self.record.keep();
+        }
+        self.is_cut_off.store(self.cluster.is_cut_off(), Ordering::Relaxed);
+
+        let view = Arc::new(self.cluster.informed_view());
+        let stopped = deferral::stopped_groups(&view);
+        if stopped != deferral::stopped_groups(&self.view.swap(view)) {
+            self.dispatcher.update_directory(directory::Update::GroupsStopped(stopped));
+        }
+    }
+
+    /// Returns the engine's configuration for the current trees, with their releases.
+    fn current_config(&mut self) -> Config {
+        let mut config = config(&self.node, &self.dispatcher.plan_headers(), self.after, &self.settings);
+        for group in &config.groups {
+            let release = self.releases.of(&self.dispatcher, &group.name, &self.node);
+            config.versions.extend(release.map(|release| release.entry(&group.name)));
+        }
+
+        config
+    }
+
+    /// A release also changes without a new plan, for example when a variable is saved.
+    fn publish_releases(&mut self) {
+        let versions = self.current_config().versions;
+        self.cluster.set_versions(versions);
+        self.mail.set_sources(self.dispatcher.sources_of(None));
+    }
+
+    fn report_lasting_silences(&mut self) {
+        let wait = self.cluster.timing().wait;
+        for death in
+            self.deaths.take_due(clock::lasting(), wait, |node| explains_silence(&self.cluster, node))
+        {
+            self.report(&death);
+            self.record.keep();
+        }
+    }
+
+    /// Records an event of the engine, and announces it if it calls for an alert.
+    fn report(&self, fact: &Fact) {
+        self.record_fact(fact);
+
+        let is_new_owner = matches!(fact, Fact::Given { to: Some(to), .. } if *to == self.node);
+        let change = is_new_owner.then(|| ReleaseChange::of(fact, &self.cluster.view().register)).flatten();
+        match change {
+            Some(change) => {
+                self.record.fact(change.event(clock::wall()));
+                self.mail.announce_release(fact, &change);
+            }
+            None => self.mail.tell(fact),
+        }
+    }
+
+    /// Passes a change of the timing in effect on to everything that depends on it.
+    fn propagate_timing(&self) {
+        let timing = self.cluster.timing();
+        if **self.timing.load() != timing {
+            self.timing.store(Arc::new(timing));
+            self.lease.resume(timing.hold);
+            self.lease.set_watchdog_timeout(timing.wait.saturating_sub(timing.hold));
+            self.store.set_beat(timing.beat);
+        }
+    }
+
+    fn update_network(&self) {
+        self.record_network_events(self.network.update(failovers(&self.dispatcher.plan_headers())));
+    }
+
+    fn check_links(&mut self) {
+        let events = self.links.check(failovers(&self.dispatcher.plan_headers()));
+        self.record_network_events(events);
+        self.cluster.set_lost_links(self.links.lost());
+    }
+
+    fn record_network_events(&self, events: Vec<(Name, String)>) {
+        for (group, text) in events {
+            self.record.fact(FactLine::note(clock::wall(), 0, &group, 0, "network_mended", text));
+            self.record.keep();
+        }
+    }
+
+    fn send_to_runner(&self, group: &Name, word: RunnerMessage) {
+        if let Some(life) = self.runners.get(group) {
+            // A runner exits only together with this task.
+            let _ = life.send(word);
+        }
+    }
+
+    fn record_fact(&self, fact: &Fact) {
+        for line in messages::lines(fact, &self.node, clock::wall(), 0) {
+            self.record.fact(line);
+        }
+    }
+
+    fn record_note(&self, kind: &str, text: String) {
+        self.record.fact(FactLine::note(clock::wall(), 0, "", 0, kind, text));
+        self.record.keep();
+    }
+}
+
+/// Returns whether the heartbeats of `node` are missing because it or this node has lost etcd.
+fn explains_silence(cluster: &Cluster, node: &Name) -> bool {
+    let is_alive = |(name, sight): &(Name, Sight)| name == node && matches!(sight, Sight::Fresh { .. });
+    cluster.is_cut_off() || cluster.informed_view().seen.iter().any(is_alive)
+}
+
+/// Sleeps until `deadline`, or forever if there is none.
+async fn sleep_until(deadline: Option<Time>) {
+    match deadline {
+        Some(at) => tokio::time::sleep(at.since(clock::lasting())).await,
+        None => pending().await,
+    }
+}
+
+/// Resumes the panic of a job that has panicked.
+fn propagate_panic(done: Result<(), JoinError>) {
+    if let Err(error) = done
+        && error.is_panic()
+    {
+        resume_unwind(error.into_panic());
+    }
+}

@@ -1,0 +1,161 @@
+//! Builds the event loop, from the state that an earlier daemon saved if there is one.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use arc_swap::ArcSwap;
+use tokio::sync::RwLock;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::task::JoinSet;
+use woodward_engine::Time;
+use woodward_engine::cluster::{Cluster, Config, Name, Saved, Timing, View};
+
+use super::Task;
+use crate::cluster::changes::Changes;
+use crate::cluster::deaths::Deaths;
+use crate::cluster::failsafe::Failsafe;
+use crate::cluster::links::Links;
+use crate::cluster::mail::Mail;
+use crate::cluster::runner::{GroupRunner, RunnerContext};
+use crate::cluster::saved::cautious_timing;
+use crate::cluster::state_watch::StateWatch;
+use crate::cluster::stops::StopsFile;
+use crate::cluster::store::Store;
+use crate::cluster::{Prepared, config};
+use crate::os::clock;
+use crate::os::lease::Lease;
+use crate::record::Record;
+use crate::runtime::Handle;
+use crate::runtime::changes::release::Releases;
+
+/// Continues from the state that an earlier daemon saved. The keeper and the other nodes still use that
+/// daemon's timing, which is `recorded` if it saved that too.
+fn resume(config: Config, saved: Saved, recorded: Option<Timing>, lease: &Lease, now: Time) -> Cluster {
+    let cautious = || cautious_timing(config.timing, saved.deadline.since(now));
+    let timing = recorded.or_else(|| config.lasting.then(cautious)).unwrap_or(config.timing);
+    lease.resume(recorded.unwrap_or(config.timing).hold);
+    let mut cluster = Cluster::resume(Config { timing, ..config.clone() }, saved, now);
+    cluster.configure(now, config);
+    cluster
+}
+
+impl Task {
+    /// Returns the task and the view that it publishes.
+    pub(in crate::cluster) fn new(
+        prepared: Prepared,
+        dispatcher: Handle,
+        record: Record,
+        store: Arc<dyn Store>,
+        mail: Mail,
+    ) -> (Task, Arc<ArcSwap<View>>) {
+        let now = clock::lasting();
+        let lasting = prepared.lease.found().is_some_and(|found| found.means.lengthens);
+        let Prepared { node, os, lease, run, after, settings, saved, file, network, news, .. } = prepared;
+        let config = Config { lasting, ..config(&node, &prepared.plans, after, &settings) };
+
+        let notified = dispatcher.clone();
+        lease.on_fired(move |_| notified.term_over());
+
+        let names: Vec<Name> = config.groups.iter().map(|group| group.name.clone()).collect();
+        let running: HashMap<Name, _> = saved
+            .iter()
+            .flat_map(|saved| saved.groups.iter().map(|held| (held.group.clone(), held.epoch)))
+            .collect();
+        let mut cluster = match saved {
+            Some(saved) => {
+                network.set_deadline(saved.deadline);
+                resume(config, saved, file.timing(), &lease, now)
+            }
+            None => Cluster::new(config, now),
+        };
+
+        let (event_sender, event_receiver) = unbounded_channel();
+        let (snapshot_sender, snapshot_receiver) = unbounded_channel();
+        let keeper = os.keeper();
+        let lease_events = lease.events();
+        let late_hooks_lock = Arc::new(RwLock::new(()));
+        let runner_context = RunnerContext {
+            late_hooks_lock: late_hooks_lock.clone(),
+            restarts: Arc::default(),
+            node: node.clone(),
+            os: os.clone(),
+            lease: lease.clone(),
+            network: network.clone(),
+            dispatcher: dispatcher.clone(),
+            run,
+            events: event_sender.clone(),
+        };
+
+        let mut jobs = JoinSet::new();
+        let failsafe = Failsafe::start(prepared.port, &record, &mut jobs);
+        cluster.resume_failsafe(file.failsafe());
+        failsafe.configure(&mut cluster, &prepared.plans);
+
+        let stops = StopsFile::open(&runner_context, cluster.saved().is_some(), &mut jobs);
+        cluster.resume_stops(stops.get());
+
+        let mut runners = HashMap::new();
+        for group in names {
+            let (runner, sender) =
+                GroupRunner::launch(&group, runner_context.clone(), running.get(&group).copied());
+            jobs.spawn(runner);
+            runners.insert(group, sender);
+        }
+
+        let view = Arc::new(ArcSwap::from_pointee(cluster.view()));
+        let timing = Arc::new(ArcSwap::from_pointee(cluster.timing()));
+        let is_cut_off = Arc::new(AtomicBool::new(false));
+        prepared.groups.review_changes_by(Box::new(Changes {
+            is_cut_off: is_cut_off.clone(),
+            site: prepared.site,
+            lease: lease.clone(),
+            network: network.clone(),
+            view: view.clone(),
+            timing: timing.clone(),
+        }));
+
+        let watch = StateWatch::new(store.clone());
+        let task = Task {
+            late_hooks_lock,
+            cluster,
+            effects: Vec::new(),
+            node,
+            timing,
+            dispatcher,
+            record,
+            store,
+            mail,
+            os,
+            lease,
+            network,
+            after,
+            settings,
+            keeper,
+            saved: file,
+            stops,
+            releases: Releases::default(),
+            deaths: Deaths::default(),
+            is_cut_off,
+            runners,
+            runner_context,
+            jobs,
+            event_sender,
+            event_receiver,
+            snapshot_sender,
+            snapshot_receiver,
+            read_in_progress: false,
+            watch,
+            links: Links::default(),
+            failsafe,
+            lease_events,
+            news,
+            requesters: HashMap::new(),
+            handovers: HashMap::new(),
+            last_request: 0,
+            view: view.clone(),
+            has_left: false,
+        };
+        (task, view)
+    }
+}
