@@ -25,8 +25,8 @@ pub(crate) const KEY: &str = "apply_first";
 
 /// How often a change checks whether an earlier run of a one-shot has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a change waits for a one-shot that has been told to exit. Only a process that hangs in the kernel
-/// takes longer.
+/// How long a change waits for a one-shot that has been signalled to exit. Only a process that hangs in the
+/// kernel takes longer.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the paths of the one-shots that have the key.

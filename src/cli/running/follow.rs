@@ -228,7 +228,7 @@ impl<'a> Follower<'a> {
 }
 
 /// Waits for the stored outcome of a revision, after the connection that was to report it has been lost.
-/// Returns `None` if no daemon can tell.
+/// Returns `None` if no daemon can determine it.
 fn stored_outcome(
     client: &Client,
     endpoint: &Endpoint,

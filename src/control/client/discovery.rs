@@ -51,7 +51,7 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Keeps the endpoints whose result in `results` is a success, and adds the errors to `silent`. Fails if
+    /// Keeps the endpoints whose entry in `results` is a success, and adds the errors to `silent`. Fails if
     /// no endpoint is left.
     pub fn without_silent<T>(&self, results: Vec<Result<T, Problem>>) -> Result<Answers, Problem> {
         let mut endpoints = Vec::new();

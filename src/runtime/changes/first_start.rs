@@ -98,8 +98,8 @@ impl Changes {
         events
     }
 
-    /// Stores the success of the first starts before a client is told that all trees are up, so that its next
-    /// command finds them live.
+    /// Stores the success of the first starts before a client is notified that all trees are up, so that its
+    /// next command finds them live.
     pub(crate) async fn wait_for_first_revisions(&self) {
         let changes = self.clone();
         let stored = spawn(async move {

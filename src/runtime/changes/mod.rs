@@ -1,8 +1,8 @@
 //! Takes every change of configuration from its request to its outcome.
 //!
 //! The [`machine`] makes all decisions. [`Changes`] stores it after each step, carries out its effects in
-//! tasks of their own, and passes the results to whoever follows a change. A change continues when its
-//! follower is dropped.
+//! tasks of their own, and passes the results to the clients that follow a change. A change continues when
+//! its follower is dropped.
 //!
 //! | Type | Purpose |
 //! |---|---|

@@ -112,7 +112,7 @@ struct Follower {
     order: Dependent,
     /// Whether its tree has a service with `busy`.
     has_busy_services: bool,
-    /// Whether the latest offer said that an operator has shut down the provider's woodward.
+    /// Whether the latest offer reported that an operator has shut down the provider's woodward.
     is_provider_shut_down: bool,
     /// Since when the provider's state has been unknown while the child is up.
     lost_since: Option<Time>,
@@ -407,7 +407,7 @@ impl Dispatcher {
         }
     }
 
-    /// Notes whether an offer currently says that an operator has stopped the provider of a waiting child.
+    /// Notes whether an offer currently reports that an operator has stopped the provider of a waiting child.
     fn follow_planned_stop(&mut self, worker: &WorkerState, follower: &mut Follower) {
         let stop = match self.directory.providers.get(&follower.provider) {
             _ if self.directory.is_unavailable => None,
