@@ -423,10 +423,14 @@ impl Bed {
     /// another directory may get the inode number that they are named after.
     fn remove_cgroups(&self) {
         let Ok(state) = fs::metadata(self.path().join("state")) else { return };
-        let ours = format!("*/woodward-{:x}-{:x}*", state.dev(), state.ino());
-        let found = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &ours, "-exec", "rmdir", "{}", "+"];
+        let ours = format!("woodward-{:x}-{:x}*", state.dev(), state.ino());
         // Cgroups that still contain an exiting process are left in place.
-        let _ = Command::new("find").args(found).stderr(Stdio::null()).status();
+        let mut find = Command::new("find");
+        find.args(["/sys/fs/cgroup", "-name", &ours, "-prune"]);
+        find.args(["-exec", "find", "{}", "-type", "d", "-delete", ";"]);
+        // Searching the cgroups of other daemons and test hosts would cost more CPU time than most tests.
+        find.args(["-o", "-name", "woodward-*", "-prune", "-o", "-name", "*-bed", "-prune"]);
+        let _ = find.stderr(Stdio::null()).status();
     }
 }
 

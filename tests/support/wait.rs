@@ -57,7 +57,7 @@ impl Deadline {
         assert!(!self.has_passed(), "timed out after {:?}: {}", self.timeout, message());
         // Most polls start a process. Polling less often as time passes leaves the CPU to whatever the test is waiting for.
         std::thread::sleep(
-            (self.start.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(100)),
+            (self.start.elapsed() / 8).clamp(Duration::from_millis(2), Duration::from_millis(200)),
         );
     }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, channel};
 
@@ -13,6 +14,24 @@ use crate::support::wait;
 
 /// The line that marks the end of a script's output.
 const END_MARKER: &str = "@end@";
+
+/// Installs the program of the test services, which is compiled only once for all tests.
+fn install_worker(file: &Path) {
+    static WORKER: OnceLock<Vec<u8>> = OnceLock::new();
+    let plain = file.with_extension("plain");
+    let worker = WORKER.get_or_init(|| {
+        let mut compiler = Command::new("cc");
+        compiler.args(["-static", "-Os", "-o"]).arg(&plain).arg(repository("tests/systemd/units/worker.c"));
+        assert!(compiler.status().expect("cc is there").success(), "the services' program does not build");
+        fs::read(&plain).expect("the program can be read")
+    });
+
+    // Another process creates the executable, for the reason given at `write_program`.
+    fs::write(&plain, worker).expect("the program can be written");
+    let installed = Command::new("install").arg(&plain).arg(file).status();
+    assert!(installed.expect("install can be started").success());
+    fs::remove_file(&plain).expect("the copy can be removed");
+}
 
 /// A systemd with `woodward` in `/usr/bin` and the test service in `/opt/proof`. Dropping it shuts everything
 /// down.
@@ -43,12 +62,7 @@ impl Bed {
             tempfile::Builder::new().prefix("proof").tempdir().expect("a temporary directory can be made");
         let tools = dir.path().join("tools");
         fs::create_dir(&tools).expect("a directory can be made");
-        let mut compiler = Command::new("cc");
-        compiler
-            .args(["-static", "-Os", "-o"])
-            .arg(tools.join("worker"))
-            .arg(repository("tests/systemd/units/worker.c"));
-        assert!(compiler.status().expect("cc is there").success(), "the services' program does not build");
+        install_worker(&tools.join("worker"));
         let bind = |from: &Path, to: &str| format!("{}:{to}", from.display());
         let mut up = bed(&name, "up");
         up.args(options);
