@@ -60,7 +60,7 @@ build:
 book:
 	cd docs && mdbook build
 
-# Tests and demos that need an optimized program use this build.
+# Long runs and demos that need an optimized program use this build.
 QUICK = $(BUILT)/quick/woodward
 quick:
 	cargo build --profile quick
@@ -261,11 +261,19 @@ lint-ractor:
 embed-check:
 	cargo test --package woodward --no-default-features --test embed
 
-lint: lint-rust lint-ractor
-	RUSTDOCFLAGS="-D warnings" cargo doc --quiet --workspace --no-deps
+.PHONY: lint-api lint-scripts lint-crates
+lint: lint-rust lint-api lint-scripts lint-ractor lint-crates
+
+lint-api:
 	tests/api/check
-	cargo package --quiet --workspace --no-verify --allow-dirty
+
+lint-scripts:
 	tests/lint/run
+
+# Checks the crates as a registry would receive and document them.
+lint-crates:
+	RUSTDOCFLAGS="-D warnings" cargo doc --quiet --workspace --no-deps
+	cargo package --quiet --workspace --no-verify --allow-dirty
 
 needs:
 	tests/needs
