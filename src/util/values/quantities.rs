@@ -97,8 +97,8 @@ pub fn duration(text: &str) -> Result<Duration, Misread> {
         let letters = behind.find(|c: char| !c.is_alphabetic()).unwrap_or(behind.len());
         let (name, behind) = behind.split_at(letters);
         if name.is_empty() && behind.is_empty() {
-            let instead = format!("{}s", text.trim());
-            return Err(Misread::new(format!("\"{text}\" has no unit of time")).instead(Some(instead)));
+            let instead = Some(format!("{}s", text.trim())).filter(|instead| duration(instead).is_ok());
+            return Err(Misread::new(format!("\"{text}\" has no unit of time")).instead(instead));
         }
 
         let named = |name: &str| TIME_UNITS.iter().find(|(names, _)| names.contains(&name));
@@ -146,7 +146,8 @@ fn parse_decimal(text: &str) -> Option<(u128, &str)> {
 /// Returns `text` with a decimal point instead of a decimal comma, if `read` accepts the result.
 fn suggest_decimal_point<T>(text: &str, read: impl Fn(&str) -> Result<T, Misread>) -> Option<String> {
     let instead = text.trim().replacen(',', ".", 1);
-    (text.contains(',') && read(&instead).is_ok()).then_some(instead)
+    // `read` calls this function again if a comma remains.
+    (text.matches(',').count() == 1 && read(&instead).is_ok()).then_some(instead)
 }
 
 /// Parses a size such as `"512K"`, `"10M"`, `"1.5G"`, `"64MB"`, `"1 GiB"` or a number of bytes. As in Docker
@@ -338,5 +339,15 @@ mod tests {
             (Ok((1024, u64::MAX)), Ok((u64::MAX, u64::MAX)))
         );
         assert_eq!(rlimit("2:1").unwrap_err().instead.as_deref(), Some("1:2"));
+    }
+
+    #[test]
+    fn a_value_that_one_correction_cannot_fix_gets_no_suggestion() {
+        let commas = ",".repeat(20_000);
+
+        assert_eq!(size(&commas).unwrap_err().instead, None);
+        assert_eq!(duration(&commas).unwrap_err().instead, None);
+        assert_eq!(duration("9999999999").unwrap_err().instead, None);
+        assert_eq!(duration("1,5s").unwrap_err().instead.as_deref(), Some("1.5s"));
     }
 }
