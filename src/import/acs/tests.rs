@@ -186,3 +186,10 @@ fn a_freshly_imported_tree_is_recognized_as_unedited() {
     let import = import(&containers(&["C"], "ImplLang='cpp'"), &options(0)).expect("no error");
     assert_eq!(hand(&import.trees["gas01"]), Hand::Import);
 }
+
+#[test]
+fn entity_declarations_that_are_never_closed_are_an_error() {
+    let text = "<!ENTITY".repeat(50_000);
+
+    assert!(read(&input_of(&[(MANAGER.0, &text)])).is_err());
+}

@@ -33,7 +33,7 @@ pub(super) fn add_source(report: &mut Report, name: &str, bytes: &[u8]) -> Optio
 
 /// Parses `text`, the contents of `file`. If it is malformed, reports the error and returns `None`.
 pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Option<Document<'a>> {
-    if let Err(exceeded) = check_size(text) {
+    if let Err(exceeded) = check_size(text, 0) {
         report.error(span(file, 0, 1), exceeded);
         return None;
     }
@@ -49,8 +49,8 @@ pub(super) fn parse<'a>(report: &mut Report, file: FileId, text: &'a str) -> Opt
 }
 
 /// Checks what the parser does not limit: it recurses into every element, and expands any number of entity
-/// references.
-fn check_size(text: &str) -> Result<(), Exceeded> {
+/// references. `declarations` is the number of entity declarations around `text`.
+fn check_size(text: &str, declarations: usize) -> Result<(), Exceeded> {
     /// The parser follows at most this many references from within one entity.
     const INNER_REFERENCES: usize = 255;
 
@@ -77,7 +77,10 @@ fn check_size(text: &str) -> Result<(), Exceeded> {
 
         if tag.starts_with("!ENTITY") {
             entity = entity.max(tag.len());
-            check_size(tag)?;
+            // The parser rejects a declaration within another one.
+            if declarations == 0 {
+                check_size(tag, declarations + 1)?;
+            }
         } else if tag.starts_with('/') {
             depth = usize::saturating_sub(depth, 1);
         } else if !tag.starts_with('!') && !tag.ends_with('/') {
