@@ -15,7 +15,7 @@ use crate::record::Line;
 /// A record as `journalctl -o json` prints it.
 #[derive(Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
-struct Record {
+pub(super) struct Record {
     #[serde(rename = "__REALTIME_TIMESTAMP")]
     microseconds: String,
     message: Option<Message>,
@@ -33,6 +33,8 @@ struct Record {
 pub(super) enum Message {
     Text(String),
     Bytes(Vec<u8>),
+    /// The values of a field that the sender has set more than once. The first one is used.
+    Repeated(Vec<Message>),
 }
 
 impl Message {
@@ -40,6 +42,7 @@ impl Message {
         match self {
             Message::Text(text) => text,
             Message::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Message::Repeated(all) => all.into_iter().next().map(Message::into_text).unwrap_or_default(),
         }
     }
 }
@@ -49,7 +52,7 @@ impl Record {
         self.microseconds.parse::<u64>().unwrap_or(0) / 1000
     }
 
-    fn into_line(self) -> Option<Line> {
+    pub(super) fn into_line(self) -> Option<Line> {
         let number = |text: Option<String>| text?.parse().ok();
         let at = self.at();
         let text = self.message.filter(|_| self.woodward_kind.is_none())?.into_text();

@@ -24,7 +24,7 @@ struct Record {
     #[serde(rename = "_SYSTEMD_USER_UNIT")]
     user_unit: Option<String>,
     #[serde(rename = "SYSLOG_IDENTIFIER")]
-    identifier: Option<String>,
+    identifier: Option<Message>,
 }
 
 /// Some units of one service manager.
@@ -69,10 +69,11 @@ impl UnitJournal {
         Ok(Box::new(output.split(b'\n').filter_map(parse)))
     }
 
-    fn parse(&self, json: &[u8]) -> Option<Line> {
+    pub(super) fn parse(&self, json: &[u8]) -> Option<Line> {
         let record: Record = serde_json::from_slice(json).ok()?;
         let unit = record.user_unit.or(record.unit);
-        let path = unit.and_then(|unit| self.paths.get(&unit).cloned()).or(record.identifier)?;
+        let identifier = record.identifier.map(Message::into_text);
+        let path = unit.and_then(|unit| self.paths.get(&unit).cloned()).or(identifier)?;
         let at = record.microseconds.parse::<u64>().ok()? / 1000;
 
         Some(Line { seq: 0, at, path, generation: 0, text: record.message.into_text(), stream: None })
@@ -119,5 +120,22 @@ impl Cursor for UnitCursor {
 
     fn skip_to_last(&mut self, count: usize) {
         self.last = Some(count);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_is_kept_if_its_identifier_is_repeated_or_not_text() {
+        let journal = UnitJournal { paths: [("a.service".to_owned(), "t/a".to_owned())].into(), user: None };
+        let fields = r#""__REALTIME_TIMESTAMP":"1","_SYSTEMD_UNIT":"a.service","MESSAGE":"up""#;
+
+        for identifier in [r#"["a","b"]"#, "[97,255]"] {
+            let json = format!(r#"{{{fields},"SYSLOG_IDENTIFIER":{identifier}}}"#);
+            let line = journal.parse(json.as_bytes()).expect(identifier);
+            assert_eq!((&*line.path, &*line.text), ("t/a", "up"));
+        }
     }
 }
