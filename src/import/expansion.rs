@@ -39,7 +39,7 @@ pub fn expand_percent(text: &str, value: &mut dyn FnMut(&str) -> Option<String>)
     Ok(out)
 }
 
-const FLAGS: [char; 4] = ['-', '+', ' ', '#'];
+const FLAGS: [char; 5] = ['-', '+', ' ', '#', '0'];
 
 fn width(format: &str) -> Option<usize> {
     let digits = format.trim_start_matches(FLAGS);
@@ -49,19 +49,24 @@ fn width(format: &str) -> Option<usize> {
 /// Formats a value by a specification such as `02d`, `s` or `-5s`. It adds the padding itself, because
 /// `format!` panics at a width over 65535.
 fn format_value(value: &str, format: &str, kind: &str) -> Option<String> {
-    let text = match kind {
-        "d" | "i" | "u" => value.parse::<i64>().ok()?.to_string(),
-        "s" => value.to_owned(),
+    let flags = format.strip_suffix(format.trim_start_matches(FLAGS))?;
+    let (sign, text) = match kind {
+        "d" | "i" | "u" => {
+            let number = value.parse::<i64>().ok()?;
+            let positive = ["+", " "].into_iter().find(|sign| flags.contains(*sign)).unwrap_or_default();
+            (if number < 0 { "-" } else { positive }, number.unsigned_abs().to_string())
+        }
+        "s" => ("", value.to_owned()),
         _ => return None,
     };
-    let missing = width(format)?.saturating_sub(text.chars().count());
-    Some(if format.contains('-') {
-        text + &" ".repeat(missing)
-    } else if kind != "s" && format.trim_start_matches(FLAGS).starts_with('0') {
-        let (sign, digits) = text.split_at(usize::from(text.starts_with('-')));
-        [sign, &"0".repeat(missing), digits].concat()
+
+    let missing = width(format)?.saturating_sub(sign.len() + text.chars().count());
+    Some(if flags.contains('-') {
+        format!("{sign}{text}{}", " ".repeat(missing))
+    } else if kind != "s" && flags.contains('0') {
+        format!("{sign}{}{text}", "0".repeat(missing))
     } else {
-        " ".repeat(missing) + &text
+        format!("{}{sign}{text}", " ".repeat(missing))
     })
 }
 
@@ -121,6 +126,7 @@ mod tests {
             }
         };
         check("a%(n)s-%(n)02d-%(n)3d-100%%", Ok("a7-07-  7-100%"));
+        check("%(n)+d|%(n) d|%(n)0+4d|%(n)0-3d|%(n)+02s|%(n)10d", Ok("+7| 7|+007|7  | 7|         7"));
         check("date +%d", Err("use %% for a percent sign"));
         check("%(m)s", Err("unknown name"));
     }
