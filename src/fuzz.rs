@@ -8,10 +8,11 @@
 use woodward_keeper::wire::{MESSAGE, Message, Records};
 
 use crate::cluster::store::codec::{self, Prefix};
-use crate::plan::schedule;
+use crate::plan::{command_line, schedule};
 use crate::units::Release;
 use crate::units::read::{self, Entry, SearchPath, UnitGraph};
-use crate::{import, os, record, runtime, tree};
+use crate::util::values;
+use crate::{alert, import, os, record, runtime, tree, units};
 
 /// Parses the input as the contents of a `${...}`, and as the `[vars]` table of a tree file.
 pub fn tree_expression(data: &[u8]) {
@@ -47,9 +48,9 @@ pub fn revisions(data: &[u8]) {
     runtime::changes::fuzz(data);
 }
 
-/// Loads, lints and imports unit files. A line `## NAME` begins a file, and `## NAME -> TARGET` is a link.
-pub fn unit_file(data: &[u8]) {
-    let mut files = vec![("a.service".to_owned(), Vec::new())];
+/// Divides the input into files. A line `## NAME` begins a file, and any text before that is the file `first`.
+fn split_files(first: &str, data: &[u8]) -> Vec<(String, Vec<u8>)> {
+    let mut files = vec![(first.to_owned(), Vec::new())];
     for line in data.split_inclusive(|byte| *byte == b'\n') {
         match line.strip_prefix(b"## ") {
             Some(name) => files.push((String::from_utf8_lossy(name).trim().to_owned(), Vec::new())),
@@ -57,9 +58,15 @@ pub fn unit_file(data: &[u8]) {
         }
     }
 
+    files.retain(|(name, text)| name != first || !text.is_empty());
+    files
+}
+
+/// Loads, lints and imports unit files. A line `## NAME -> TARGET` is a link.
+pub fn unit_file(data: &[u8]) {
     let mut search_path = SearchPath::default();
     let directory = search_path.directory("/etc/systemd/system");
-    for (name, text) in files.into_iter().filter(|(name, text)| name != "a.service" || !text.is_empty()) {
+    for (name, text) in split_files("a.service", data) {
         match name.split_once(" -> ") {
             Some((name, target)) => search_path.put(directory, name, Entry::Link(target.to_owned())),
             None => search_path.put(directory, name, Entry::Text(text.into())),
@@ -148,6 +155,75 @@ pub fn stored_state(data: &[u8]) {
     }
 }
 
+/// Reads the stored problems and silences, and continues with them.
+pub fn stored_alerts(data: &[u8]) {
+    alert::monitor::fuzz::stored_alerts(data);
+}
+
+/// Reads the sentences in a row of an earlier release.
+pub fn older_row(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    record::state::fuzz::older_row(&text);
+    record::state::fuzz::comment(&text);
+}
+
+/// Reads a line of output from the journal's JSON and from a daemon's log, and removes its control sequences.
+pub fn log_record(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    record::log_search::fuzz::journal_record(data);
+    record::log_search::fuzz::detached_line(&text);
+    record::log_search::fuzz::control_sequences(&text);
+}
+
+/// Reads the standard output of one of supervisord's event listeners.
+pub fn event_listener(data: &[u8]) {
+    runtime::fuzz_event_listener(data);
+}
+
+/// Expands a value of a `supervisord.conf` and of a Compose file.
+pub fn expansion(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    import::fuzz::percent_expansion(&text);
+    import::fuzz::dollar_expansion(&text);
+    import::fuzz::assignments(&text);
+}
+
+/// Imports the XML files of an ACS deployment.
+pub fn acs_database(data: &[u8]) {
+    import::fuzz::acs_database(split_files("Managers/Manager/Manager.xml", data));
+}
+
+/// Splits a command by the rules of tree files, supervisord and Compose. Then writes its arguments for a
+/// shell and into a unit, and reads them back.
+pub fn command(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    match command_line::split(&text) {
+        Ok(arguments) => assert!(arguments.into_iter().all(|argument| text.get(argument.range).is_some())),
+        Err(error) => assert!(text.get(error.range).is_some()),
+    }
+
+    let split_for_compose = |text: &str| import::compose::words::split(text).map(|(words, _)| words);
+    for words in [command_line::split_plain(&text), split_for_compose(&text)].into_iter().flatten() {
+        let quoted = values::shell_quote(&words);
+        assert_eq!(command_line::split_plain(&quoted).as_ref(), Some(&words));
+        assert_eq!(split_for_compose(&quoted).as_ref(), Some(&words));
+
+        units::fuzz::command_line(&Vec::from_iter(words.iter().map(String::as_str)));
+    }
+}
+
+/// Reads the options of `units admit`, and the restart budget that it stores.
+pub fn admission(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    units::fuzz::admission_options(&text);
+    units::fuzz::restart_budget(&text);
+}
+
+/// Parses a duration, a timestamp, a size, a signal and the other single values.
+pub fn quantity(data: &[u8]) {
+    values::fuzz::value(&String::from_utf8_lossy(data));
+}
+
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -157,18 +233,27 @@ mod tests {
 
     type Target = fn(&[u8]);
 
-    const TARGETS: [(&str, Target); 14] = [
+    const TARGETS: [(&str, Target); 23] = [
+        ("acs_database", acs_database),
+        ("admission", admission),
         ("applied_copy", applied_copy),
         ("calendar", calendar),
+        ("command", command),
         ("crontab", crontab),
         ("environment_file", environment_file),
+        ("event_listener", event_listener),
+        ("expansion", expansion),
         ("failsafe_message", failsafe_message),
         ("giop_reply", giop_reply),
         ("http_reply", http_reply),
         ("ini", ini),
         ("keeper_wire", keeper_wire),
+        ("log_record", log_record),
         ("notify", notify),
+        ("older_row", older_row),
+        ("quantity", quantity),
         ("revisions", revisions),
+        ("stored_alerts", stored_alerts),
         ("stored_state", stored_state),
         ("tree_expression", tree_expression),
         ("unit_file", unit_file),

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::{Asked, dotenv, ini, supervisord, text};
+use super::expansion::{expand_percent, parse_assignments};
+use super::interpolation::interpolate;
+use super::{Asked, acs, dotenv, ini, supervisord, text};
 use crate::tree::environment_file::values_of;
 use crate::tree::fuzz::assert_is_toml;
+use crate::util::input::limits::VALUE_SIZE;
 
 /// Checks that woodward reads the same values from a file whenever an importer relies on that.
 pub(crate) fn environment_file(data: &[u8]) {
@@ -53,8 +56,60 @@ pub(crate) fn ini(data: &[u8]) {
         environment: [("SET".to_owned(), "7".to_owned())].into(),
         host: "h".to_owned(),
     };
-    match supervisord::import_sections(&request, sections) {
-        Ok(imported) => assert_is_toml(&imported.text),
-        Err(errors) => assert!(!errors.is_empty()),
+    supervisord::fuzz::convert(request, sections);
+}
+
+/// Checks that supervisord's `%(name)s` stays within its limit, and expands neither escaped text nor a value.
+pub(crate) fn percent_expansion(text: &str) {
+    let expand = |template: &str| {
+        expand_percent(template, &mut |name| Some(if name == "text" { text } else { name }.to_owned()))
+    };
+
+    assert!(expand(text).unwrap_or_default().len() <= VALUE_SIZE.max);
+    assert_eq!(expand(&text.replace('%', "%%")).as_deref(), Ok(text));
+    assert_eq!(expand("%(text)s").as_deref(), Ok(text));
+}
+
+/// Checks the properties of [`percent_expansion`] for Compose's `${NAME}`.
+pub(crate) fn dollar_expansion(text: &str) {
+    let known = BTreeMap::from([("TEXT".to_owned(), text.to_owned()), ("EMPTY".to_owned(), String::new())]);
+    let expand = |template: &str| interpolate(template, &known, &mut Vec::new());
+
+    assert!(expand(text).unwrap_or_default().len() <= VALUE_SIZE.max);
+    assert_eq!(expand(&text.replace('$', "$$")).as_deref(), Ok(text));
+    assert_eq!(expand("${EMPTY:-$TEXT}").as_deref(), Ok(text));
+}
+
+/// Checks that supervisord's lists of `KEY=value` survive a round trip.
+pub(crate) fn assignments(text: &str) {
+    let mut pairs = parse_assignments(text).unwrap_or_default();
+    // The syntax has no way to escape a quote.
+    pairs.retain(|_, value| !value.contains('"'));
+
+    let written: Vec<String> = pairs.iter().map(|(name, value)| format!("{name}=\"{value}\"")).collect();
+    assert_eq!(parse_assignments(&written.join(",")), Ok(pairs));
+}
+
+/// Checks that the files of an ACS deployment yield either errors or valid TOML.
+pub(crate) fn acs_database(files: Vec<(String, Vec<u8>)>) {
+    let mut input = acs::Input::default();
+    for (path, bytes) in BTreeMap::from_iter(files) {
+        let file = acs::File { path: path.clone(), shown: path.clone(), bytes };
+        match path.as_str() {
+            "project" => input.project = Some(file),
+            "definition" => input.definition = Some(file),
+            _ => input.records.push(file),
+        }
+    }
+
+    let options = acs::Options {
+        manager_host: Some("h".to_owned()),
+        hosts: vec![(None, "h".to_owned())],
+        here: "h".to_owned(),
+        ..acs::Options::default()
+    };
+    match acs::import(&input, &options) {
+        Ok(imported) => imported.trees.values().for_each(|tree| assert_is_toml(tree)),
+        Err(diagnostics) => assert!(diagnostics.iter().any(|one| one.to_string().contains("error"))),
     }
 }

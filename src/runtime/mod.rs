@@ -85,6 +85,8 @@ mod worker;
 
 #[cfg(any(test, fuzzing))]
 pub(crate) use state_log::fuzz::state_log as fuzz_state_log;
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(crate) use supervisord::fuzz::event_listener as fuzz_event_listener;
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -18,6 +18,8 @@ pub mod deviation;
 pub mod escape;
 pub mod explain;
 pub mod forecast;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod hardening;
 pub mod manifest;
 pub mod model;

@@ -12,6 +12,8 @@
 mod courier;
 mod events;
 pub(crate) mod finding;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz;
 mod ledger;
 mod message;
 mod silences;

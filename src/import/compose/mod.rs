@@ -13,7 +13,7 @@ mod mounts;
 mod networks;
 mod report;
 mod service;
-mod words;
+pub(crate) mod words;
 mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};

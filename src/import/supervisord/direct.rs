@@ -135,17 +135,28 @@ fn retry_failed_starts(supervisor: &mut Node) {
 
 /// Converts the file, or returns its errors and everything that cannot be converted.
 pub(in crate::import) fn convert(
+    request: Asked,
+    vars: &[(String, String)],
+) -> Result<Converted, Vec<String>> {
+    let mut totals = Totals::default();
+    let mut errors = Vec::new();
+    let source = Source::read(&request, &mut totals, &mut errors);
+
+    convert_source(request, vars, &source, totals, errors)
+}
+
+pub(super) fn convert_source(
     mut request: Asked,
     vars: &[(String, String)],
+    source: &Source,
+    totals: Totals,
+    errors: Vec<String>,
 ) -> Result<Converted, Vec<String>> {
     let variable =
         |wanted: &str| vars.iter().rfind(|(name, _)| name == wanted).map(|(_, value)| value.clone());
     request.id = variable(TREE_VARIABLE);
 
-    let mut totals = Totals::default();
-    let mut errors = Vec::new();
-    let source = Source::read(&request, &mut totals, &mut errors);
-    let mut importer = Importer::new(&request, &source, totals, errors);
+    let mut importer = Importer::new(&request, source, totals, errors);
 
     let [identifier, strip_ansi] = OPTION_VARIABLES.map(variable);
     importer.direct = Some(Direct {

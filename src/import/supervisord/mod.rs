@@ -11,6 +11,8 @@
 
 mod daemon;
 pub(crate) mod direct;
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(super) mod fuzz;
 mod listener;
 mod output;
 pub(crate) mod own;
@@ -58,15 +60,6 @@ pub fn import(request: &Asked) -> Result<Imported, Vec<String>> {
     let mut errors = Vec::new();
     let source = Source::read(request, &mut totals, &mut errors);
     convert(request, &source, totals, errors)
-}
-
-/// Converts sections that are already parsed. It follows no `[include]`.
-#[cfg(all(feature = "full", any(test, fuzzing)))]
-pub(super) fn import_sections(request: &Asked, sections: Vec<Section>) -> Result<Imported, Vec<String>> {
-    let mut source = Source::default();
-    source.sections = sections;
-    source.index_sections();
-    convert(request, &source, Totals::default(), Vec::new())
 }
 
 fn convert(

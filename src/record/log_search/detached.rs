@@ -29,7 +29,7 @@ pub(super) fn read(log: &Path, paths: &HashSet<&str>) -> io::Result<DetachedLog>
 }
 
 /// Parses `TIME PATH: TEXT`, or a line that was written with `format = "json"`.
-fn parse(text: &str) -> Option<Line> {
+pub(super) fn parse(text: &str) -> Option<Line> {
     if text.starts_with('{') {
         // An event has the same fields as a line, and a kind.
         let value = serde_json::from_str::<serde_json::Value>(text)

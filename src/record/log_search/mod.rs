@@ -4,6 +4,8 @@
 mod detached;
 pub mod files;
 pub mod filter;
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(crate) mod fuzz;
 pub mod journal;
 #[cfg_attr(not(feature = "full"), path = "without_matcher.rs")]
 mod matcher;

@@ -11,6 +11,8 @@
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
 mod cause;
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(crate) mod fuzz;
 pub(crate) mod older;
 mod text;
 

@@ -3,6 +3,8 @@
 //!
 //! `process`, `pool` and `protocol` are pure. This file routes between them, and `listener` has the pipes.
 
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(super) mod fuzz;
 mod listener;
 mod pool;
 mod process;

@@ -31,7 +31,7 @@ pub mod gate;
 mod layout;
 mod log_files;
 mod order;
-mod restart_options;
+pub(super) mod restart_options;
 pub(crate) mod retry;
 pub mod spelled;
 mod strategy;

@@ -10,7 +10,7 @@ use crate::util::values::durations::show;
 use crate::util::values::quantities;
 
 /// Returns the options for these settings.
-pub(super) fn format(terms: &Terms) -> Vec<String> {
+pub(in crate::units) fn format(terms: &Terms) -> Vec<String> {
     let seconds = |period: u32| show(Duration::from_secs(period.into()));
     let mut options = Vec::new();
 

@@ -2,6 +2,8 @@
 
 pub mod durations;
 pub mod encoding;
+#[cfg(all(feature = "full", any(test, fuzzing)))]
+pub(crate) mod fuzz;
 pub mod moments;
 mod nearest;
 pub mod quantities;
