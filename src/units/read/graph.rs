@@ -53,12 +53,24 @@ pub struct Edge {
     /// The index of the other unit, if it is in the graph.
     pub to: Option<usize>,
     /// The assignment and byte range that declare the dependency, or `None` if it comes from a link or is
-    /// implicit.
+    /// implicit. A value of more than 1 KiB is reduced to that range.
     pub at: Option<(Assignment, Range<usize>)>,
 }
 
 /// An assignment and a byte range in its value, or `None` for a link.
 type Mention = Option<(Assignment, Range<usize>)>;
+
+/// Each name in a value gets a copy of the assignment, so whole copies of a long list would need quadratic
+/// memory.
+fn mention_of(assignment: &Assignment, range: Range<usize>) -> (Assignment, Range<usize>) {
+    const MAX_COPIED: usize = 1 << 10;
+
+    if assignment.value.len() <= MAX_COPIED {
+        (assignment.clone(), range)
+    } else {
+        (assignment.part(range.clone()), 0..range.len())
+    }
+}
 
 /// Returns whether a dependency has a specifier that does more than pass the instance on.
 fn builds_a_name(mention: &Mention) -> bool {
@@ -289,7 +301,7 @@ impl UnitGraph {
         let loaded = &self.units[at].loaded;
         let written = DEPENDENCIES.iter().flat_map(|key| {
             let units = loaded.units(key).into_iter();
-            units.map(|(name, assignment, word)| (*key, name, Some((assignment.clone(), word.range))))
+            units.map(|(name, assignment, word)| (*key, name, Some(mention_of(assignment, word.range))))
         });
         let links = loaded.links.iter().map(|(key, name)| (*key, name.clone(), None));
         written.chain(links).collect()
@@ -476,5 +488,20 @@ mod tests {
 
         let names: Vec<&str> = (0..graph.units.len()).map(|at| graph.name(at)).collect();
         assert_eq!(names, ["a.service", "mail@a.service", "log@a.service"]);
+    }
+
+    #[test]
+    fn the_edges_of_a_long_list_keep_their_positions_without_copies_of_the_list() {
+        let text = format!("[Unit]\nWants={}  b.service c.service\n", "b.service \\\n".repeat(2000));
+        let mut search_path = SearchPath::default();
+        let directory = search_path.directory("/etc/systemd/system");
+        search_path.put(directory, "a.target", Entry::Text(text.as_bytes().into()));
+
+        let graph = UnitGraph::new(&search_path, &["a.target".to_owned()], Release(252));
+
+        let last = graph.edges.last().unwrap();
+        let place = graph.at(last, "").place.unwrap();
+        assert_eq!((graph.edges.len(), place.line, place.column), (2002, 2002, 13));
+        assert_eq!(last.at.as_ref().unwrap().0.value, "c.service");
     }
 }

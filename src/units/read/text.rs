@@ -128,6 +128,23 @@ impl Assignment {
         }
     }
 
+    /// Returns an assignment whose value is only this byte range, with the same source positions.
+    pub(super) fn part(&self, range: Range<usize>) -> Assignment {
+        let (line, column) = self.line_and_column(range.start);
+        let next = self.segments.partition_point(|(from, ..)| *from <= range.start);
+        let later = self.segments[next..].iter().take_while(|(from, ..)| *from < range.end);
+        let later = later.map(|(from, line, column)| (from - range.start, *line, *column));
+
+        Assignment {
+            file: self.file.clone(),
+            section: self.section.clone(),
+            key: self.key.clone(),
+            value: self.value[range.clone()].to_owned(),
+            key_at: self.key_at,
+            segments: std::iter::once((0, line, column)).chain(later).collect(),
+        }
+    }
+
     fn line_and_column(&self, at: usize) -> (u32, u32) {
         source_position(&self.value, &self.segments, at)
     }
@@ -174,7 +191,7 @@ pub fn parse(name: &str, bytes: &[u8]) -> Parsed {
         let text = trimmed.strip_suffix('\r').unwrap_or(trimmed);
         logical.text.push_str(text);
 
-        let escaped = logical.text.chars().fold(false, |escaped, c| !escaped && c == '\\');
+        let escaped = text.chars().fold(false, |escaped, c| !escaped && c == '\\');
         if escaped {
             logical.text.pop();
             logical.text.push(' ');
