@@ -151,8 +151,12 @@ fn is_known_in(section: &str, key: &str, release: Release) -> bool {
 
 /// Like [`wrong`], but returns a warning.
 pub fn check(kind: &str, assignment: &Assignment, release: Release) -> Option<Diagnostic> {
+    wrong(kind, assignment, release).map(|wrong| warning(&wrong, kind, assignment, release))
+}
+
+/// Describes a result of [`wrong`].
+pub(super) fn warning(wrong: &Wrong, kind: &str, assignment: &Assignment, release: Release) -> Diagnostic {
     let (section, key) = (&*assignment.section, &*assignment.key);
-    let wrong = wrong(kind, assignment, release)?;
     let mut diagnostic = assignment.at_key(Severity::Warning, "");
     match wrong {
         Wrong::Section => {
@@ -173,7 +177,7 @@ pub fn check(kind: &str, assignment: &Assignment, release: Release) -> Option<Di
             diagnostic.hint = near.map(|near| format!("did you mean `{near}`?"));
         }
     }
-    Some(diagnostic)
+    diagnostic
 }
 
 #[cfg(test)]

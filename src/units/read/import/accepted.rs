@@ -55,7 +55,11 @@ pub fn remove_rejected(keys: &mut Vec<(String, String)>, unit: &Loaded, ledger: 
     let all = || keys.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     // These two keys decide which other keys a service may have.
     let mut accepted: Vec<_> = all().filter(|(key, _)| matches!(*key, "kind" | "restart")).collect();
-    if check(&accepted).is_err() {
+
+    // Each check reads a whole tree, so the keys are tried one by one only if they are rejected together.
+    let optional = all().filter(|(key, _)| OPTIONAL_KEYS.iter().any(|(name, _)| name == key));
+    let together: Vec<_> = accepted.iter().copied().chain(optional).collect();
+    if check(&together).is_ok() || check(&accepted).is_err() {
         return;
     }
     let mut rejected = Vec::new();

@@ -64,17 +64,18 @@ pub fn check_unit(findings: &mut Findings<'_>, at: usize) {
         findings.report(&UNREADABLE, at, diagnostic);
     }
     for assignment in &loaded.assignments {
-        check_key(findings, at, assignment);
-        check_value(findings, at, assignment);
+        match keys::wrong(&loaded.name.kind, assignment, findings.graph.release) {
+            Some(wrong) => report_key(findings, at, assignment, &wrong),
+            None => check_value(findings, at, assignment),
+        }
     }
     check_dependencies(findings, at);
 }
 
-fn check_key(findings: &mut Findings<'_>, at: usize, assignment: &Assignment) {
+fn report_key(findings: &mut Findings<'_>, at: usize, assignment: &Assignment, wrong: &Wrong) {
     let release = findings.graph.release;
     let loaded = &findings.unit(at).loaded;
-    let Some(wrong) = keys::wrong(&loaded.name.kind, assignment, release) else { return };
-    let Some(mut diagnostic) = keys::check(&loaded.name.kind, assignment, release) else { return };
+    let mut diagnostic = keys::warning(wrong, &loaded.name.kind, assignment, release);
     let pitfall = match wrong {
         Wrong::Younger(_) => &NEWER_KEY,
         Wrong::Unknown(_) => &UNKNOWN_KEY,
@@ -111,7 +112,7 @@ fn check_value(findings: &mut Findings<'_>, at: usize, a: &Assignment) {
     let release = findings.graph.release;
     let loaded = &findings.unit(at).loaded;
     let value = loaded.name.expand(&a.value).0;
-    if value.is_empty() || value.contains('%') || keys::wrong(&loaded.name.kind, a, release).is_some() {
+    if value.is_empty() || value.contains('%') {
         return;
     }
 
