@@ -83,8 +83,8 @@ impl BusyServices {
         &mut self.operations[at]
     }
 
-    /// Returns the apply whose wait this step of a rolling restart continues. An apply waits in advance for the
-    /// only instance of a template, which must not get another `max`.
+    /// Returns the apply whose wait this step of a rolling restart continues. An apply waits in advance for
+    /// the only instance of a template, which must not get another `max`.
     fn apply_before(&self, step: &Interruption) -> Option<&Planned> {
         let Operation::Roll(_) = step.operation else { return None };
 
