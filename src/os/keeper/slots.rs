@@ -16,6 +16,7 @@ use crate::os::process::program::StartDetails;
 use crate::os::stage::OutcomeReader;
 use crate::os::{ExitStatus, Found, Launch, Role, Sink, SpawnError};
 use crate::plan::KillMode;
+use crate::util::hash::FastMap;
 
 /// Separates the service path from the number in a helper's name.
 pub(in crate::os) const HELPER: char = wire::HELPER as char;
@@ -25,12 +26,12 @@ pub(in crate::os) struct Table {
     pub slots: Vec<Slot>,
     pub free: BTreeSet<u32>,
     /// The slots of main processes, by path.
-    pub mains: HashMap<Arc<str>, u32>,
+    pub mains: FastMap<Arc<str>, u32>,
     /// The slots of helpers, by path and number.
-    pub helpers: HashMap<(Arc<str>, u32), u32>,
+    pub helpers: FastMap<(Arc<str>, u32), u32>,
     /// The slot of each service's latest hook, whose exit is not acknowledged until the next step has begun.
-    pub hooks: HashMap<Arc<str>, u32>,
-    pub children: HashMap<Arc<str>, Box<GenerationState>>,
+    pub hooks: FastMap<Arc<str>, u32>,
+    pub children: FastMap<Arc<str>, Box<GenerationState>>,
     /// The cgroups of generations that an earlier daemon started, until those generations are tracked in
     /// `children`.
     pub found_groups: HashMap<Arc<str>, Group>,
