@@ -26,6 +26,7 @@ MEMORY = "cat /proc/1/smaps_rollup $(grep -l '^woodward$' /proc/[0-9]*/comm | gr
 
 class Podman:
     def __init__(self, directory: Path, timeout: float) -> None:
+        self.directory = directory
         self.timeout = timeout
         self.command = ["podman", "--runtime=runc", "--cgroup-manager=cgroupfs", "--log-level=fatal", "--events-backend=none"]
         self.command += [f"--root={directory}/images", f"--runroot={directory}/run", f"--tmpdir={directory}/tmp"]
@@ -47,6 +48,17 @@ class Podman:
     def run(self, name: str, *command: str) -> None:
         limits = ["--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024"]
         self("run", "--detach", "--replace", f"--name={name}", "--no-healthcheck", "--network=none", *limits, name, *command)
+
+    def close(self) -> None:
+        """Removes the containers, and the mount that podman leaves on the directory of its images."""
+        self.attempt("rm", "--all", "--force", "--time=0")
+
+        # After a container has exited, its monitor runs podman once more, which mounts the directory again.
+        deadline = time.monotonic() + self.timeout
+        while left := subprocess.run(["pgrep", "-af", f"{self.directory}/"], capture_output=True, check=False).stdout:
+            assert time.monotonic() < deadline, f"podman is still running: {left!r}"
+            time.sleep(0.2)
+        subprocess.run(["umount", "-lq", self.directory / "images/overlay"], check=False)
 
 
 def build(podman: Podman, context: Path, name: str, provide: Callable[[Path], None]) -> None:
@@ -120,8 +132,7 @@ def main() -> None:
             assert theirs == ours and "a broken release: 7" in ours, f"supervisord: {theirs}\nwoodward: {ours}"
             print(measure(podman, "supervisord"), measure(podman, "woodward"), sep="\n")
         finally:
-            podman.attempt("rm", "--all", "--force", "--time=0")
-            subprocess.run(["umount", "-lq", directory / "images/overlay"], check=False)
+            podman.close()
 
 
 main()
