@@ -117,6 +117,11 @@ fn windows_with_more_streams_than_connections_follow_and_control_a_service() {
 }
 
 #[test]
+fn late_responses_still_show_the_buttons_and_the_incidents() {
+    run_on_tree("late", NESTED);
+}
+
+#[test]
 fn an_undo_is_only_offered_while_it_restores_the_earlier_state() {
     run_on_tree("undo", super::actions::MIXED);
 }

@@ -250,10 +250,14 @@ export function trackActions(chosen, onChange, signal, onDone) {
   /** @type {Offer[]} */
   let offers = [];
   let request = 0;
+  let answered = 0;
   const update = throttled(async () => {
     const own = ++request;
     const found = signal.aborted || status.outage || !hasRole("operator") ? [] : await offersFor(chosen()).catch(() => []);
-    if (own !== request || JSON.stringify(found) === JSON.stringify(offers)) return;
+    // Changes can be more frequent than responses, so only a newer response makes this one obsolete.
+    if (own < answered) return;
+    answered = own;
+    if (JSON.stringify(found) === JSON.stringify(offers)) return;
     offers = found;
     onChange();
   }, 100);

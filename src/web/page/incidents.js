@@ -186,6 +186,7 @@ export function recentIncidents(signal, isWanted) {
 export function incidentsView(signal, parameters) {
   const path = parameters.get("path") ?? "";
   let [period, onlyFailures, request] = [DAY, false, 0];
+  let answered = 0;
   const list = incidentList();
   const summary = el("p", { class: "lead" }, "Loading …");
   const error = el("div");
@@ -196,7 +197,10 @@ export function incidentsView(signal, parameters) {
     const own = ++request;
     try {
       const found = /** @type {Incidents} */ (await get("/v1/incidents", { path, since: Math.round(now()) - period, n: 500 }));
-      if (own !== request) return;
+      // Events can be more frequent than responses, so only a newer response makes this one obsolete.
+      if (own < answered) return;
+      answered = own;
+
       const failures = found.incidents.filter((incident) => incident.kind !== "operator");
       const shown = onlyFailures ? failures : found.incidents;
       const open = failures.filter((incident) => incident.ended === null).length;

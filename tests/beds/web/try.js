@@ -440,6 +440,25 @@ const scenarios = {
     for (const one of windows) await one.locator(".state").getByText("stopped by").waitFor();
   },
 
+  /** Delays each response until the page has repeated its request, as a slow link does. The tree is `NESTED`. */
+  async late(page) {
+    await row(page, "t/fragile").waitFor();
+    for (const endpoint of ["actions", "incidents"]) {
+      let held;
+      await page.route(`**/v1/${endpoint}?*`, (route) => {
+        void held?.continue();
+        held = route;
+      });
+    }
+
+    await openService(page, "t/fragile");
+    await button(page, "Restart").waitFor();
+
+    await page.goto(new URL("#?incidents", page.url()).href);
+    await button(page, "Problems only").click();
+    await page.getByText("0 incidents and").waitFor();
+  },
+
   /** Checks that only applicable commands and exact undos are offered. The tree is `MIXED` in browser.rs. */
   async undo(page) {
     const stop = async (path) => {
