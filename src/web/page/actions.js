@@ -249,17 +249,28 @@ async function perform(action, paths, onDone, check) {
 export function trackActions(chosen, onChange, signal, onDone) {
   /** @type {Offer[]} */
   let offers = [];
-  let request = 0;
-  let answered = 0;
-  const update = throttled(async () => {
-    const own = ++request;
-    const found = signal.aborted || status.outage || !hasRole("operator") ? [] : await offersFor(chosen()).catch(() => []);
-    // Changes can be more frequent than responses, so only a newer response makes this one obsolete.
-    if (own < answered) return;
-    answered = own;
+  let isLoading = false;
+  let isOutdated = false;
+  const canAct = () => !signal.aborted && !status.outage && hasRole("operator");
+
+  /** @param {Offer[]} found */
+  function show(found) {
     if (JSON.stringify(found) === JSON.stringify(offers)) return;
     offers = found;
     onChange();
+  }
+
+  const update = throttled(async () => {
+    if (!canAct()) return show([]);
+    // Changes can be more frequent than responses, so requests would pile up if they overlapped.
+    isOutdated = isLoading;
+    if (isLoading) return;
+
+    isLoading = true;
+    const found = await offersFor(chosen()).catch(() => []);
+    isLoading = false;
+    show(canAct() ? found : []);
+    if (isOutdated) update();
   }, 100);
   on("change", update, signal);
   update();

@@ -144,7 +144,9 @@ async function checked(response) {
  * @returns {Promise<any>}
  */
 export async function get(endpoint, query) {
-  return (await checked(await fetch(url(endpoint, query), { headers: HEADERS, signal: queries.signal }))).json();
+  // The browser's cache would make identical queries of several windows wait for each other.
+  const response = await fetch(url(endpoint, query), { cache: "no-store", headers: HEADERS, signal: queries.signal });
+  return (await checked(response)).json();
 }
 
 /**

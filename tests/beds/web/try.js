@@ -440,23 +440,31 @@ const scenarios = {
     for (const one of windows) await one.locator(".state").getByText("stopped by").waitFor();
   },
 
-  /** Delays each response until the page has repeated its request, as a slow link does. The tree is `NESTED`. */
+  /** Delays each response until the page has a reason to repeat its request, as a slow link does. The tree is `NESTED`. */
   async late(page) {
     await row(page, "t/fragile").waitFor();
-    for (const endpoint of ["actions", "incidents"]) {
-      let held;
-      await page.route(`**/v1/${endpoint}?*`, (route) => {
-        void held?.continue();
-        held = route;
-      });
-    }
-
+    let pending = 0;
+    let mostPending = 0;
+    await page.route("**/v1/actions?*", async (route) => {
+      mostPending = Math.max(mostPending, ++pending);
+      // The page refreshes its buttons every five seconds.
+      await new Promise((resolve) => setTimeout(resolve, 6000));
+      pending -= 1;
+      await route.continue();
+    });
     await openService(page, "t/fragile");
     await button(page, "Restart").waitFor();
+    assert.equal(mostPending, 1, "the requests have piled up");
 
+    let held;
+    await page.route("**/v1/incidents?*", (route) => {
+      void held?.continue();
+      held = route;
+    });
     await page.goto(new URL("#?incidents", page.url()).href);
     await button(page, "Problems only").click();
     await page.getByText("0 incidents and").waitFor();
+    await page.unrouteAll({ behavior: "ignoreErrors" });
   },
 
   /** Checks that only applicable commands and exact undos are offered. The tree is `MIXED` in browser.rs. */
