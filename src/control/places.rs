@@ -305,6 +305,22 @@ impl Host {
         found
     }
 
+    /// Returns this user's run states that have running services, by the name that [`Host::places`] takes.
+    pub(crate) fn runs_with_services(&self, state: Option<&Path>) -> BTreeMap<String, PathBuf> {
+        let mut bases = state.map_or_else(|| self.own_dirs(), |dir| vec![dir.to_owned()]);
+        bases.retain(|dir| !self.is_shared_location(dir) || self.owns(dir));
+
+        let with_name = |dir: PathBuf| {
+            let name = dir.file_name()?.to_str()?.split(DUPLICATE_SEPARATOR).next()?.to_owned();
+            Some((name, if state.is_some() { dir.join("run") } else { dir }))
+        };
+        let runs = bases.iter().flat_map(|dir| entries(dir)).filter_map(with_name);
+
+        runs.filter(|(_, run)| self.owns(run) && !container::is_foreign_run_state(run))
+            .filter(|(_, run)| !woodward_keeper::noted(run).is_empty())
+            .collect()
+    }
+
     /// Returns the first usable directory for sockets.
     fn runtime_dir(&self) -> Result<PathBuf, PlacesError> {
         self.first_usable(&self.runtime)

@@ -159,6 +159,24 @@ fn an_invalid_tree_does_not_keep_the_others_from_starting() {
 }
 
 #[test]
+fn a_new_keeper_takes_over_wherever_an_added_tree_sorts() {
+    let mut bed = host("");
+    boot(&mut bed);
+    let db = bed.pid("shop/db");
+
+    for tree in ["wiki", "blog"] {
+        let file = format!("trees/{tree}.toml");
+        bed.write(&file, &WIKI.replace("wiki", tree));
+        apply(&bed, &[&file], 0);
+
+        bed.kill_keeper();
+        boot(&mut bed);
+        assert_eq!(bed.pid("shop/db"), db, "after adding {tree}");
+    }
+    bed.stop();
+}
+
+#[test]
 fn a_boot_without_a_valid_tree_sends_an_alert_and_can_be_explained() {
     let mut bed = host("");
     boot(&mut bed);

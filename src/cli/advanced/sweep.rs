@@ -1,6 +1,6 @@
 //! `woodward sweep`: terminates the processes that a killed woodward left behind.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -46,7 +46,9 @@ pub fn run(args: Args) -> ExitCode {
 
 fn sweep(mut args: Args) -> Result<(), Failure> {
     if std::env::var("SERVICE_RESULT").is_ok_and(|result| result != "success" && result != "timeout") {
-        if let Ok(places) = run::state_name(&mut args.trees).and_then(|name| places_of(&name, &args)) {
+        if let Ok(places) =
+            run::state_name(&mut args.trees, args.state.as_deref()).and_then(|name| places_of(&name, &args))
+        {
             os::make_room(&places.run);
         }
         print(
@@ -56,7 +58,7 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
     }
     let (name, ids) = match known_tree(&args) {
         Some(id) => (id.clone(), Some(vec![id])),
-        None => (state_name(&mut args.trees)?, run::tree_ids(&args.trees)),
+        None => (state_name(&mut args.trees, args.state.as_deref())?, run::tree_ids(&args.trees)),
     };
     let places = places_of(&name, &args)?;
     lost_state::recover(&places, host().has_sessions() && args.state.is_none(), &format!("sweep {name}"))?;
@@ -72,8 +74,8 @@ fn sweep(mut args: Args) -> Result<(), Failure> {
 }
 
 /// Like [`run::state_name`], but does not advise `woodward run` to an operator who wants to stop services.
-fn state_name(trees: &mut Trees) -> Result<String, Failure> {
-    run::state_name(trees).map_err(|failure| match failure.code {
+fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure> {
+    run::state_name(trees, state).map_err(|failure| match failure.code {
         Code::Usage if trees.files.is_empty() => {
             Failure::usage(failure.message.replacen("cannot run", "cannot sweep", 1))
                 .hint("name a tree file or the id of a tree: woodward sweep FILE")

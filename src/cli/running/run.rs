@@ -26,6 +26,7 @@ use crate::daemon::trees::{Trees, absolute, cannot_run_with_settings, options, p
 use crate::daemon::trees::{cannot_read_settings, variable};
 use crate::daemon::trees::{installed_tree_files, is_id, literal_tree_id};
 use crate::os;
+use crate::runtime::applied::Applied;
 use crate::settings::{self, Flag, Settings};
 use crate::tree::{Options, head};
 use crate::util::report::{Code, Failure, end, print_stderr};
@@ -115,7 +116,7 @@ pub(in crate::cli) fn prepare(args: &mut Args) -> Result<(woodward_keeper::Confi
     settings.doubtful.iter().for_each(|doubt| print_stderr(format_args!("warning: {doubt}")));
     let settings = settings.settings;
 
-    let (id, ids) = identify(&mut args.trees, &settings)?;
+    let (id, ids) = identify(&mut args.trees, &settings, args.state.as_deref())?;
     #[cfg(feature = "full")]
     crate::cli::installed::refuse_second_copy(
         ids.as_deref().unwrap_or(std::slice::from_ref(&id)),
@@ -187,8 +188,13 @@ fn socket_from_environment() -> Option<PathBuf> {
 }
 
 /// Returns the results of [`first_id`] and [`tree_ids`], and usually reads each file only once. If no files
-/// were given, fills in those installed on this host.
-fn identify(trees: &mut Trees, settings: &Settings) -> Result<(String, Option<Vec<String>>), Failure> {
+/// were given, fills in those installed on this host, and prefers the result of [`name_in_use`].
+fn identify(
+    trees: &mut Trees,
+    settings: &Settings,
+    state: Option<&Path>,
+) -> Result<(String, Option<Vec<String>>), Failure> {
+    let is_directory = trees.files.is_empty() && trees.at.is_none();
     if trees.files.is_empty() {
         trees.files = installed_tree_files(&settings.trees)?;
     }
@@ -197,7 +203,22 @@ fn identify(trees: &mut Trees, settings: &Settings) -> Result<(String, Option<Ve
         Some(first) if trees.at.is_none() => first.clone(),
         _ => first_id(trees, settings)?,
     };
-    Ok((id, ids))
+
+    let name = if is_directory { name_in_use(id, settings, state) } else { id };
+    Ok((name, ids))
+}
+
+/// Returns the name under which services of the `trees` directory are still running, and otherwise `first`.
+/// Another tree may have become the first since they started, and a new run state would start them twice.
+fn name_in_use(first: String, settings: &Settings, state: Option<&Path>) -> String {
+    let runs = Host::here(settings).runs_with_services(state);
+    if runs.contains_key(&first) {
+        return first;
+    }
+
+    let directory = Some(absolute(&settings.trees));
+    let directory_of = |run: &Path| Applied::kept(run)?.start_command()?.directory.clone();
+    runs.into_iter().find(|(_, run)| directory_of(run) == directory).map_or(first, |(name, _)| name)
 }
 
 /// Returns the name used for the socket and the state directories: the ID of the first tree.
@@ -240,8 +261,8 @@ pub(in crate::cli) fn tree_ids(trees: &Trees) -> Option<Vec<String>> {
 
 /// Returns the name under which `woodward run` stores the state of these trees.
 #[cfg(feature = "full")]
-pub(in crate::cli) fn state_name(trees: &mut Trees) -> Result<String, Failure> {
-    identify(trees, &settings::load(&[]).map_err(cannot_read_settings)?.settings).map(|(id, _)| id)
+pub(in crate::cli) fn state_name(trees: &mut Trees, state: Option<&Path>) -> Result<String, Failure> {
+    identify(trees, &settings::load(&[]).map_err(cannot_read_settings)?.settings, state).map(|(id, _)| id)
 }
 
 /// Fails if a daemon of this user already runs one of the trees. Its socket may be in the directory of
