@@ -285,8 +285,9 @@ fn check_command(
 
     let program = command.program.rsplit('/').next().unwrap_or_default();
     let foreign = INTERPRETERS.iter().any(|language| program.starts_with(language));
+    let runs_date = command.argv.iter().any(|word| word.text.contains("date"));
     for word in &command.argv {
-        check_specifiers(findings, at, a, word, command);
+        check_specifiers(findings, at, a, word, runs_date);
         if command.expands() {
             let script = script.is_some_and(|script| script.range == word.range);
             check_dollars(findings, at, a, word, script, foreign);
@@ -423,11 +424,11 @@ fn is_variable_name(text: &str) -> bool {
         && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
-fn check_specifiers(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, command: &Command) {
+fn check_specifiers(findings: &mut Findings<'_>, at: usize, a: &Assignment, word: &Word, runs_date: bool) {
     use super::super::specifiers::Percent;
     let loaded = &findings.unit(at).loaded;
     let (_, found) = loaded.name.expand(&word.text);
-    let date = command.argv.iter().any(|w| w.text.contains("date")) && word.text.contains("+%");
+    let date = runs_date && word.text.contains("+%");
     for (_, what) in found {
         let message = match what {
             Percent::Unknown(c) => format!("%{c} is not a specifier in this release and is left unchanged"),

@@ -442,3 +442,12 @@ fn mutually_exclusive_units_do_not_form_a_cycle() {
                    # night.target\n[Unit]\nWants=night.service\n";
     assert!(!circle(&(pair("") + targets)));
 }
+
+#[test]
+fn a_command_with_thousands_of_lines_is_checked_to_its_end() {
+    let command = format!("ExecStop=date \\\n{}+%%Y%M", "-u \\\n".repeat(5000));
+
+    assert!(
+        lint_text(252, &unit("s.service", "", &command)).contains(&"s.service:5005:1 percent".to_owned())
+    );
+}
