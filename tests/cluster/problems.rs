@@ -86,11 +86,14 @@ fn start_waits_for_the_cluster_to_place_a_group() {
     let etcd = Etcd::with_members(1);
     let [n0, _n1] = pair(&etcd);
 
+    // A node that has just joined takes the group itself, until it has seen a heartbeat of the preferred node.
+    n0.client_ok(&["cluster", "drain", "n1"]);
     n0.client_ok(&["stop", "g"]);
     assert!(n0.client_ok(&["start", "g"]).contains("g is up"));
     assert_eq!(status(&n0)["groups"][0]["phase"], "active");
 
     n0.client_ok(&["cluster", "stop", "g"]);
+    n0.client_ok(&["cluster", "undrain", "n1"]);
     n0.client_ok(&["cluster", "drain", "n0"]);
     for _ in 0..2 {
         assert!(n0.client_ok(&["start", "g"]).contains("g is active on n1"));
@@ -117,15 +120,14 @@ fn start_of_a_group_fails_if_a_service_is_parked_on_this_node() {
     nodes[0].client_ok(&["stop", "--save", "g/a"]);
 
     // The second node has never run the group, so it has no rows for it.
-    for (bed, other) in nodes.iter().zip([None, Some("n0")]) {
+    for (bed, other) in nodes.iter().zip(["n1", "n0"]) {
         bed.client_ok(&["cluster", "stop", "g"]);
-        if let Some(other) = other {
-            bed.client_ok(&["cluster", "drain", other]);
-        }
+        bed.client_ok(&["cluster", "drain", other]);
 
         let output = bed.client(&["start", "g"]);
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains("g/b"), "{output:?}");
+        bed.client_ok(&["cluster", "undrain", other]);
     }
 }
 
