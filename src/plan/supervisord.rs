@@ -16,7 +16,7 @@
 //! | Changes of state | are events on standard error | go to the activity log and to event listeners |
 //! | Access to the socket | depends on the client's user | depends on the file's mode |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -94,18 +94,26 @@ impl Subscription {
     }
 }
 
-impl Program {
-    /// Returns the programs in the text of a tree by path. There are none unless it is a converted file.
-    pub(crate) fn all_in(text: &str) -> BTreeMap<String, Program> {
-        #[derive(Default, Deserialize)]
-        struct Comment {
-            programs: BTreeMap<String, Program>,
-        }
+/// The IDs of the groups that `supervisorctl` has removed, by the ID of their priority's supervisor.
+pub(crate) type RemovedGroups = BTreeMap<String, BTreeSet<String>>;
 
-        let json = text.lines().next_back().and_then(|line| line.strip_prefix(MARKER));
-        json.and_then(|json| serde_json::from_str::<Comment>(json).ok()).unwrap_or_default().programs
+/// The parts of a converted file's last line that are needed to read its tree.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Conversion {
+    /// The programs, by path.
+    pub programs: BTreeMap<String, Program>,
+    pub removed: RemovedGroups,
+}
+
+impl Conversion {
+    /// Returns `None` unless the text of a tree is a converted file.
+    pub(crate) fn of(text: &str) -> Option<Conversion> {
+        serde_json::from_str(text.lines().next_back()?.strip_prefix(MARKER)?).ok()
     }
+}
 
+impl Program {
     /// Makes a service behave as this program does under supervisord.
     pub(crate) fn apply_to(self, plan: &mut WorkerPlan) {
         plan.identity.skips_login = true;

@@ -12,7 +12,7 @@ use super::source::Source;
 use super::{Importer, independent};
 use crate::import::size::Totals;
 use crate::import::{Asked, render_tree};
-use crate::plan::supervisord::{MARKER, Program};
+use crate::plan::supervisord::{MARKER, Program, RemovedGroups};
 use crate::tree::foreign::Converted;
 use crate::tree::write::{Node, id, string, table};
 use crate::util::values::fnv1a;
@@ -21,7 +21,8 @@ use crate::util::values::fnv1a;
 pub(crate) const TREE_VARIABLE: &str = "supervisord";
 /// The variable that holds the directory for the log files that are set to `AUTO`.
 pub(crate) const LOGS_VARIABLE: &str = "childlogdir";
-/// The variable that holds the end of the names of these files. It is new at each start.
+/// The variable that holds the end of the names of these files. It is new at each start, except
+/// for a takeover.
 pub(crate) const LOG_SUFFIX_VARIABLE: &str = "childlog_suffix";
 /// The options of `supervisord` that reach the conversion as variables with the same names.
 pub(crate) const OPTION_VARIABLES: [&str; 2] = ["identifier", "strip_ansi"];
@@ -65,9 +66,12 @@ pub(crate) struct Group {
 pub(crate) struct Programs {
     root: Node,
     groups: Vec<(Group, Node)>,
-    /// The processes by path, which [`Program::all_in`] reads. The text of an earlier release has none.
+    /// The processes by path, which the reader of the tree needs. The text of an earlier release has none.
     #[serde(default)]
     programs: BTreeMap<String, Program>,
+    /// The groups that the layers of the file may still name.
+    #[serde(default, skip_serializing_if = "RemovedGroups::is_empty")]
+    removed: RemovedGroups,
 }
 
 impl Programs {
@@ -82,17 +86,25 @@ impl Programs {
 
     /// Removes the group with this name, or all groups.
     pub(crate) fn remove(&mut self, name: Option<&str>) {
-        self.groups.retain(|(group, _)| name.is_some_and(|name| group.name != name));
+        let is_removed = |(group, _): &mut (Group, Node)| name.is_none_or(|name| group.name == name);
+        for (group, node) in self.groups.extract_if(.., is_removed) {
+            self.removed.entry(stage(group.priority)).or_default().insert(node.id);
+        }
+
         self.programs.retain(|_, program| name.is_some_and(|name| program.group != name));
     }
 
     /// Takes the group with this name from `other`. Returns false if `other` has no such group.
     pub(crate) fn add(&mut self, name: &str, other: Programs) -> bool {
-        let Some(found) = other.groups.into_iter().find(|(group, _)| group.name == name) else {
+        let Some((group, node)) = other.groups.into_iter().find(|(group, _)| group.name == name) else {
             return false;
         };
+
         self.remove(Some(name));
-        self.groups.push(found);
+        self.removed.entry(stage(group.priority)).or_default().remove(&node.id);
+        self.removed.retain(|_, ids| !ids.is_empty());
+
+        self.groups.push((group, node));
         self.programs.extend(other.programs.into_iter().filter(|(_, program)| program.group == name));
         self.groups.sort_by(|(a, _), (b, _)| (a.priority, &a.name).cmp(&(b.priority, &b.name)));
         true
@@ -234,7 +246,7 @@ impl Importer<'_> {
             let why = "woodward serves neither XML-RPC nor supervisord's web page; supervisorctl uses the control socket";
             self.warnings.push(format!("{file}: {}: {why}", sections.join(", ")));
         }
-        Programs { root, groups, programs }
+        Programs { root, groups, programs, removed: RemovedGroups::new() }
     }
 }
 

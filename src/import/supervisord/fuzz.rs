@@ -5,7 +5,7 @@ use super::source::Source;
 use crate::import::Asked;
 use crate::import::ini::Section;
 use crate::import::size::Totals;
-use crate::plan::supervisord::Program;
+use crate::plan::supervisord::Conversion;
 use crate::tree::fuzz::assert_is_toml;
 
 /// Converts parsed sections for an import, and for a run without one. It follows no `[include]`.
@@ -35,5 +35,5 @@ fn assert_lists_its_programs(text: &str) {
     let processes = programs.into_groups().into_iter().flat_map(|group| group.processes);
     let mut paths: Vec<String> = processes.map(|process| process.path).collect();
     paths.sort();
-    assert_eq!(paths, Vec::from_iter(Program::all_in(text).into_keys()));
+    assert_eq!(paths, Vec::from_iter(Conversion::of(text).unwrap_or_default().programs.into_keys()));
 }

@@ -13,6 +13,7 @@ use std::path::Path;
 
 use super::foreign::{self, Foreign};
 use super::value::{self, Data, Table, TableEntry, Value};
+use crate::plan::supervisord::{Conversion, RemovedGroups};
 use crate::tree::expansion::variables::{Variables, align_declarations};
 use crate::tree::keys::{self, Role};
 use crate::util::diagnostic::Severity;
@@ -58,7 +59,11 @@ pub fn read_file(vars: &mut Variables, path: &Path, scope: usize, named: Option<
         // The lines of diagnostics are not those of the file.
         name += " (converted)";
     }
-    vars.programs.extend(crate::plan::supervisord::Program::all_in(&text));
+    if let Some(conversion) = Conversion::of(&text) {
+        vars.is_converted = true;
+        vars.programs.extend(conversion.programs);
+        vars.removed_groups = conversion.removed;
+    }
 
     let dir = source::directory(path);
     let file = vars.report.sources.add(Source { name, dir, text, scope });
@@ -121,11 +126,26 @@ pub fn read_tree(vars: &mut Variables, path: &Path, scope: usize, named: Option<
         if vars.report.is_stopped() {
             break;
         }
-        if let Some(layer) = read_file(vars, &layer, scope, None) {
+        if let Some(mut layer) = read_file(vars, &layer, scope, None) {
+            drop_removed_groups(&mut layer, &tree, &vars.removed_groups);
             merge(&mut tree, layer);
         }
     }
     Some(tree)
+}
+
+/// Drops the parts of a layer that concern groups which `supervisorctl` has removed from `base`. They would
+/// otherwise become new children.
+fn drop_removed_groups(layer: &mut Table, base: &Table, removed: &RemovedGroups) {
+    layer.retain_tables("child", |priority| {
+        let Some((id, groups)) = priority.text("id").and_then(|id| removed.get_key_value(id)) else {
+            return true;
+        };
+        priority.retain_tables("child", |group| group.text("id").is_none_or(|id| !groups.contains(id)));
+
+        let mut in_base = base.tables("child").chain(&base.overlays);
+        priority.tables("child").next().is_some() || in_base.any(|child| child.text("id") == Some(id))
+    });
 }
 
 /// Merges `over` into `base`. The values of `over` take precedence.

@@ -113,6 +113,17 @@ impl Table {
     pub fn tables(&self, key: &str) -> impl Iterator<Item = &Table> {
         self.get(key).and_then(Value::list).unwrap_or_default().iter().filter_map(Value::table)
     }
+
+    /// Removes the tables for which `keep` returns false from a list such as `[[child]]`.
+    pub(super) fn retain_tables(&mut self, key: &str, mut keep: impl FnMut(&mut Table) -> bool) {
+        let entry = self.entries.iter_mut().find(|entry| entry.key == key);
+        let Some(Data::List(values)) = entry.map(|entry| &mut entry.value.data) else { return };
+
+        values.retain_mut(|value| match &mut value.data {
+            Data::Table(table) => keep(table),
+            _ => true,
+        });
+    }
 }
 
 impl Value {

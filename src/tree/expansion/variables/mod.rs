@@ -86,10 +86,12 @@ pub struct Variables {
     pub has_tasks: bool,
     /// Whether the tree is read by a program that embeds woodward.
     pub is_embedded: bool,
-    /// Whether the tree file is that of another tool, and was converted while it was read.
+    /// Whether the tree file is that of another tool, or the stored conversion of such a file.
     pub is_converted: bool,
     /// The programs of a converted `supervisord.conf` that have not been planned yet, by path.
     pub programs: BTreeMap<String, crate::plan::supervisord::Program>,
+    /// The groups that the running `supervisord.conf` no longer has.
+    pub removed_groups: crate::plan::supervisord::RemovedGroups,
     /// The `--var` flags, which such a conversion can depend on.
     pub flags: Vec<(String, String)>,
     /// The mapping of paths, if the tree will run from another directory.
