@@ -8,6 +8,7 @@ use nix::unistd::Gid;
 
 use super::Args;
 use super::trees::{self, cannot_run_with_settings};
+use crate::import::supervisord::direct::LOG_SUFFIX_VARIABLE;
 use crate::plan::{Plan, accounts, external};
 use crate::runtime::applied::{Applied, Source, StartCommand};
 use crate::runtime::boot::NextStart;
@@ -108,7 +109,11 @@ pub(super) fn load_initial_trees(
     let is_valid = |file: &&PathBuf| invalid.iter().all(|tree| tree.installed != trees::absolute(file));
     let files: Vec<_> = args.trees.files.iter().filter(is_valid).map(|it| head::follow_pointer(it)).collect();
 
-    let vars: Vec<_> = files.iter().map(|file| variables_of(file, args, &saved)).collect();
+    let mut vars: Vec<_> = files.iter().map(|file| variables_of(file, args, &saved)).collect();
+    if let Some(earlier) = earlier.as_ref().filter(|_| running) {
+        vars.iter_mut().for_each(|vars| keep_log_suffix(vars, earlier));
+    }
+
     let with_vars = files.iter().zip(&vars).map(|(file, vars)| (file.as_path(), vars.as_slice()));
     let (plans, warnings) = match trees::read(with_vars, &options) {
         Ok(read) => read,
@@ -191,6 +196,16 @@ fn variables_of(file: &Path, args: &Args, saved: &Saved) -> Vec<(String, String)
     // These options are separate, so that this reading does not become part of the applied files.
     let options = Options { vars: given.clone(), ..trees::options(&args.trees) };
     head::tree_id(file, &options).map_or_else(|| given.clone(), |id| saved.with_variables(&id, given))
+}
+
+/// Keeps the names of supervisord's `AUTO` log files. New names would restart the programs that are taken over.
+fn keep_log_suffix(vars: &mut [(String, String)], earlier: &Applied) {
+    let mut earlier_vars = earlier.sources().iter().flat_map(|source| &source.vars);
+    let Some((_, suffix)) = earlier_vars.rfind(|(name, _)| name == LOG_SUFFIX_VARIABLE) else { return };
+
+    for (_, value) in vars.iter_mut().filter(|(name, _)| name == LOG_SUFFIX_VARIABLE) {
+        value.clone_from(suffix);
+    }
 }
 
 /// Falls back to the last applied configuration if the tree files have become invalid, because running

@@ -1,8 +1,12 @@
 //! Tests that a `supervisord.conf` and a Procfile run without an import, and how their programs start.
 
+use std::os::unix::process::CommandExt;
+use std::process::{Child, Command, Stdio};
+
 use serde_json::Value;
 
 use crate::support::bed::{Bed, kill};
+use crate::support::wait;
 
 /// Runs a command that needs no daemon. Returns its exit code and all its output.
 fn output_of(bed: &Bed, args: &[&str]) -> (i32, String) {
@@ -64,6 +68,92 @@ fn supervisord_creates_a_revision_only_after_an_edit_and_suggests_no_rollback() 
     }
 
     assert!(!bed.output().contains("woodward rollback"), "{}", bed.output());
+}
+
+/// Returns a command that calls the program as `supervisord` or `supervisorctl`.
+fn under_name(bed: &Bed, name: &str) -> Command {
+    let mut command = bed.command();
+    command.arg0(name).args(["-c", "site.conf"]);
+    command.env("WOODWARD_RUNTIME_DIRECTORY", bed.path().join("run"));
+    command.env("WOODWARD_STATE_DIRECTORY", bed.path().join("state"));
+
+    command
+}
+
+#[test]
+fn supervisorctl_removes_and_updates_a_program_that_a_layer_names() {
+    let mut bed = Bed::new();
+    let write_conf = |bed: &Bed, version: u32| {
+        let web = format!("[program:web]\ncommand=sleep 100{version}\nstartsecs=0\n");
+        bed.write(
+            "site.conf",
+            &format!("[supervisord]\n{web}[program:db]\ncommand=sleep 1000\nstartsecs=0\n"),
+        );
+    };
+    write_conf(&bed, 1);
+    std::fs::create_dir(bed.path().join("site.d")).expect("a directory can be made");
+    let layer = "[[child]]\nid = 'priority-999'\n[[child.child]]\nid = 'web'\nhealth = { exec = 'true' }\n";
+    bed.write("site.d/health.toml", layer);
+    bed.run(&["site.conf"]);
+    bed.wait_until_up();
+
+    let supervisorctl = |args: &[&str]| {
+        let output = under_name(&bed, "supervisorctl").args(args).output().expect("it starts");
+        assert!(output.status.success(), "{args:?}: {output:?}");
+    };
+    let replaces_web = |args: &[&str]| {
+        let before = row(&bed, "web")["pid"].clone();
+        supervisorctl(args);
+        bed.wait("a new process with the health check", |bed| {
+            let web = row(bed, "web");
+            web["pid"].is_number() && web["pid"] != before && web["health"].is_object()
+        });
+    };
+
+    write_conf(&bed, 2);
+    replaces_web(&["update"]);
+    replaces_web(&["reload"]);
+
+    supervisorctl(&["stop", "web"]);
+    supervisorctl(&["remove", "web"]);
+    assert!(row(&bed, "web").is_null());
+    replaces_web(&["add", "web"]);
+    bed.stop();
+}
+
+#[test]
+fn a_new_supervisord_takes_over_programs_with_their_automatic_logs() {
+    let bed = Bed::new();
+    let program = "[program:web]\ncommand=sh -c 'echo hello; exec sleep 1000'\nstartsecs=0\n";
+    bed.write("site.conf", &format!("[supervisord]\nnodaemon=true\nchildlogdir=%(here)s\n{program}"));
+
+    let start = |earlier_daemons: usize| -> Child {
+        let mut command = under_name(&bed, "supervisord");
+        let supervisord = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
+        bed.wait("the new daemon", |bed| {
+            let events = String::from_utf8_lossy(&bed.client(&["events", "--json"]).stdout).into_owned();
+            events.matches("\"daemon_started\"").count() > earlier_daemons
+        });
+        bed.client_ok(&["is-up", "--wait", "10m"]);
+        supervisord
+    };
+    let log = || {
+        let mut files = std::fs::read_dir(bed.path()).expect("the directory exists").flatten();
+        let log = files.find(|file| file.file_name().to_string_lossy().starts_with("web-stdout"))?;
+        Some((log.path(), std::fs::read_to_string(log.path()).ok().filter(|text| !text.is_empty())?))
+    };
+
+    let mut first = start(0);
+    let before = (row(&bed, "web")["pid"].clone(), wait::until_some("the program's line", log));
+    first.kill().expect("it is running");
+    first.wait().expect("it exits");
+    bed.wait("its daemon to exit", |bed| !bed.client(&["status"]).status.success());
+
+    let mut second = start(1);
+    assert_eq!((row(&bed, "web")["pid"].clone(), log().unwrap_or_default()), before);
+
+    bed.client_ok(&["shutdown"]);
+    assert!(second.wait().expect("it exits").success());
 }
 
 #[test]

@@ -133,7 +133,9 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     let socket = socket.filter(|socket| socket.file != absolute(&places.socket));
     let saved = own.drop_in(&log_file, socket)?.save(&places.run);
     saved.map_err(|error| format!("cannot write to {}: {error}", places.run.display()))?;
-    if !own.is_on("nocleanup")? {
+
+    // Programs that have outlived their supervisord are taken over, and keep their log files.
+    if !own.is_on("nocleanup")? && woodward_keeper::noted(&places.run).is_empty() {
         auto_logs.inspect(AutoLogs::remove_old);
     }
 
