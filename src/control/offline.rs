@@ -385,11 +385,17 @@ impl LastKnown {
 
     /// Returns the problem of a tree that gave up, or whose woodward has died.
     pub(crate) fn problems(&self) -> ProblemList {
-        if self.is_lost() {
-            ProblemList::derive(&self.report(), self.last_seen)
-        } else {
-            ProblemList::default()
+        if !self.is_lost() {
+            return ProblemList::default();
         }
+
+        // The usual next step is `status`, which would only show this problem again.
+        let mut list = ProblemList::derive(&self.report(), self.last_seen);
+        for problem in list.problems.iter_mut().filter(|problem| problem.kind == condition::UNSUPERVISED) {
+            "woodward run FILE".clone_into(&mut problem.next_step);
+        }
+
+        list
     }
 
     /// Corrects the rows for the absence of a daemon: a service with a live process is up, and nothing is

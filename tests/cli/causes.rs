@@ -107,7 +107,7 @@ fn a_tree_whose_woodward_has_died_is_a_critical_problem() {
 
     bed.kill_keeper();
     check(&bed, &["status", "--state", &state], 69, &["1 problem:", "(critical", "woodward has died"]);
-    check(&bed, &["status", "t", "--state", &state], 69, &["1 problem:", "woodward has died"]);
+    check(&bed, &["status", "t", "--state", &state], 69, &["woodward has died", "next: woodward run FILE"]);
 
     bed.run(&["tree.toml"]);
     bed.wait_until_up();

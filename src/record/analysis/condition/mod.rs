@@ -28,7 +28,7 @@ use crate::record::fact::FactLine;
 use crate::record::meaning::Meaning;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
 use crate::record::view::{Kind, Row, State};
-pub(crate) use fault::{CRASH_LOOP, DOWN, Fault, PROBLEM_AFTER};
+pub(crate) use fault::{CRASH_LOOP, DOWN, Fault, PROBLEM_AFTER, UNSUPERVISED};
 pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
 use rules::Forest;
 pub(crate) use rules::{Input, inputs};
