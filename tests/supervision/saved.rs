@@ -239,3 +239,16 @@ fn the_history_of_a_tree_is_found_after_another_tree_has_become_the_first() {
     assert_shows(&bed, &["events", "t/once", "--since", "1h", "--state", "state"], "exit 43");
     assert_shows(&bed, &["status", "t/once", "--state", "state"], "t/once");
 }
+
+#[test]
+fn the_stop_of_a_job_cannot_be_saved_even_if_the_job_is_already_stopped() {
+    let job = "[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'true'\nschedule = { at = '2199-01-01' }\n";
+    let bed = Bed::up(&format!("{TREE}{job}"));
+
+    for _ in ["idle", "stopped"] {
+        let refused = bed.client(&["stop", "--save", "t/job"]);
+        assert_eq!(refused.status.code(), Some(64), "{refused:?}");
+        bed.client_ok(&["stop", "t/job"]);
+    }
+    bed.stop();
+}

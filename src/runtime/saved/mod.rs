@@ -371,11 +371,16 @@ impl Handle {
             let failure = Failure::usage("it is an instance of a template, which does not survive a reboot");
             return Err(failure.hint("stop it without --save"));
         }
-        if self.states().row(path).is_some_and(|row| row.schedule().is_some()) {
+
+        // The row of a job that is stopped has no schedule, so this needs the plan.
+        let plans = self.plans.load();
+        let mut workers = plans.iter().flat_map(|plan| plan.workers_within(path));
+        if workers.any(|worker| *worker.path == *path && worker.schedule.is_some()) {
             let failure = Failure::usage("it is a scheduled job");
             return Err(failure
                 .hint("put the job under a supervisor of its own, and stop that supervisor with --save"));
         }
+
         if let Storage::Cluster(_) = self.storage(root(path))? {
             if root(path) == path {
                 let failure =
