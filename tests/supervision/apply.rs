@@ -437,6 +437,27 @@ fn a_limit_is_in_force_or_else_neither_applied_nor_saved_as_root() {
 }
 
 #[test]
+fn status_marks_an_outdated_process_that_is_also_degraded() {
+    let unhealthy = |seconds: u32| {
+        let health = "health = { exec = 'false', every = '100ms', misses = 1, action = 'report' }";
+        format!("id = 't'\n[[child]]\nid = 'a'\ncommand = 'sleep {seconds}'\n{health}\n")
+    };
+    let bed = Bed::started(&unhealthy(1000));
+    bed.wait("the failed check", |bed| bed.row("t/a")["condition"] == "degraded");
+
+    bed.client_ok(&["hold", "t/a"]);
+    apply(&bed, &unhealthy(1001));
+    bed.client_ok(&["release", "t/a"]);
+
+    let status = bed.client_ok(&["status"]);
+    assert!(
+        status.lines().any(|line| line.contains("degraded:") && line.contains("restart pending")),
+        "{status}"
+    );
+    bed.stop();
+}
+
+#[test]
 fn a_process_that_is_older_than_its_configuration_is_marked() {
     let bed = Bed::up(&tree("", &[sleeper("a", 1000), sleeper("b", 1000)]));
     let change = |seconds| apply(&bed, &tree("", &[sleeper("a", seconds), sleeper("b", 1000)]));

@@ -112,10 +112,12 @@ pub fn explain(Status { row, verdict }: Status<'_>, now: u64, zone: i32) -> Stri
     // A supervisor is degraded by its children, and their own rows give the reason.
     let is_service = row.kind != Kind::Supervisor;
     match (verdict.condition, row.state) {
-        (Condition::Degraded, State::Up) if is_service => match &row.held {
-            Some(held) => format!("{}; {}", labelled(), held_by(held, zone)),
-            None => labelled(),
-        },
+        (Condition::Degraded, State::Up) if is_service => {
+            let mut parts = vec![labelled()];
+            parts.extend(row.held.as_ref().map(|held| held_by(held, zone)));
+            parts.extend(row.is_outdated.then(|| "restart pending".to_owned()));
+            parts.join("; ")
+        }
         (Condition::Failed | Condition::Stopped, State::Waiting) => labelled(),
         (Condition::Failed, State::Stopped) if is_service => labelled(),
         _ => why,
