@@ -374,6 +374,8 @@ impl Engine {
         };
 
         match verb {
+            // A start clears this mark when it is requested, so a stop has followed while it was queued.
+            Verb::Start if self.paths[to].is_stopped() => Some(Reply::Error(ErrorKind::Overtaken)),
             Verb::Start => {
                 if self.child[child_index].is_supervisor() && !self.child[child_index].state.is_live() {
                     self.reset_backoff(child_index);

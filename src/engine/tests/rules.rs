@@ -182,6 +182,22 @@ fn a_parent_handles_crashes_while_a_nested_supervisor_awaits_readiness() {
 // ---------------------------------------------------------------------- a stop interrupts a start
 
 #[test]
+fn a_queued_start_does_not_undo_a_later_stop() {
+    check(
+        "supervisor t strategy=rest_for_one
+         worker t/a probe
+         worker t/b",
+        "boot => open t, start a
+         a ready => start b, ready t, reply ok
+         a exit 1 => restart a 1, ask b 5000
+         b exit 0 => start a
+         b: start =>
+         b: stop => reply ok, reply Overtaken
+         a ready =>",
+    );
+}
+
+#[test]
 fn stopping_the_tree_interrupts_a_start() {
     check(
         "supervisor t
