@@ -11,7 +11,7 @@ use woodward_engine::{Event, Gen, Time, Verb};
 
 use super::{Owner, Planned};
 use crate::os::clock;
-use crate::record::format::{self, about, from_rfc3339, parent, rfc3339, span};
+use crate::record::format::{self, about, from_rfc3339, rfc3339, span, with_ancestors};
 use crate::record::kinds::EventKind;
 use crate::record::state::Delayed;
 use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
@@ -29,11 +29,6 @@ const BEGIN_WITHIN: Duration = Duration::from_secs(5);
 const MIN_DRAINED: Duration = Duration::from_secs(600);
 /// A `drain` that finishes within this time is not reported as a delay.
 const QUICK_DRAIN: Duration = Duration::from_secs(1);
-
-/// Returns `path` and the paths of all supervisors above it.
-pub(super) fn with_ancestors(path: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(path), |path| parent(path))
-}
 
 impl Dispatcher {
     pub(super) fn advance_operations(&mut self, now: Time) {

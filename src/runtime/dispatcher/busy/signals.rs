@@ -10,9 +10,8 @@ use woodward_engine::Input as EngineInput;
 use woodward_engine::{Gen, Time};
 
 use super::Planned;
-use super::operations::with_ancestors;
 use crate::os::clock;
-use crate::record::format::is_within;
+use crate::record::format::{is_within, with_ancestors};
 use crate::record::kinds::EventKind;
 use crate::runtime::busy::wait::{Service, Wait};
 use crate::runtime::dispatcher::evidence::Ending;

@@ -16,7 +16,7 @@ use woodward_engine::ByApply;
 
 use super::{Action, Escalation, Incident, Kind, Outcome, Query, has_failed};
 use crate::record::fact::FactLine;
-use crate::record::format::{from_rfc3339, is_within, parent};
+use crate::record::format::{from_rfc3339, is_within, parent, with_ancestors};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{BLAME_DELAY, Command, Failure, Meaning};
 use crate::record::state::ChildState;
@@ -95,10 +95,6 @@ pub(super) struct Builder {
     removed: HashSet<String>,
     /// Whether the last event of the engine left a tree running.
     is_running: bool,
-}
-
-fn with_ancestors(path: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(path), |path| parent(path))
 }
 
 fn tree_of(path: &str) -> &str {
