@@ -353,3 +353,14 @@ busy = { file = "exposing", max = "1s", timeout = "1m" }
     assert_eq!(events.matches("still busy after").count(), 1, "{events}");
     bed.stop();
 }
+
+#[test]
+fn a_restart_that_is_refused_does_not_wait_for_a_busy_sibling() {
+    let bed = exposing(BY_FILE);
+    bed.client_ok(&["stop", "--now", "t/names"]);
+
+    let refused = bed.client(&["restart", "t/names", "--timeout", "1m"]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("it is stopped"), "{refused:?}");
+    assert!(!bed.client_ok(&["events", "--json"]).contains("\"deferred\""));
+    bed.stop();
+}

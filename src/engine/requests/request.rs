@@ -400,13 +400,8 @@ impl Engine {
                 }
                 self.terminate(node_index, id, child_index)
             }
+            Verb::Restart { only } if self.refuses_restart(to, only) => Some(Reply::Error(ErrorKind::Held)),
             Verb::Restart { only } => match self.child[child_index].state {
-                _ if self.paths[to].is_stopped() => Some(Reply::Error(ErrorKind::Held)),
-                ChildStatus::Starting | ChildStatus::Up { .. }
-                    if self.could_not_start_again(node_index, child_index, only) =>
-                {
-                    Some(Reply::Error(ErrorKind::Held))
-                }
                 ChildStatus::Parked => {
                     self.child[child_index].incident = self.current_incident;
                     self.record_fact(child_index, What::StartedByHand);
@@ -425,6 +420,19 @@ impl Engine {
             },
             _ => Some(Reply::Error(ErrorKind::NotFound)),
         }
+    }
+
+    /// Returns whether an operator's restart of this path would be refused now, because the child is stopped or
+    /// could not start again.
+    #[doc(hidden)]
+    pub fn refuses_restart(&self, id: PathId, only: bool) -> bool {
+        let cannot_come_back = |child_index: ChildIndex| {
+            let child = &self.child[child_index];
+            matches!(child.state, ChildStatus::Starting | ChildStatus::Up { .. })
+                && self.could_not_start_again(child.node, child_index, only)
+        };
+
+        self.paths[id].is_stopped() || self.paths[id].child.is_some_and(cannot_come_back)
     }
 
     /// Returns whether a restart would stop `child_index` and then be unable to start it. A held supervisor

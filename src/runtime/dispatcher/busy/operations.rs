@@ -128,7 +128,9 @@ impl Dispatcher {
             _ => {}
         }
 
-        planned.stops = self.stopped_by(&planned.interruption);
+        // A restart that the engine refuses interrupts nothing, so no service is drained or awaited for it.
+        let is_refused = self.is_refused(&planned.interruption);
+        planned.stops = if is_refused { Vec::new() } else { self.stopped_by(&planned.interruption) };
         planned.stops.retain(|path| self.is_in_state(path, &[State::Starting, State::Up, State::Stopping]));
         planned.protected = self.interrupted_by(planned);
         planned.is_assessed = true;
@@ -146,6 +148,12 @@ impl Dispatcher {
 
         let is_owned_here = matches!(planned.owner, Owner::Task(_) | Owner::Dispatcher);
         is_owned_here && planned.awaited.is_empty() && planned.remote.is_empty()
+    }
+
+    fn is_refused(&self, interruption: &Interruption) -> bool {
+        let Operation::Restart { only } = interruption.operation else { return false };
+
+        self.engine.find(&interruption.path).is_some_and(|id| self.engine.refuses_restart(id, only))
     }
 
     fn row_at(&self, path: &str) -> Option<Row> {
