@@ -235,6 +235,7 @@ impl Engine {
                 self.record_sibling_restart(other, because);
             }
         }
+        self.unpark_changed_below(along.iter().map(|&(other, _)| other).collect(), &part.sup);
 
         // The restart type in the new plan decides whether a child that stops now starts again.
         let planned: HashMap<&str, Restart> =
@@ -287,6 +288,29 @@ impl Engine {
             self.reset_backoff(child_index);
             self.cancel_timer(child_index);
             self.set_state(child_index, ChildStatus::Down);
+        }
+    }
+
+    /// Lets the next incarnation of these supervisors start the parked children that `plan` changes. A
+    /// supervisor that restarts with a sibling gets no part of its own.
+    fn unpark_changed_below(&mut self, mut supervisors: Vec<ChildIndex>, plan: &SupervisorSpec) {
+        supervisors.retain(|&it| self.child[it].sub.is_some());
+        if supervisors.is_empty() {
+            return;
+        }
+
+        let planned: HashMap<&str, &ChildSpec> = plan.items.iter().map(|item| (&*item.id, &**item)).collect();
+        for supervisor in supervisors {
+            let new = planned.get(&*self.child[supervisor].item.id).and_then(|item| item.supervisor());
+            let (Some(node_index), Some(new)) = (self.child[supervisor].sub, new) else { continue };
+
+            for item in new.items.iter().filter(|_| !new.is_pool()) {
+                let child = self.child_by_id(node_index, &item.id);
+                if let Some(child_index) = child.filter(|&it| self.is_retried_by(it, item)) {
+                    self.paths.stick(self.child[child_index].path, |sticky| sticky.parked = None);
+                }
+            }
+            self.unpark_changed_below(self.children(node_index).collect(), new);
         }
     }
 

@@ -142,6 +142,13 @@ impl Engine {
             && differs(&self.child[child_index].item, planned)
     }
 
+    /// Returns whether `child_index` is parked, and gets another try because `planned` changes it.
+    pub(crate) fn is_retried_by(&self, child_index: ChildIndex, planned: &ChildSpec) -> bool {
+        self.child[child_index].state == ChildStatus::Parked
+            && !self.is_held(child_index)
+            && self.needs_new_start(child_index, planned)
+    }
+
     /// Returns whether a planned child that its supervisor has dropped stays away. A changed one-shot runs
     /// again, and so does a changed child that had failed.
     pub(crate) fn stays_dropped(&self, node_index: NodeIndex, old: &ChildSpec, new: &ChildSpec) -> bool {
@@ -430,6 +437,9 @@ impl Engine {
             there.insert(id);
             let what = match planned {
                 None => Outlook::Stops,
+                Some(item) if *why != Outlook::Stays && self.is_retried_by(child_index, item) => {
+                    Outlook::Starts
+                }
                 Some(_) if stays_down && !self.child[child_index].state.is_live() => Outlook::Stays,
                 Some(_) if stays_down => Outlook::Stops,
                 Some(_) if self.child[child_index].state.is_live() => why.clone(),

@@ -740,6 +740,23 @@ fn a_pool_is_not_stopped_while_the_one_shot_it_needs_runs_or_has_failed() {
 }
 
 #[test]
+fn a_changed_parked_child_starts_although_its_supervisor_restarts_with_a_sibling() {
+    let tree = "supervisor t strategy=one_for_all
+                supervisor t/s
+                worker t/s/a limit=0,600,park
+                worker t/b";
+    check_apply(
+        tree,
+        &[("new", &tree.replace("t/s/a", "t/s/a key=1").replace("t/b", "t/b key=1"))],
+        "boot => open t, open s, start s/a, ready s, start b, ready t, reply ok
+         s/a exit 1 => limit s/a, parked s/a
+         apply of new => ask b 5000
+         b exit 0 => close s, open s, start s/a
+         s/a started => ready s, start b",
+    );
+}
+
+#[test]
 fn a_parked_supervisor_starts_when_something_below_it_has_changed() {
     let tree = "supervisor t\n supervisor t/s intensity=0 exhausted=park\n worker t/s/a";
     check_apply(
