@@ -392,3 +392,16 @@ fn a_service_runs_on_exactly_the_cpus_of_its_affinity_or_does_not_start() {
     );
     bed.stop();
 }
+
+#[test]
+fn a_supervisor_restarts_without_a_one_shot_that_was_stopped_after_its_run() {
+    let once = "[[child]]\nid = 'once'\nkind = 'oneshot'\ncommand = ['sh', '-c', 'echo ran >>${dir}/runs']\n";
+    let bed = Bed::up(&format!("id = 't'\n{once}[[child]]\nid = 'web'\ncommand = 'sleep 1000'\n"));
+
+    bed.client_ok(&["stop", "t/once"]);
+    bed.client_ok(&["restart", "t"]);
+
+    assert_eq!(bed.state("t/once"), "stopped");
+    assert_eq!(bed.read("runs"), "ran\n");
+    bed.stop();
+}

@@ -65,7 +65,8 @@ impl Goal {
         let was_running = before.iter().any(|child| child.path == path && !is_down(child));
         let stays_down = |child: &&ChildState| {
             if is_within(&child.path, path) {
-                was_running && child.state == State::Stopped && !child.has_exited_normally()
+                let is_stopped = child.state == State::Stopped && !child.has_exited_normally();
+                was_running && (is_stopped || child.is_stopped_after_run && child.path != path)
             } else {
                 (is_down(child) || child.held.is_some()) && goal.affected.contains(&child.path)
             }
