@@ -2,14 +2,14 @@
 //! advance.
 
 use std::collections::HashSet;
-use std::iter::successors;
 
 use woodward_engine::spec::{Children, Kind, Restart, Supervisor, after, dependents};
 
 use super::api::DaemonApi;
 use super::backend::Backend;
 use crate::plan::Plan;
-use crate::record::format::parent;
+use crate::record::format::{parent, with_ancestors};
+use crate::runtime::view::State;
 
 /// Returns the full paths of the siblings that a crash of `path` also restarts, in start order. Temporary
 /// siblings are omitted, because they are only stopped.
@@ -23,15 +23,19 @@ pub(super) fn stopped_by_restart(plan: Option<&Plan>, path: &str) -> Vec<String>
     siblings(plan, path, true, Supervisor::restart_group)
 }
 
-/// Removes the siblings that a restart leaves alone, because they or a supervisor above them are held.
+/// Removes the siblings that a restart leaves alone, because they, a supervisor above them, or a running child
+/// below them is held.
 pub(super) fn without_held<H: DaemonApi>(daemon: &Backend<H>, mut siblings: Vec<String>) -> Vec<String> {
     let Some(supervisor) = siblings.first().and_then(|path| parent(path)) else { return siblings };
     let children = daemon.states_around(supervisor);
-    let held: HashSet<&str> =
-        children.iter().filter(|row| row.held.is_some()).map(|row| &*row.path).collect();
+    let held = || children.iter().filter(|row| row.held.is_some());
+    let held_paths: HashSet<&str> = held().map(|row| &*row.path).collect();
+    let running = held().filter(|row| matches!(row.state, State::Starting | State::Up));
+    let sheltering: HashSet<&str> = running.flat_map(|row| with_ancestors(&row.path)).collect();
 
-    siblings
-        .retain(|path| !successors(Some(path.as_str()), |path| parent(path)).any(|path| held.contains(path)));
+    siblings.retain(|path| {
+        !sheltering.contains(path.as_str()) && !with_ancestors(path).any(|path| held_paths.contains(path))
+    });
     siblings
 }
 

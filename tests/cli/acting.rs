@@ -64,6 +64,22 @@ fn restart_does_not_name_the_held_siblings_that_it_leaves_alone() {
 }
 
 #[test]
+fn restart_does_not_name_a_sibling_that_has_a_held_service_below_it() {
+    let bed = Bed::up(
+        "id = 't'\nstrategy = 'rest_for_one'\n[[child]]\nid = 'first'\ncommand = 'sleep 1000'\n\
+         [[child]]\nid = 'shelter'\n[[child.child]]\nid = 'held'\ncommand = 'sleep 1000'\n",
+    );
+    check(&bed, &["restart", "first", "--dry-run"], 0, &["shelter"]);
+
+    check(&bed, &["hold", "t/shelter/held"], 0, &[]);
+    let preview = check(&bed, &["restart", "first", "--dry-run"], 0, &[]);
+    let result = check(&bed, &["restart", "first"], 0, &["t/first is up"]);
+
+    assert!(!preview.contains("shelter") && !result.contains("shelter"), "{preview}{result}");
+    bed.stop();
+}
+
+#[test]
 fn a_failed_start_shows_the_reason_and_the_last_output() {
     let tree = TREE.to_owned()
         + "[[child]]\nid = \"bad\"\nlimit = { intensity = 0, exhausted = \"park\" }\nready.file = \"never\"\n\
