@@ -125,6 +125,27 @@ fn a_silence_needs_a_known_path_and_a_limited_time() {
 }
 
 #[test]
+fn no_rollback_is_advised_if_the_only_live_revision_is_the_same() {
+    let tree = "id = 't'\n[[child]]\nid = 'web'\nready.log = 'ready'\n\
+                command = ['sh', '-c', '[ ! -e ${dir}/broken ] && echo ready && exec sleep 1001']\n";
+    let bed = start("", tree);
+    bed.wait_until_up();
+    bed.client_ok(&["is-up", "--wait", "10m"]);
+    bed.write("broken", "");
+
+    for (text, is_advised) in [(&*tree.replace("1001", "1002"), true), (tree, false)] {
+        bed.write("tree.toml", text);
+        let failed = bed.client(&["apply"]);
+        assert_eq!(failed.status.code(), Some(1), "{failed:?}");
+        assert_eq!(String::from_utf8_lossy(&failed.stderr).contains("rollback"), is_advised, "{failed:?}");
+
+        let next_step = if is_advised { "woodward rollback t" } else { "woodward why t/web" };
+        bed.wait(next_step, |bed| list(bed)["problems"][0]["next_step"] == next_step);
+    }
+    bed.stop();
+}
+
+#[test]
 fn the_alert_for_a_failed_deploy_advises_a_rollback_and_is_repeated() {
     let bed = start("alert_repeat_every = \"1s\"\n", TREE);
     bed.wait_until_up();
@@ -138,5 +159,21 @@ fn the_alert_for_a_failed_deploy_advises_a_rollback_and_is_repeated() {
 
     bed.client_ok(&["rollback", "t"]);
     assert_eq!(bed.state("t/web"), "up");
+    bed.stop();
+}
+
+#[test]
+fn the_next_step_for_a_parked_pool_leads_to_its_repair() {
+    let tree = "id = 't'\n[[child]]\nid = 'pool'\nstrategy = 'simple_one_for_one'\nintensity = 0\nexhausted = 'park'\n\
+                [child.template]\nid = 'i'\ncommand = ['sleep', '${arg.time}']\n";
+    let bed = Bed::up(tree);
+    bed.client_ok(&["start", "t/pool", "--arg", "time=1000"]);
+
+    bed.client_ok(&["signal", "t/pool/i#1", "KILL"]);
+    bed.wait("the problem", |bed| list(bed)["problems"][0]["kind"] == "parked");
+
+    assert_eq!(list(&bed)["problems"][0]["next_step"], "woodward why t/pool");
+    let why = bed.client_ok(&["why", "t/pool"]);
+    assert!(why.contains("woodward start t/pool"), "{why}");
     bed.stop();
 }

@@ -58,6 +58,8 @@ pub(super) struct EventReader {
     deploys: BTreeMap<String, u64>,
     /// The paths that those revisions have added or changed.
     deployed: BTreeSet<String>,
+    /// The trees of those revisions that have no other revision to go back to.
+    without_rollback: BTreeSet<String>,
 }
 
 impl EventReader {
@@ -225,6 +227,11 @@ impl EventReader {
             .collect()
     }
 
+    /// Notes for which of the deployed trees a rollback would be refused.
+    pub(super) fn check_rollbacks(&mut self, can_roll_back: impl Fn(&str) -> bool) {
+        self.without_rollback = self.deploys.keys().filter(|tree| !can_roll_back(tree)).cloned().collect();
+    }
+
     /// Names the deploy in a fault of a service that it has changed. Starting that service again would not
     /// help.
     fn with_deploy(&self, mut finding: Finding) -> Finding {
@@ -238,7 +245,9 @@ impl EventReader {
         let text =
             format!("To go back, run: {command}\nTo find the cause, run: woodward why {}", finding.path);
         finding.headline = Some(format!("{} after the deploy of revision {number}", finding.summary()));
-        finding.advice = Some(Advice { command, text });
+        if !self.without_rollback.contains(tree) {
+            finding.advice = Some(Advice { command, text });
+        }
 
         finding
     }

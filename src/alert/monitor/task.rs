@@ -235,6 +235,7 @@ impl Task {
 
         let faults = faults.into_iter().map(Finding::from).collect();
         let mut survey = Survey { faults, conditions, ..self.cluster.clone() };
+        self.events.check_rollbacks(|tree| runtime.revisions().can_roll_back(tree));
         self.events.complete(&mut survey, is_last);
         self.events.retain(|path| survey.conditions.contains_key(path) || tracker.follows(path));
 

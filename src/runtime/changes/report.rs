@@ -156,6 +156,7 @@ impl Changes {
         let revision = part.revision().and_then(|number| machine.revision(tree, number));
         let is_going_back =
             revision.is_some_and(|it| matches!(it.configuration.cause, Cause::Undo | Cause::Rollback));
+        let can_go_back = machine.ledgers.get(tree).is_some_and(|ledger| ledger.rollback_target().is_some());
 
         let explain = |fault: Fault| {
             let mut failure = failure(tree, &fault);
@@ -172,7 +173,7 @@ impl Changes {
                     failure.message.push_str(&format!("\nthe rollback failed too: {}", describe(also)))
                 }
                 None if change.order.rollback => failure.message.push_str("; no rollback was done"),
-                None if fault.is_revertible() && revision.is_some() && !is_going_back => {
+                None if fault.is_revertible() && revision.is_some() && !is_going_back && can_go_back => {
                     let undo =
                         format!("go back with woodward rollback {tree}, or fix the cause and apply again");
                     failure.hint = Some(undo);

@@ -78,6 +78,12 @@ impl Revisions {
         self.stored().ledgers.keys().cloned().collect()
     }
 
+    /// Returns whether `woodward rollback` has a revision to restore.
+    #[cfg(feature = "full")]
+    pub(crate) fn can_roll_back(&self, tree: &str) -> bool {
+        self.stored().ledgers.get(tree).is_some_and(|ledger| ledger.rollback_target().is_some())
+    }
+
     /// Returns whether the last apply has changed one of these trees.
     #[cfg(feature = "full")]
     pub(crate) fn can_undo(&self, trees: &[String]) -> bool {

@@ -261,6 +261,9 @@ fn next_step(child: &ChildState, condition: Condition, culprit: &str) -> String 
         format!("woodward restart {}", child.path)
     } else if is_hanging || child.job_skip().is_some() {
         format!("woodward logs -n 20 {culprit}")
+    } else if child.state == State::Parked && culprit.contains('#') {
+        // The instance has gone with its supervisor, so `why` knows no repair for it.
+        format!("woodward why {}", child.path)
     } else {
         format!("woodward why {culprit}")
     }
