@@ -178,8 +178,10 @@ impl Side<'_> {
             after.keys().filter(|name| before.get(*name) != after.get(*name)).cloned().collect();
         for name in &touched {
             let is_named = name != "job" && named.contains(&format!("{}-{name}", self.id));
+            // This is the deviation `parking-restarts-the-group`.
+            let follows_failure = self.is_native && !succeeded && self.restarts_with_any(name, &named);
             assert!(
-                is_named,
+                is_named || follows_failure,
                 "forecast: {name} was {:?}, is {}\n{}",
                 before.get(name),
                 after[name],
@@ -187,6 +189,15 @@ impl Side<'_> {
             );
         }
         touched
+    }
+
+    /// Returns whether a child's supervisor has one of the `named` children, and restarts its children together.
+    fn restarts_with_any(&self, name: &str, named: &BTreeSet<String>) -> bool {
+        let Some((group, _)) = name.split_once('-') else { return false };
+        let table = self.children.iter().map(|child| &child.head).find(|head| head.contains(group));
+
+        table.is_some_and(|table| !table.contains("one_for_one"))
+            && named.iter().any(|other| other.starts_with(&format!("{}-{group}-", self.id)))
     }
 
     /// A failed apply returns while other services may still be starting.
@@ -276,7 +287,7 @@ fn collect_launched(value: &Value, into: &mut BTreeSet<String>) {
     members.chain(value.as_array().into_iter().flatten()).for_each(|inner| collect_launched(inner, into));
 }
 
-fn compare(seeds: std::ops::Range<u64>) {
+fn compare(seeds: impl Iterator<Item = u64>) {
     let mut bed = Bed::up();
     bed.write(&[("program".to_owned(), PROGRAM.to_owned())], "/opt");
     bed.sh("mkdir -m 777 /run/seen; chmod 644 /opt/program");
@@ -302,6 +313,15 @@ fn random_releases_deploy_the_same_as_units() {
 
 #[test]
 fn many_random_releases_deploy_the_same_as_units() {
+    // A seed mostly waits, so several systems share the work.
+    const SYSTEMS: usize = 4;
     let first = env_number("UNITS_SEED", 3);
-    compare(first..first + env_number("UNITS_TREES", 6));
+    let seeds = first..first + env_number("UNITS_TREES", 6);
+
+    std::thread::scope(|scope| {
+        for system in 0..SYSTEMS {
+            let share = seeds.clone().skip(system).step_by(SYSTEMS);
+            scope.spawn(move || compare(share));
+        }
+    });
 }
