@@ -91,7 +91,7 @@ pub struct Variables {
     /// The programs of a converted `supervisord.conf` that have not been planned yet, by path.
     pub programs: BTreeMap<String, crate::plan::supervisord::Program>,
     /// The groups that the running `supervisord.conf` no longer has.
-    pub removed_groups: crate::plan::supervisord::RemovedGroups,
+    pub(crate) removed_groups: crate::plan::supervisord::RemovedGroups,
     /// The `--var` flags, which such a conversion can depend on.
     pub flags: Vec<(String, String)>,
     /// The mapping of paths, if the tree will run from another directory.
