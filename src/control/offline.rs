@@ -391,7 +391,9 @@ impl LastKnown {
 
         // The usual next step is `status`, which would only show this problem again.
         let mut list = ProblemList::derive(&self.report(), self.last_seen);
-        for problem in list.problems.iter_mut().filter(|problem| problem.kind == condition::UNSUPERVISED) {
+        for problem in
+            list.problems.iter_mut().filter(|problem| problem.kind == condition::ProblemKind::Unsupervised)
+        {
             "woodward run FILE".clone_into(&mut problem.next_step);
         }
 

@@ -107,7 +107,7 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::condition::Fault;
+    use crate::record::condition::{Fault, ProblemKind};
 
     #[test]
     fn a_problem_shows_its_cause_age_consequences_next_step_and_silence() {
@@ -117,7 +117,10 @@ mod tests {
         let problem = OpenProblem {
             affected: (1..=7).map(|n| format!("t/w{n}")).collect(),
             silence: Some(silence.clone()),
-            ..OpenProblem::of(&Fault::new("t/db", "parked", true, "It is parked: exit 1.".to_owned()), 0)
+            ..OpenProblem::of(
+                &Fault::new("t/db", ProblemKind::Parked, true, "It is parked: exit 1.".to_owned()),
+                0,
+            )
         };
         let list = ProblemList { problems: vec![problem], silences: vec![silence] };
         let layout = Layout { now: 45_000, columns: 80, style: Style::plain(true), show_all: false };

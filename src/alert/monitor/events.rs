@@ -6,7 +6,7 @@ use std::iter::successors;
 
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::{FAILED_FOR, Tracker};
-use crate::record::condition::{CRASH_LOOP, Condition, Fault, tree_failure_cause};
+use crate::record::condition::{Condition, Fault, ProblemKind, tree_failure_cause};
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent, range_within};
 use crate::record::kinds::EventKind;
@@ -48,8 +48,8 @@ pub(super) struct EventReader {
     services: BTreeMap<String, Notes>,
     /// The trees that have given up.
     ended: BTreeMap<String, Fault>,
-    /// What cannot be written, by the kind of event and its subject.
-    unwritable: BTreeMap<(&'static str, String), String>,
+    /// What cannot be written, by the kind of problem and its subject.
+    unwritable: BTreeMap<(ProblemKind, String), String>,
     /// The jobs whose last run has failed, each with the description.
     failed_runs: BTreeMap<String, String>,
     /// The failed runs whose rows are gone with their tree before they could become problems.
@@ -119,7 +119,12 @@ impl EventReader {
             }
             // Work that was cut on another host is a problem of that host.
             (EventKind::OutOfMemory | EventKind::BusyExpired, _) if !event.flag("elsewhere") => {
-                let fault = Fault::new(path, kind.name(), false, format!("It was {}.", event.text));
+                let kind = if kind == EventKind::OutOfMemory {
+                    ProblemKind::OutOfMemory
+                } else {
+                    ProblemKind::BusyExpired
+                };
+                let fault = Fault::new(path, kind, false, format!("It was {}.", event.text));
                 tracker.note_event(now, self.with_deploy(fault.into()));
             }
             _ => {}
@@ -133,7 +138,7 @@ impl EventReader {
             EventKind::JobMissed if !event.flag("planned") => {
                 tracker.note_event(
                     now,
-                    Fault::new(path, kind.name(), false, format!("It {}.", event.text)).into(),
+                    Fault::new(path, ProblemKind::JobMissed, false, format!("It {}.", event.text)).into(),
                 );
             }
             EventKind::JobFailed if !tracker.is_open(path) => {
@@ -183,7 +188,7 @@ impl EventReader {
     fn read_host(&mut self, kind: EventKind, event: &FactLine) {
         let path = &event.path;
         // Services may share a log file, so the path does not identify what cannot be written.
-        let key = |kind: EventKind| (kind.name(), event.word("subject").unwrap_or_default().to_owned());
+        let key = |kind: ProblemKind| (kind, event.word("subject").unwrap_or_default().to_owned());
 
         match kind {
             EventKind::DaemonStarted => {
@@ -194,16 +199,24 @@ impl EventReader {
             }
             EventKind::Starting => drop(self.ended.remove(path)),
             EventKind::TreeEnded => {
-                let fault = |cause| Fault::new(path, kind.name(), true, format!("It gave up: {cause}."));
+                let fault =
+                    |cause| Fault::new(path, ProblemKind::TreeEnded, true, format!("It gave up: {cause}."));
                 self.ended.extend(tree_failure_cause(event).map(|cause| (path.clone(), fault(cause))));
             }
-            EventKind::HistoryLost | EventKind::JournalLost | EventKind::OutputLost | EventKind::NotKept => {
-                self.unwritable.insert(key(kind), event.text.clone());
+            EventKind::HistoryLost => {
+                drop(self.unwritable.insert(key(ProblemKind::HistoryLost), event.text.clone()))
             }
-            EventKind::HistoryBack => drop(self.unwritable.remove(&key(EventKind::HistoryLost))),
-            EventKind::JournalBack => drop(self.unwritable.remove(&key(EventKind::JournalLost))),
-            EventKind::OutputBack => drop(self.unwritable.remove(&key(EventKind::OutputLost))),
-            EventKind::KeptAgain => drop(self.unwritable.remove(&key(EventKind::NotKept))),
+            EventKind::JournalLost => {
+                drop(self.unwritable.insert(key(ProblemKind::JournalLost), event.text.clone()))
+            }
+            EventKind::OutputLost => {
+                drop(self.unwritable.insert(key(ProblemKind::OutputLost), event.text.clone()))
+            }
+            EventKind::NotKept => drop(self.unwritable.insert(key(ProblemKind::NotKept), event.text.clone())),
+            EventKind::HistoryBack => drop(self.unwritable.remove(&key(ProblemKind::HistoryLost))),
+            EventKind::JournalBack => drop(self.unwritable.remove(&key(ProblemKind::JournalLost))),
+            EventKind::OutputBack => drop(self.unwritable.remove(&key(ProblemKind::OutputLost))),
+            EventKind::KeptAgain => drop(self.unwritable.remove(&key(ProblemKind::NotKept))),
             _ => {}
         }
     }
@@ -269,7 +282,7 @@ impl EventReader {
         }
 
         let unwritable =
-            self.unwritable.iter().map(|((kind, _), text)| Fault::new("", kind, false, text.clone()));
+            self.unwritable.iter().map(|((kind, _), text)| Fault::new("", kind.clone(), false, text.clone()));
         survey.faults.extend(unwritable.map(Finding::from));
     }
 }
@@ -292,28 +305,29 @@ impl Notes {
 
         match &self.failure {
             _ if self.is_remote || self.is_excused => None,
-            Some(how) => {
-                Some(Fault::new(path, CRASH_LOOP, is_outage, format!("It restarts often: {how}.")).into())
-            }
+            Some(how) => Some(
+                Fault::new(path, ProblemKind::CrashLoop, is_outage, format!("It restarts often: {how}."))
+                    .into(),
+            ),
             None => is_soon.then(|| restarts_often(path, "it exits without an error soon after each start")),
         }
     }
 }
 
 fn restarts_often(path: &str, why: &str) -> Finding {
-    let fault = Fault::new(path, CRASH_LOOP, false, format!("It restarts often: {why}."));
+    let fault = Fault::new(path, ProblemKind::CrashLoop, false, format!("It restarts often: {why}."));
     Finding { headline: Some(format!("{path} keeps restarting")), ..fault.into() }
 }
 
 fn crashed(path: &str, how: &str) -> Finding {
     let cause = format!("It crashed while its dependency was stopped: {how}.");
-    let fault = Fault::new(path, EventKind::Ended.name(), false, cause);
+    let fault = Fault::new(path, ProblemKind::Ended, false, cause);
 
     Finding { headline: Some(format!("{path} has crashed")), opens_after: Some(FAILED_FOR), ..fault.into() }
 }
 
 fn lost_run(path: &str, cause: &str) -> Finding {
-    let fault = Fault::new(path, EventKind::JobFailed.name(), false, cause.to_owned());
+    let fault = Fault::new(path, ProblemKind::JobFailed, false, cause.to_owned());
     let command = format!("woodward start {path}");
     let text = format!("If the run is needed, repeat it on the node that has the group now: {command}");
 

@@ -5,7 +5,7 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::condition::{Condition, Fault};
+use crate::record::condition::{Condition, Fault, ProblemKind};
 use crate::record::format::is_within;
 use crate::record::problems::{OpenProblem, summary};
 
@@ -61,7 +61,7 @@ impl Finding {
     /// Returns what identifies the problem: the path of a row, and otherwise a name that no path can have.
     pub(super) fn key(&self) -> String {
         // Lost work is news whatever becomes of the service, and whatever else is wrong with it.
-        if self.path.is_empty() || self.cluster.is_some() || self.kind == "busy_expired" {
+        if self.path.is_empty() || self.cluster.is_some() || self.kind == ProblemKind::BusyExpired {
             key_of(&self.kind, &self.path)
         } else {
             self.path.clone()
@@ -84,7 +84,7 @@ impl Finding {
 }
 
 /// Returns the key of a problem of the host or of the cluster.
-pub(crate) fn key_of(kind: &str, group: &str) -> String {
+pub(crate) fn key_of(kind: &ProblemKind, group: &str) -> String {
     if group.is_empty() { format!("+{kind}") } else { format!("+{kind} {group}") }
 }
 

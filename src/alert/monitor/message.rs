@@ -6,9 +6,9 @@ use super::finding::Finding;
 use super::ledger::{Item, Occasion};
 use super::tracker::{Label, Phase};
 use crate::alert::notification::{Alert, Course, Notification, clip, one_line};
-use crate::record::condition::{CRASH_LOOP, Condition};
+use crate::record::condition::{Condition, ProblemKind};
 use crate::record::format::rfc3339;
-use crate::record::kinds;
+use crate::record::kinds::EventKind;
 use crate::record::problems::Severity;
 
 /// The number of problems that a message lists. With the limits below, it keeps a message small enough for a
@@ -41,35 +41,37 @@ fn headline(item: &Item) -> (String, String) {
     let fault = &problem.fault;
     let Some((_, condition)) = problem.resolution() else {
         let prefix = if item.occasion == Occasion::Reminder { "Still open: " } else { "" };
-        return (format!("{prefix}{}", problem.summary()), fault.kind.clone());
+        return (format!("{prefix}{}", problem.summary()), fault.kind.to_string());
     };
 
     let kind = &problem.label.kind;
     let (what, kind) = match (condition, &fault.cluster) {
         _ if problem.has_group_given_up => {
-            ("has left this node, because its group gave up", "stopped_by_hand")
+            ("has left this node, because its group gave up", EventKind::StoppedByHand)
         }
-        (Some(Condition::Stopped), _) => ("was stopped", "stopped_by_hand"),
+        (Some(Condition::Stopped), _) => ("was stopped", EventKind::StoppedByHand),
         (Some(_), Some(details)) => return (details.recovery.clone(), details.recovery_kind.clone()),
         _ if fault.path.is_empty() => {
-            let kind = kind.replace("_lost", "_back").replace("not_kept", "kept_again");
-            return (format!("Resolved: {}", fault.summary()), kind);
+            return (format!("Resolved: {}", fault.summary()), kind.host_recovery().name().to_owned());
         }
-        _ if kind == "busy_expired" => ("has lost no more work", "ready"),
-        (None, _) => ("was removed", "stopped_by_apply"),
-        _ if kind == "job_failed" => ("has succeeded again", "done"),
-        _ if kind.starts_with("job_") => ("is on schedule again", "done"),
-        _ if problem.label.severity == Severity::Critical => ("is up again", "ready"),
-        _ => ("has recovered", "ready"),
+        _ if *kind == ProblemKind::BusyExpired => ("has lost no more work", EventKind::Ready),
+        (None, _) => ("was removed", EventKind::StoppedByApply),
+        _ if *kind == ProblemKind::JobFailed => ("has succeeded again", EventKind::Done),
+        _ if matches!(kind, ProblemKind::JobMissed | ProblemKind::JobSkipped) => {
+            ("is on schedule again", EventKind::Done)
+        }
+        _ if problem.label.severity == Severity::Critical => ("is up again", EventKind::Ready),
+        _ => ("has recovered", EventKind::Ready),
     };
 
-    (format!("{} {what}", fault.path), kind.to_owned())
+    (format!("{} {what}", fault.path), kind.name().to_owned())
 }
 
 /// Returns what an operator should do about a fault.
 fn advice(fault: &Finding) -> String {
     // The descriptions of these events are about a single restart, and not about a problem that lasts.
-    let described = kinds::find(&fault.kind).filter(|kind| ![CRASH_LOOP, "sick"].contains(&kind.name));
+    let described =
+        fault.kind.event().filter(|_| !matches!(fault.kind, ProblemKind::CrashLoop | ProblemKind::Sick));
 
     match (&fault.advice, described) {
         (Some(advice), _) => advice.text.clone(),
@@ -130,7 +132,7 @@ fn details(item: &Item, quotes: bool, context: &Context<'_>) -> (Vec<Row>, Value
 fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
     let fault = &item.problem.fault;
     let alert = |label: &Label, course| Alert {
-        kind: label.kind.clone(),
+        kind: label.kind.to_string(),
         path: fault.path.clone(),
         cluster: fault.cluster.as_ref().map(|_| context.cluster.to_owned()),
         summary: format!("{}. {}", item.problem.summary(), clip(&fault.cause, MAX_TEXT)),
@@ -144,8 +146,8 @@ fn alerts(item: &Item, context: &Context<'_>) -> Vec<Alert> {
         return vec![alert(&item.problem.label, Course::Once)];
     }
 
-    let course = |label: &Label| match label.kind.as_str() {
-        "tree_ended" => Course::Unattended,
+    let course = |label: &Label| match label.kind {
+        ProblemKind::TreeEnded => Course::Unattended,
         _ if fault.cluster.is_some() => Course::Unattended,
         _ => Course::Lasting,
     };

@@ -22,6 +22,7 @@ use crate::alert::Alerter;
 use crate::os::clock;
 use crate::record::Who;
 use crate::record::condition::Condition;
+use crate::record::condition::ProblemKind;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, span};
 use crate::record::kinds::EventKind;
@@ -241,10 +242,7 @@ impl Task {
 
         // The cluster moves a failover group that gave up, and reports the move or that no node is left.
         for group in &survey.groups {
-            if survey
-                .faults
-                .iter()
-                .any(|fault| fault.path == *group && fault.kind == EventKind::TreeEnded.name())
+            if survey.faults.iter().any(|fault| fault.path == *group && fault.kind == ProblemKind::TreeEnded)
             {
                 survey.given_up.push(group.clone());
                 survey.faults.retain(|fault| !is_within(&fault.path, group));
@@ -321,7 +319,7 @@ impl Task {
         };
 
         event
-            .with("problem", problem.label.kind.clone())
+            .with("problem", problem.label.kind.name())
             .with("severity", problem.label.severity.name())
             .with("since", entry.since)
             .with("root", entry.root)

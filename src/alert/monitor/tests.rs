@@ -12,7 +12,7 @@ use super::message::{Context, write};
 use super::state::State;
 use super::tracker::{DEGRADED_FOR, FLAP_WINDOW, Phase};
 use crate::alert::notification::{Alert, Course, Notification};
-use crate::record::condition::{CRASH_LOOP, Condition, Fault};
+use crate::record::condition::{Condition, Fault, ProblemKind};
 use crate::record::fact::FactLine;
 use crate::record::problems::{OpenProblem, Severity, Silence};
 
@@ -22,10 +22,10 @@ const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 
 fn parked(path: &str) -> Fault {
-    Fault::new(path, "parked", true, "It is parked: exit 1.".to_owned())
+    Fault::new(path, ProblemKind::Parked, true, "It is parked: exit 1.".to_owned())
 }
 
-fn degraded(path: &str, kind: &str) -> Fault {
+fn degraded(path: &str, kind: ProblemKind) -> Fault {
     Fault::new(path, kind, false, "It is degraded.".to_owned())
 }
 
@@ -109,7 +109,7 @@ impl Night {
     }
 
     fn fail_over(&mut self, group: &str) {
-        let fault = Fault::new(group, "group_given", false, String::new());
+        let fault = Fault::new(group, ProblemKind::GroupGiven, false, String::new());
         let headline = Some(format!("{group} moves"));
         self.ledger();
         self.state.add_event(
@@ -184,7 +184,7 @@ fn in_random_nights_problems_are_announced_in_time_and_messages_are_bounded() {
                     let path = format!("t/{n}");
                     let next = match random.within(0..4) {
                         0 if !is_morning => Some(parked(&path)),
-                        1 if !is_morning => Some(degraded(&path, "sick")),
+                        1 if !is_morning => Some(degraded(&path, ProblemKind::Sick)),
                         _ => None,
                     };
                     (*fault, *since, *until) = (next, now, now + random.duration());
@@ -257,7 +257,7 @@ fn short_faults_are_not_announced() {
     let mut night = Night::default();
     night.pass(2 * SECOND, &[parked("t/a")]);
     for _ in 0..2 {
-        night.pass(30 * SECOND, &[degraded("t/b", "sick")]);
+        night.pass(30 * SECOND, &[degraded("t/b", ProblemKind::Sick)]);
         night.pass(4 * MINUTE, &[]);
     }
     assert_eq!(night.subjects(), [""; 0]);
@@ -279,7 +279,7 @@ fn a_service_that_fails_every_retry_stays_one_alert() {
     night.ledger().renews = true;
     for _ in 0..25 {
         night.pass(MINUTE, &[parked("t/a")]);
-        night.pass(2 * SECOND, &[degraded("t/a", CRASH_LOOP)]);
+        night.pass(2 * SECOND, &[degraded("t/a", ProblemKind::CrashLoop)]);
         night.pass(8 * SECOND, &[]);
     }
     let alerts = || night.alerts();
@@ -293,7 +293,7 @@ fn a_service_that_fails_every_retry_stays_one_alert() {
 fn a_slow_crash_loop_is_one_problem() {
     let mut night = Night::default();
     for _ in 0..22 {
-        night.state.tracker.note_crash(night.now, degraded("t/a", CRASH_LOOP).into());
+        night.state.tracker.note_crash(night.now, degraded("t/a", ProblemKind::CrashLoop).into());
         night.pass(4 * MINUTE, &[]);
     }
     night.pass(FLAP_WINDOW, &[]);
@@ -328,7 +328,7 @@ fn a_log_file_is_a_fault_until_any_service_writes_it_again() {
 fn a_message_has_the_subject_and_the_severity_of_its_news() {
     let mut night = Night::default();
     night.pass(MINUTE, &[parked("t/old")]);
-    night.pass(3 * MINUTE, &[parked("t/old"), degraded("t/new", "sick")]);
+    night.pass(3 * MINUTE, &[parked("t/old"), degraded("t/new", ProblemKind::Sick)]);
     night.pass(MINUTE, &[parked("t/old")]);
 
     assert_eq!(
@@ -356,7 +356,7 @@ fn all_news_fit_into_the_start_of_a_long_message() {
 fn only_a_critical_problem_is_repeated_and_a_new_daemon_keeps_the_interval() {
     let mut night = Night::default();
     night.ledger().repeat_every = Some(4 * HOUR);
-    let faults = [degraded("t/b", "sick"), parked("t/a")];
+    let faults = [degraded("t/b", ProblemKind::Sick), parked("t/a")];
     night.pass(5 * HOUR, &faults[..1]);
     night.pass(3 * HOUR, &faults);
     night.restart_daemon();
@@ -389,7 +389,7 @@ fn what_begins_and_ends_within_a_silence_is_never_announced() {
     let mut night = Night::default();
     night.silence("", HOUR);
     night.fail_over("g");
-    night.pass(MINUTE, &[parked("t/a"), degraded("", "history_lost")]);
+    night.pass(MINUTE, &[parked("t/a"), degraded("", ProblemKind::HistoryLost)]);
     night.pass(2 * HOUR, &[]);
 
     assert_eq!(night.subjects(), [""; 0]);
@@ -421,7 +421,10 @@ fn setting_the_clock_does_not_extend_a_silence() {
 fn each_alert_has_its_own_advice_and_its_end_is_repeated_for_five_minutes() {
     let mut night = Night::default();
     night.ledger().renews = true;
-    night.pass(2 * MINUTE, &[parked("t/a"), degraded("t/b", "sick"), degraded("t/c", "sick")]);
+    night.pass(
+        2 * MINUTE,
+        &[parked("t/a"), degraded("t/b", ProblemKind::Sick), degraded("t/c", ProblemKind::Sick)],
+    );
     night.pass(HOUR, &[]);
 
     assert!(night.alerts().all(|alert| alert.description.contains(&format!("woodward why {}", alert.path))));
@@ -578,7 +581,7 @@ fn a_service_that_keeps_bringing_its_supervisor_down_is_one_problem() {
     let mut night = Night::default();
     for _ in 0..10 * MINUTE / SECOND {
         night.run(SECOND, &json!({ "exit_code": 1 }), &json!({ "count": 1 }));
-        night.state.tracker.note_crash(night.now, degraded("t", CRASH_LOOP).into());
+        night.state.tracker.note_crash(night.now, degraded("t", ProblemKind::CrashLoop).into());
     }
 
     assert_eq!(night.subjects(), ["t/a keeps crashing"; 2]);
@@ -599,7 +602,10 @@ fn a_node_that_gets_a_group_does_not_repeat_the_warning_of_its_previous_node() {
         })
     };
 
-    assert!(!is_sent(degraded("g", "node_outdated"), MINUTE));
-    assert!(is_sent(degraded("g", "node_outdated"), 16 * SECOND), "the other node may not have sent it");
+    assert!(!is_sent(degraded("g", ProblemKind::NodeOutdated), MINUTE));
+    assert!(
+        is_sent(degraded("g", ProblemKind::NodeOutdated), 16 * SECOND),
+        "the other node may not have sent it"
+    );
     assert!(is_sent(parked("g"), MINUTE));
 }

@@ -9,7 +9,7 @@ use std::iter::successors;
 use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Survey};
-use crate::record::condition::{CRASH_LOOP, Condition, DOWN, Fault, PROBLEM_AFTER};
+use crate::record::condition::{Condition, Fault, PROBLEM_AFTER, ProblemKind};
 use crate::record::format::{is_within, parent, range_within};
 use crate::record::problems::{OpenProblem, Severity};
 
@@ -39,7 +39,7 @@ const EVENT_LASTS: u64 = 60_000;
 /// What identifies a problem for a receiver. It changes only with the severity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Label {
-    pub kind: String,
+    pub kind: ProblemKind,
     #[serde(with = "StoredSeverity")]
     pub severity: Severity,
 }
@@ -218,7 +218,7 @@ impl Problem {
 
         let may_return =
             matches!(condition, Some(Condition::Healthy | Condition::Degraded)) || self.fault.path.is_empty();
-        let is_unsteady = may_return && (self.is_flapping || self.label.kind == CRASH_LOOP);
+        let is_unsteady = may_return && (self.is_flapping || self.label.kind == ProblemKind::CrashLoop);
         // Each outage of a cluster matters, so the next one must not pass as part of the last.
         let must_prove_itself = is_unsteady && !self.is_repaired && self.fault.cluster.is_none();
         let needed = if must_prove_itself { FLAP_WINDOW } else { CALM_FOR };
@@ -387,7 +387,8 @@ impl Tracker {
 
     /// Returns the supervisors whose restarts are explained by a service below them that keeps failing.
     fn explained_supervisors(&self, faults: &BTreeMap<String, Finding>) -> HashSet<String> {
-        let failing = faults.values().filter(|fault| [CRASH_LOOP, DOWN].contains(&fault.kind.as_str()));
+        let failing =
+            faults.values().filter(|fault| matches!(fault.kind, ProblemKind::CrashLoop | ProblemKind::Down));
         let is_reported = |path: &str| self.signs.get(path).is_some_and(|signs| signs.reported.is_some());
         let lasting = failing.filter(|fault| self.is_open(&fault.path) || is_reported(&fault.path));
 
@@ -401,12 +402,12 @@ impl Tracker {
         let mut failed = above.filter(|problem| {
             problem.is_open()
                 && problem.label.severity == Severity::Critical
-                && problem.label.kind != CRASH_LOOP
+                && problem.label.kind != ProblemKind::CrashLoop
         });
 
-        match fault.kind.as_str() {
-            CRASH_LOOP => explained.contains(&fault.path) || failed.next().is_some(),
-            DOWN => failed.any(|problem| problem.fault.culprit == fault.path),
+        match fault.kind {
+            ProblemKind::CrashLoop => explained.contains(&fault.path) || failed.next().is_some(),
+            ProblemKind::Down => failed.any(|problem| problem.fault.culprit == fault.path),
             _ => false,
         }
     }
@@ -439,8 +440,8 @@ impl Tracker {
             problem.failures = signs.failures;
             signs.last = now;
             if is_gone && !is_last {
-                let is_covered =
-                    affected.contains(key) || problem.label.kind == CRASH_LOOP && explained.contains(key);
+                let is_covered = affected.contains(key)
+                    || problem.label.kind == ProblemKind::CrashLoop && explained.contains(key);
                 problem.has_group_given_up = survey.given_up.iter().any(|group| is_within(key, group));
                 problem.miss(now, survey.condition_after(&problem.fault), is_covered);
             }

@@ -17,8 +17,7 @@ use woodward_engine::cluster::{Absence, Epoch, Fact, Fenced, Group, Name, Sight,
 
 use super::messages;
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
-use crate::record::condition::Condition;
-use crate::record::kinds::EventKind;
+use crate::record::condition::{Condition, ProblemKind};
 use crate::runtime::applied::Source;
 pub(super) use release::ReleaseChange;
 
@@ -166,7 +165,7 @@ impl ClusterProblems {
 
         // A node that leaves gives up its groups and its lease on purpose, and learns nothing more.
         if self.is_leaving {
-            survey.faults.retain(|finding| finding.kind == EventKind::GroupStuck.name());
+            survey.faults.retain(|finding| finding.kind == ProblemKind::GroupStuck);
             survey.is_cluster_unknown = true;
         }
 
@@ -187,17 +186,18 @@ impl ClusterProblems {
         survey.faults.extend(self.barred.clone().map(|finding| after(CERTAIN, finding)));
 
         // A new daemon has to fail at fencing again before it knows, and meanwhile a group stays down.
-        let is_any_down = survey.faults.iter().any(|finding| finding.kind == EventKind::GroupBroken.name());
+        let is_any_down = survey.faults.iter().any(|finding| finding.kind == ProblemKind::GroupBroken);
         if !self.unfenced.is_empty() {
             survey.faults.push(after(CERTAIN, texts::unfenced(&self.unfenced)));
         }
 
         let is_member = !self.is_cut_off() && self.view.as_ref().is_none_or(|view| view.term.is_some());
-        for kind in [EventKind::StoreAway, EventKind::StoreOlder, EventKind::NameTaken, EventKind::NodeFenced]
+        for kind in
+            [ProblemKind::StoreAway, ProblemKind::StoreOlder, ProblemKind::NameTaken, ProblemKind::NodeFenced]
         {
-            let is_over = is_member && !(kind == EventKind::NodeFenced && is_any_down);
+            let is_over = is_member && !(kind == ProblemKind::NodeFenced && is_any_down);
             let condition = if is_over { Condition::Healthy } else { Condition::Unknown };
-            survey.conditions.insert(key_of(kind.name(), ""), condition);
+            survey.conditions.insert(key_of(&kind, ""), condition);
         }
     }
 
@@ -210,8 +210,8 @@ impl ClusterProblems {
                 Condition::Unknown
             }
         };
-        for kind in [EventKind::GroupBroken, EventKind::GroupStuck, EventKind::FailsafeUnavailable] {
-            survey.conditions.insert(key_of(kind.name(), name), condition);
+        for kind in [ProblemKind::GroupBroken, ProblemKind::GroupStuck, ProblemKind::FailsafeUnavailable] {
+            survey.conditions.insert(key_of(&kind, name), condition);
         }
 
         release::survey(view, group, self.sources.iter().find(|source| source.id == **name), survey);
@@ -223,9 +223,7 @@ impl ClusterProblems {
             if view.term.is_none()
                 || standbys.any(|node| is_out_of_service(view, node) && !is_alive(view, node))
             {
-                survey
-                    .conditions
-                    .insert(key_of(EventKind::FailsafeUnavailable.name(), name), Condition::Unknown);
+                survey.conditions.insert(key_of(&ProblemKind::FailsafeUnavailable, name), Condition::Unknown);
             } else {
                 let wait = view.register.wait_for(&self.me).unwrap_or_default().as_millis() as u64;
                 survey.faults.push(after(CONTACT.max(2 * wait), texts::no_failsafe(name, why)));

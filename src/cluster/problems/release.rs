@@ -7,6 +7,7 @@ use woodward_engine::cluster::{Fact, Group, Name, Register, View};
 use super::{GENERAL, after, is_alive, texts};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
 use crate::record::condition::Condition;
+use crate::record::condition::ProblemKind;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
 use crate::runtime::applied::Source;
@@ -73,7 +74,7 @@ impl ReleaseChange {
 /// Adds the fault of a group whose nodes have different releases. Its owner announces it.
 pub(super) fn survey(view: &View, group: &Group, source: Option<&Source>, survey: &mut Survey) {
     let name = &group.name;
-    let key = key_of(EventKind::NodeOutdated.name(), name);
+    let key = key_of(&ProblemKind::NodeOutdated, name);
     let assignment = view.register.owner(name).filter(|_| view.register.revision > 0);
     let Some(owner) = assignment.and_then(|(_, owner)| owner.node.as_ref().or(owner.from.as_ref())) else {
         survey.conditions.insert(key, Condition::Unknown);

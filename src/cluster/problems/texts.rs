@@ -8,14 +8,14 @@ use woodward_engine::cluster::{Fact, Name};
 
 use crate::alert::monitor::finding::{Advice, ClusterDetails, Finding};
 use crate::cluster::messages;
-use crate::record::condition::Fault;
+use crate::record::condition::{Fault, ProblemKind};
 use crate::record::kinds::EventKind;
 use crate::record::problems::Severity::{self, Critical, Warning};
 
 const NO_NODE: &str = "no node";
 
 struct Text<'a> {
-    kind: EventKind,
+    kind: ProblemKind,
     severity: Severity,
     /// The failover group. It is empty for a problem of a node.
     group: &'a str,
@@ -33,7 +33,7 @@ impl Text<'_> {
         };
 
         Finding {
-            fault: Fault::new(self.group, self.kind.name(), self.severity == Critical, self.cause),
+            fault: Fault::new(self.group, self.kind, self.severity == Critical, self.cause),
             headline: Some(self.headline),
             advice: Some(Advice { command, text: self.advice }),
             cluster: Some(ClusterDetails::default()),
@@ -70,7 +70,7 @@ pub(super) fn failover(group: &str, from: Option<&str>, to: &str, why: &Why) -> 
     };
 
     let text = Text {
-        kind: EventKind::GroupGiven,
+        kind: ProblemKind::GroupGiven,
         severity: Warning,
         group,
         headline: format!("{group} moves from {} to {to}", from.unwrap_or(NO_NODE)),
@@ -82,7 +82,7 @@ pub(super) fn failover(group: &str, from: Option<&str>, to: &str, why: &Why) -> 
 
 pub(super) fn lease_lost(me: &str, fact: &Fact) -> Finding {
     let text = Text {
-        kind: EventKind::TermOver,
+        kind: ProblemKind::TermOver,
         severity: Warning,
         group: "",
         headline: format!("{me} has lost its lease"),
@@ -95,7 +95,7 @@ pub(super) fn lease_lost(me: &str, fact: &Fact) -> Finding {
 
 pub(super) fn nowhere(group: &str, from: Option<&str>, cause: String) -> Finding {
     let text = Text {
-        kind: EventKind::GroupBroken,
+        kind: ProblemKind::GroupBroken,
         severity: Critical,
         group,
         headline: format!("{group} is down on all nodes"),
@@ -117,7 +117,7 @@ pub(super) fn unseen(group: &str, me: &str, was_killed: bool) -> Finding {
     };
 
     let text = Text {
-        kind: EventKind::GroupBroken,
+        kind: ProblemKind::GroupBroken,
         severity: Critical,
         group,
         headline: format!("{group} is not known to run on any node"),
@@ -140,7 +140,7 @@ pub(super) fn store_away(me: &str, is_failsafe: bool) -> Finding {
     };
 
     let text = Text {
-        kind: EventKind::StoreAway,
+        kind: ProblemKind::StoreAway,
         severity: Warning,
         group: "",
         headline: format!("{me} cannot reach etcd"),
@@ -154,13 +154,13 @@ pub(super) fn store_away(me: &str, is_failsafe: bool) -> Finding {
 pub(super) fn barred(me: &str, fact: &Fact) -> Finding {
     let (kind, headline, advice) = match fact {
         Fact::NameTaken => (
-            EventKind::NameTaken,
+            ProblemKind::NameTaken,
             format!("two machines are called {me}"),
             "The first machine keeps the name. Give the second a unique name (the setting `node`, or its host \
              name), and restart woodward there.",
         ),
         _ => (
-            EventKind::StoreOlder,
+            ProblemKind::StoreOlder,
             format!("{me} found that etcd has lost data"),
             "If etcd was restored or moved on purpose, run `woodward cluster confirm --etcd` on one node. \
              Otherwise investigate etcd.",
@@ -180,7 +180,7 @@ pub(super) fn unfenced(nodes: &BTreeMap<Name, String>) -> Finding {
         .map(|node| format!("Make sure that {node} is off, then run `woodward cluster confirm {node}`. "));
 
     let text = Text {
-        kind: EventKind::NodeFenced,
+        kind: ProblemKind::NodeFenced,
         severity: Critical,
         group: "",
         headline: format!("{names} cannot be fenced"),
@@ -192,7 +192,7 @@ pub(super) fn unfenced(nodes: &BTreeMap<Name, String>) -> Finding {
 
 pub(super) fn stuck(group: &str, me: &str) -> Finding {
     let text = Text {
-        kind: EventKind::GroupStuck,
+        kind: ProblemKind::GroupStuck,
         severity: Critical,
         group,
         headline: format!("{group} cannot be killed on {me}"),
@@ -204,7 +204,7 @@ pub(super) fn stuck(group: &str, me: &str) -> Finding {
 
 pub(super) fn no_failsafe(group: &str, why: &str) -> Finding {
     let text = Text {
-        kind: EventKind::FailsafeUnavailable,
+        kind: ProblemKind::FailsafeUnavailable,
         severity: Warning,
         group,
         headline: format!("{group} would stop if etcd failed"),
@@ -235,7 +235,7 @@ pub(super) fn outdated_owner(group: &str, owner: &str, newer: &str, command: Str
 
 fn outdated(group: &str, nodes: &str, cause: String, command: String) -> Finding {
     let text = Text {
-        kind: EventKind::NodeOutdated,
+        kind: ProblemKind::NodeOutdated,
         severity: Warning,
         group,
         headline: format!("{group} is outdated on {nodes}"),

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::record::condition::{CRASH_LOOP, DOWN, Fault, Report};
+use crate::record::condition::{Fault, ProblemKind, Report};
 use crate::record::format::is_within;
 use crate::record::state::Cause;
 
@@ -83,7 +83,7 @@ impl ProblemList {
 pub(crate) struct OpenProblem {
     /// The service, supervisor or failover group. It is empty for a problem of the host.
     pub path: String,
-    pub kind: String,
+    pub kind: ProblemKind,
     pub severity: Severity,
     /// A headline, such as `shop/db is parked`.
     pub summary: String,
@@ -134,24 +134,24 @@ impl OpenProblem {
 
 /// Returns the headline of a fault.
 pub(crate) fn summary(fault: &Fault) -> String {
-    let what = match fault.kind.as_str() {
+    let what = match &fault.kind {
         kind if fault.path.is_empty() => {
-            return crate::record::kinds::find(kind).map_or(kind, |kind| kind.subject).to_owned();
+            return kind.event().map_or(kind.name(), |event| event.subject).to_owned();
         }
         _ if matches!(fault.root_cause, Some(Cause::InvalidConfiguration { .. })) => {
             "has an invalid tree file"
         }
-        "parked" => "is parked",
-        "tree_ended" => "gave up",
-        "job_missed" => "has missed a run",
-        "out_of_memory" => "ran out of memory",
-        "busy_resume_failed" => "was left drained",
-        "busy_drain_failed" => "cannot be drained",
-        "busy_probe_failed" => "has a busy probe that gives no answer",
-        "busy_expired" => "was interrupted while busy",
-        "unsupervised" => "is not supervised",
-        DOWN => "is down",
-        CRASH_LOOP => "keeps crashing",
+        ProblemKind::Parked => "is parked",
+        ProblemKind::TreeEnded => "gave up",
+        ProblemKind::JobMissed => "has missed a run",
+        ProblemKind::OutOfMemory => "ran out of memory",
+        ProblemKind::LeftDrained => "was left drained",
+        ProblemKind::BusyDrainFailed => "cannot be drained",
+        ProblemKind::BusyProbeFailed => "has a busy probe that gives no answer",
+        ProblemKind::BusyExpired => "was interrupted while busy",
+        ProblemKind::Unsupervised => "is not supervised",
+        ProblemKind::Down => "is down",
+        ProblemKind::CrashLoop => "keeps crashing",
         _ if fault.is_failure => "has failed",
         _ => "is degraded",
     };

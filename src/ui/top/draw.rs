@@ -292,7 +292,7 @@ mod tests {
 
     use super::*;
     use crate::control::offline::blank;
-    use crate::record::condition::{Fault, Verdict};
+    use crate::record::condition::{Fault, ProblemKind, Verdict};
     use crate::record::problems::OpenProblem;
     use crate::record::state::ChildState;
 
@@ -342,7 +342,9 @@ mod tests {
         let condition = |n| if n % 400 == 399 { Condition::Failed } else { Condition::Healthy };
         let mut board = Board::new(true);
         board.update((0..1000).map(|n| child(&format!("t/s{n}"), condition(n))).collect(), None);
-        let parked = |path| OpenProblem::of(&Fault::new(path, "parked", true, "It is parked.".to_owned()), 0);
+        let parked = |path| {
+            OpenProblem::of(&Fault::new(path, ProblemKind::Parked, true, "It is parked.".to_owned()), 0)
+        };
         board.problems = vec![parked("t/s399"), parked("t/s799")];
         let shown = screen(&board, 80, 24);
         assert!(["2 problems", "t/s399", "t/s799"].iter().all(|text| shown.contains(text)), "{shown}");

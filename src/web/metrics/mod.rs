@@ -190,7 +190,7 @@ fn problem_labels<'a>(
     more: &[(&'a str, &'a str)],
 ) -> Vec<(&'a str, &'a str)> {
     let InTree { tree, entry } = problem;
-    [&[("tree", tree.as_str()), ("path", entry.path.as_str()), ("kind", entry.kind.as_str())], more].concat()
+    [&[("tree", tree.as_str()), ("path", entry.path.as_str()), ("kind", entry.kind.name())], more].concat()
 }
 
 /// Texts can change while a problem lasts, so they are kept out of the series that alerts are based on.

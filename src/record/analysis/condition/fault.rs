@@ -10,19 +10,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::Condition::{self, Degraded, Failed, Stopped};
+use super::ProblemKind;
 use super::rules::{Forest, failing_checks, has_finished};
 use crate::record::format::parent;
 use crate::record::state::{Cause, ChildState, STEADY_AFTER, Wanted};
 use crate::record::view::{Kind, State};
-
-/// The kind of a fault that consists of frequent restarts.
-pub(crate) const CRASH_LOOP: &str = "restart";
-/// The kind of the fault of a service that runs but does no work, which is as bad as being down.
-const LEFT_DRAINED: &str = "busy_resume_failed";
-/// The kind of a fault that the general rule reports.
-pub(crate) const DOWN: &str = "down";
-/// The kind of a fault of a tree whose woodward has died or does not answer.
-pub(crate) const UNSUPERVISED: &str = "unsupervised";
 
 /// How long a wanted child may be down before that is a problem.
 pub(crate) const PROBLEM_AFTER: Duration = Duration::from_secs(60);
@@ -34,8 +26,7 @@ const CRITICAL_AFTER: Duration = Duration::from_secs(300);
 #[serde(default)]
 pub(crate) struct Fault {
     pub path: String,
-    /// The kind of event that usually starts it.
-    pub kind: String,
+    pub kind: ProblemKind,
     /// Whether it is critical: the child has failed, or has been down for [`CRITICAL_AFTER`].
     pub is_failure: bool,
     /// The explanation, as a sentence.
@@ -53,22 +44,18 @@ pub(crate) struct Fault {
 }
 
 impl Fault {
-    pub(crate) fn new(path: &str, kind: &str, is_failure: bool, cause: String) -> Fault {
-        Fault {
-            path: path.to_owned(),
-            kind: kind.to_owned(),
-            is_failure,
-            cause,
-            culprit: path.to_owned(),
-            ..Fault::default()
-        }
+    pub(crate) fn new(path: &str, kind: ProblemKind, is_failure: bool, cause: String) -> Fault {
+        Fault { path: path.to_owned(), kind, is_failure, cause, culprit: path.to_owned(), ..Fault::default() }
     }
 
     /// Returns the fault of a tree whose woodward has died or does not answer.
     pub(crate) fn unsupervised(tree: &str) -> Fault {
         let cause = "Its woodward has died or does not answer, so nothing supervises it.".to_owned();
 
-        Fault { next_step: format!("woodward status {tree}"), ..Fault::new(tree, UNSUPERVISED, true, cause) }
+        Fault {
+            next_step: format!("woodward status {tree}"),
+            ..Fault::new(tree, ProblemKind::Unsupervised, true, cause)
+        }
     }
 }
 
@@ -81,21 +68,27 @@ pub(super) struct Suspect<'a> {
 }
 
 /// The kind of a fault, and the test for it.
-pub(super) type Rule = (&'static str, fn(&Suspect<'_>) -> bool);
+pub(super) type Rule = (ProblemKind, fn(&Suspect<'_>) -> bool);
 
 /// The rules for children that are failed or degraded. The first one that matches applies.
 pub(super) const SPECIFIC_RULES: [Rule; 11] = [
-    ("job_failed", |it| it.child.job_failure().is_some()),
-    ("job_missed", |it| it.child.job.as_ref().is_some_and(|job| job.missed.is_some() && !job.miss_planned)),
-    ("job_skipped", |it| it.child.job_skip().is_some()),
-    ("parked", |it| it.child.state == State::Parked && !it.child.is_temporary),
-    ("tree_ended", |it| it.is_left_down() && parent(&it.child.path).is_none()),
-    ("ended", |it| it.is_left_down() && parent(&it.child.path).is_some()),
-    (LEFT_DRAINED, |it| it.child.protection.as_ref().is_some_and(|it| it.resume_error.is_some())),
-    ("busy_probe_failed", |it| it.child.protection.as_ref().is_some_and(|it| it.probe_error.is_some())),
-    ("busy_drain_failed", |it| it.child.protection.as_ref().is_some_and(|it| it.drain_error.is_some())),
-    ("sick", |it| it.is_unwell()),
-    (CRASH_LOOP, |it| it.is_looping()),
+    (ProblemKind::JobFailed, |it| it.child.job_failure().is_some()),
+    (ProblemKind::JobMissed, |it| {
+        it.child.job.as_ref().is_some_and(|job| job.missed.is_some() && !job.miss_planned)
+    }),
+    (ProblemKind::JobSkipped, |it| it.child.job_skip().is_some()),
+    (ProblemKind::Parked, |it| it.child.state == State::Parked && !it.child.is_temporary),
+    (ProblemKind::TreeEnded, |it| it.is_left_down() && parent(&it.child.path).is_none()),
+    (ProblemKind::Ended, |it| it.is_left_down() && parent(&it.child.path).is_some()),
+    (ProblemKind::LeftDrained, |it| it.child.protection.as_ref().is_some_and(|it| it.resume_error.is_some())),
+    (ProblemKind::BusyProbeFailed, |it| {
+        it.child.protection.as_ref().is_some_and(|it| it.probe_error.is_some())
+    }),
+    (ProblemKind::BusyDrainFailed, |it| {
+        it.child.protection.as_ref().is_some_and(|it| it.drain_error.is_some())
+    }),
+    (ProblemKind::Sick, |it| it.is_unwell()),
+    (ProblemKind::CrashLoop, |it| it.is_looping()),
 ];
 
 impl Suspect<'_> {
@@ -165,7 +158,7 @@ impl Forest<'_> {
         };
         let is_troubled = matches!(verdict.condition, Failed | Degraded);
         let specific =
-            rules.iter().find(|(_, applies)| is_troubled && applies(&suspect)).map(|(kind, _)| *kind);
+            rules.iter().find(|(_, applies)| is_troubled && applies(&suspect)).map(|(kind, _)| kind.clone());
 
         // Work that is finished is a problem only for the children that are still waiting for it to run.
         let is_finished =
@@ -183,10 +176,11 @@ impl Forest<'_> {
         let culprit_down = self.time_culprit_down(child).filter(|_| is_troubled);
         let down = down.max(culprit_down).unwrap_or_default();
 
-        let has_failed = specific.is_some() && verdict.condition == Failed || specific == Some(LEFT_DRAINED);
+        let has_failed =
+            specific.is_some() && verdict.condition == Failed || specific == Some(ProblemKind::LeftDrained);
         let kind = match specific {
             Some(kind) if has_failed || down < CRITICAL_AFTER => kind,
-            _ if down >= PROBLEM_AFTER => DOWN,
+            _ if down >= PROBLEM_AFTER => ProblemKind::Down,
             _ => return None,
         };
 
@@ -195,7 +189,7 @@ impl Forest<'_> {
         let is_affected = |other: &&&ChildState| other.kind != Kind::Supervisor && other.path != root.path;
         Some(Fault {
             path: if is_culprits_outage { root.path.clone() } else { child.path.clone() },
-            kind: kind.to_owned(),
+            kind,
             is_failure: has_failed || down >= CRITICAL_AFTER,
             cause: verdict.reason.to_string(),
             affected: followers.iter().filter(is_affected).map(|other| other.path.clone()).collect(),

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use woodward_engine::Time;
 
-use super::fault::{DOWN, Rule, SPECIFIC_RULES, UNSUPERVISED};
+use super::fault::{Rule, SPECIFIC_RULES};
 use super::rules::Forest;
 use super::{Condition, Conditions, Fault, Report};
 use crate::record::state::{Cause, ChildState, JobState, Moment, RootCause, Wanted};
@@ -119,7 +119,7 @@ fn outages() -> Vec<(Option<&'static str>, Vec<ChildState>)> {
 #[test]
 fn every_outage_is_one_problem_after_a_minute_and_critical_after_five() {
     for (specific, tree) in outages() {
-        assert_eq!(faults(&tree, 59).first().map(|fault| fault.kind.as_str()), specific, "{tree:#?}");
+        assert_eq!(faults(&tree, 59).first().map(|fault| fault.kind.name()), specific, "{tree:#?}");
 
         for second in [60, 299, 300, DAY] {
             let [fault] = &faults(&tree, second)[..] else { panic!("at {second}: {tree:#?}") };
@@ -136,14 +136,14 @@ fn every_outage_is_one_problem_after_a_minute_and_critical_after_five() {
 fn the_general_rule_reports_each_outage_without_its_specific_rule() {
     for (specific, tree) in outages() {
         let others: Vec<Rule> =
-            SPECIFIC_RULES.into_iter().filter(|(kind, _)| Some(*kind) != specific).collect();
+            SPECIFIC_RULES.into_iter().filter(|(kind, _)| Some(kind.name()) != specific).collect();
 
         for rules in [&others[..], &[]] {
             assert_eq!(faults_by(rules, &tree, 59), []);
 
             for (second, is_critical) in [(60, false), (299, false), (300, true)] {
                 let [fault] = &faults_by(rules, &tree, second)[..] else { panic!("at {second}: {tree:#?}") };
-                assert_eq!((fault.kind.as_str(), fault.is_failure), (DOWN, is_critical), "{fault:?}");
+                assert_eq!((fault.kind.name(), fault.is_failure), ("down", is_critical), "{fault:?}");
                 assert!(fault.culprit.ends_with("/db"), "{fault:?}");
             }
         }
@@ -201,7 +201,7 @@ fn a_service_that_never_stays_up_is_critical_in_every_phase_of_its_loop() {
     ] {
         let tree = [child("t/", Up), entered(299, group), db];
         let [fault] = &faults(&tree, 300)[..] else { panic!("{tree:#?}") };
-        assert_eq!((fault.path.as_str(), fault.kind.as_str(), fault.is_failure), ("t/g/db", DOWN, true));
+        assert_eq!((fault.path.as_str(), fault.kind.name(), fault.is_failure), ("t/g/db", "down", true));
     }
 
     assert_eq!(faults(&[child("t/", Up), child("t/g/", Up), db(Up)], 309), []);
@@ -229,5 +229,5 @@ fn a_tree_without_its_woodward_is_one_critical_problem() {
     let report = Report::of(behind(because("t/db", Parked, CRASH)), 0).into_unknown();
 
     let [fault] = &report.faults(0)[..] else { panic!("{report:?}") };
-    assert_eq!((fault.path.as_str(), fault.kind.as_str(), fault.is_failure), ("t", UNSUPERVISED, true));
+    assert_eq!((fault.path.as_str(), fault.kind.name(), fault.is_failure), ("t", "unsupervised", true));
 }

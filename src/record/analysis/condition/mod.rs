@@ -13,6 +13,7 @@ mod fault;
 #[cfg(test)]
 mod fault_tests;
 mod flat_row;
+mod kind;
 mod report;
 mod roots;
 mod rules;
@@ -28,7 +29,8 @@ use crate::record::fact::FactLine;
 use crate::record::meaning::Meaning;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
 use crate::record::view::{Kind, Row, State};
-pub(crate) use fault::{CRASH_LOOP, DOWN, Fault, PROBLEM_AFTER, UNSUPERVISED};
+pub(crate) use fault::{Fault, PROBLEM_AFTER};
+pub(crate) use kind::ProblemKind;
 pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
 use rules::Forest;
 pub(crate) use rules::{Input, inputs};

@@ -7,7 +7,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::flat_row::FlatRow;
-use super::{CRASH_LOOP, Condition, Conditions, Fault, PROBLEM_AFTER, Verdict, plain_verdict};
+use super::{Condition, Conditions, Fault, PROBLEM_AFTER, ProblemKind, Verdict, plain_verdict};
 use crate::os::clock;
 use crate::record::format::is_within;
 use crate::record::problems::OpenProblem;
@@ -253,7 +253,7 @@ impl Report {
 
         // Without the events, a single restart cannot be told from a crash loop.
         let counts = |fault: &&Fault| {
-            fault.kind != CRASH_LOOP || u128::from(fault.lasted) >= PROBLEM_AFTER.as_millis()
+            fault.kind != ProblemKind::CrashLoop || u128::from(fault.lasted) >= PROBLEM_AFTER.as_millis()
         };
 
         self.faults(now).iter().filter(counts).map(problem).collect()

@@ -150,6 +150,6 @@ fn a_failing_check_and_a_skipped_run_are_faults() {
     let job =
         Row { waits_for: Some("schedule: every 1s".to_owned()), ..row("t/b", State::Up, "skipped a run") };
     let faults = Report::assess(vec![row("t/", State::Up, ""), checked, job], NOW).faults(NOW);
-    let kinds: Vec<_> = faults.iter().map(|fault| (fault.kind.as_str(), fault.is_failure)).collect();
+    let kinds: Vec<_> = faults.iter().map(|fault| (fault.kind.name(), fault.is_failure)).collect();
     assert_eq!(kinds, [("sick", false), ("job_skipped", false)]);
 }

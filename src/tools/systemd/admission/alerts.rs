@@ -15,8 +15,7 @@ use crate::alert::monitor::finding::{Advice, Finding, Survey};
 use crate::alert::monitor::{Monitor, Options};
 use crate::alert::{Alerter, ChannelStatus};
 use crate::daemon::alerts::channels_without_daemon;
-use crate::record::condition::{Condition, Fault};
-use crate::record::kinds::EventKind;
+use crate::record::condition::{Condition, Fault, ProblemKind};
 use crate::settings::{self, Settings, Sources};
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::tools::systemd::this_program;
@@ -138,8 +137,8 @@ fn describe(supervisor: &Supervisor, AlertArgs { unit, reason, .. }: &AlertArgs)
         path += &format!("@{instance}");
     }
 
-    let kind = if *unit == supervisor.unit { EventKind::TreeEnded } else { EventKind::Parked };
-    let fault = Fault::new(&path, kind.name(), true, format!("{unit} stays down: {reason}."));
+    let kind = if *unit == supervisor.unit { ProblemKind::TreeEnded } else { ProblemKind::Parked };
+    let fault = Fault::new(&path, kind, true, format!("{unit} stays down: {reason}."));
 
     let scope = if supervisor.user_scope { " --user" } else { "" };
     let unit = crate::units::escape::shell(unit);

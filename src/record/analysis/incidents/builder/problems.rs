@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use std::ops::Bound;
 
 use super::{Builder, Kind, Outcome, QUIET_TIME};
-use crate::record::condition::{CRASH_LOOP, tree_failure};
+use crate::record::condition::{ProblemKind, tree_failure};
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
@@ -109,7 +109,8 @@ impl Builder {
     /// Corrects the problems from the daemon's list. The event of an old problem is outside the time range.
     pub(in super::super) fn compare_with_problems(&mut self, listed: &[OpenProblem], now: u64) {
         // Only a crash loop has to stay away for a while before it counts as over.
-        let open = || listed.iter().filter(|problem| !problem.recovering || problem.kind == CRASH_LOOP);
+        let open =
+            || listed.iter().filter(|problem| !problem.recovering || problem.kind == ProblemKind::CrashLoop);
 
         let paths: HashSet<&String> = open().map(|problem| &problem.path).collect();
         let gone: Vec<String> = self.problems.keys().filter(|path| !paths.contains(path)).cloned().collect();
@@ -117,7 +118,7 @@ impl Builder {
 
         for OpenProblem { path, kind, root, cause, since, affected, .. } in open() {
             let event = FactLine::note(now, 0, path, 0, "", String::new()).with("affected", affected.clone());
-            self.open_problem(&event, Opened { kind, root, cause, since: *since });
+            self.open_problem(&event, Opened { kind: kind.name(), root, cause, since: *since });
         }
     }
 }
