@@ -1,5 +1,5 @@
-//! Checks the revisions, the waiting operations and the sent alerts that a release left in its state
-//! directory.
+//! Checks the revisions, the waiting operations, the sent alerts and the silences that a release left in its
+//! state directory.
 
 use std::fs;
 use std::path::Path;
@@ -10,6 +10,7 @@ use serde_json::Value;
 use super::stored::{end_and_pack, run_without_environment, unpack, unpack_killed};
 use super::{read, recording, releases_with};
 use crate::support::bed::{Bed, program, write_program};
+use crate::supervision::problems::list;
 use crate::support::console::Background;
 
 /// The identity of a revision includes the paths of its files, so these tests cannot patch them. Instead,
@@ -67,6 +68,17 @@ fn alerts(bed: &Bed) -> Vec<Value> {
     serde_json::Deserializer::from_str(&bed.read("alerts")).into_iter().map_while(Result::ok).collect()
 }
 
+/// Makes the unpacked alerts look as if they were stored just now, so that no result depends on the date of
+/// the recording. `edit` gets them with the current time.
+fn edit_alerts(bed: &Bed, edit: impl FnOnce(&mut Value, u64)) {
+    let file = bed.path().join("state/t/history/alerts.json");
+    let now = SystemTime::UNIX_EPOCH.elapsed().expect("the clock is set").as_secs() * 1000;
+    let mut stored: Value = serde_json::from_str(&read(&file)).expect("the alerts are JSON");
+    stored["wall"] = now.into();
+    edit(&mut stored, now);
+    fs::write(file, stored.to_string()).expect("the file is writable");
+}
+
 fn wait_for_delay(bed: &Bed, path: &str, operation: &str) {
     bed.wait(operation, |bed| bed.row(path)["reason"].to_string().contains(&format!("delaying {operation}")));
 }
@@ -91,13 +103,7 @@ fn the_revisions_and_sent_alerts_of_a_release_are_known_after_a_reboot() {
         let mut bed = prepare();
         unpack(&bed, &release.join("changes-stopped"));
         fs::remove_dir_all(bed.path().join("state/t/run")).expect("the run state can be removed");
-
-        // Without this, the result would depend on the date of the recording.
-        let file = bed.path().join("state/t/history/alerts.json");
-        let mut stored: Value = serde_json::from_str(&read(&file)).expect("the alerts are JSON");
-        stored["wall"] =
-            (SystemTime::UNIX_EPOCH.elapsed().expect("the clock is set").as_secs() * 1000).into();
-        fs::write(file, stored.to_string()).expect("the file is writable");
+        edit_alerts(&bed, |_, _| {});
 
         run(&mut bed);
         wait_until_served(&bed, "v3");
@@ -145,5 +151,30 @@ fn operations_that_waited_under_a_release_are_carried_out() {
         assert!(bed.row("t/dome")["reason"].to_string().contains("snow"));
         bed.stop();
         services.values_mut().for_each(|(service, _)| drop(service.wait()));
+    }
+}
+
+#[test]
+fn the_silences_and_open_problems_of_a_release_are_known_after_a_reboot() {
+    if let Some(release) = recording() {
+        let mut bed = prepare();
+        run(&mut bed);
+        bed.client_ok(&["silence", "backup", "--for", "2h", "-m", "new disk"]);
+        assert!(!bed.client(&["start", "backup"]).status.success());
+        bed.wait("the problem", |bed| list(bed)["problems"][0]["path"] == "t/backup");
+        return end_and_pack(&mut bed, false, &release.join("silenced"));
+    }
+
+    for release in releases_with("silenced") {
+        let mut bed = prepare();
+        unpack(&bed, &release.join("silenced"));
+        fs::remove_dir_all(bed.path().join("state/t/run")).expect("the run state can be removed");
+        edit_alerts(&bed, |stored, now| stored["silences"]["t/backup"]["until"] = (now + 3_600_000).into());
+
+        run(&mut bed);
+        bed.wait("the silenced problem", |bed| list(bed)["problems"][0]["silence"]["text"] == "new disk");
+        assert_eq!(list(&bed)["problems"][0]["path"], "t/backup");
+        assert_eq!(alerts(&bed), Vec::<Value>::new());
+        bed.stop();
     }
 }
