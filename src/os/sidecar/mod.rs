@@ -120,6 +120,19 @@ pub fn execute(command: &[OsString], without: &[&str]) -> io::Error {
     }
 }
 
+/// Replaces the environment of this process, which must not have started a thread.
+#[cfg(feature = "full")]
+pub(crate) fn replace_environment(variables: std::collections::BTreeMap<OsString, OsString>) {
+    // SAFETY: the process has only one thread, so nothing reads the environment meanwhile.
+    unsafe { nix::libc::clearenv() };
+    for (name, value) in variables {
+        if let (Ok(name), Ok(value)) = (CString::new(name.into_vec()), CString::new(value.into_vec())) {
+            // SAFETY: as above. Both strings end with NUL, and are copied.
+            unsafe { nix::libc::setenv(name.as_ptr(), value.as_ptr(), 1) };
+        }
+    }
+}
+
 /// Creates a pipe with close-on-exec set on both ends.
 pub fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(pipe2(nix::fcntl::OFlag::O_CLOEXEC)?)

@@ -13,6 +13,7 @@ use super::installed::runtime_directory;
 use crate::os::sidecar;
 use crate::tree::environment_file;
 use crate::units::forecast::Model;
+use crate::units::native::reserved_variables::{PREFIX, RENAME_FLAG, is_reserved};
 use crate::units::read::Loaded;
 use crate::units::service::COPIES_PREFIX;
 use crate::units::{Scope, escape};
@@ -39,6 +40,9 @@ pub(crate) struct Args {
     /// Variables to leave out
     #[arg(long, value_name = "NAME", num_args = 1..)]
     except: Vec<String>,
+    /// Rename the variables that would affect root's commands
+    #[arg(long)]
+    rename_reserved: bool,
 }
 
 /// Execute a command only if a file exists
@@ -74,7 +78,8 @@ pub(crate) fn run_if_exists(args: &IfExistsArgs) -> ExitCode {
 }
 
 /// Writes the copies that the new units of a running tree lack. systemd stops a service with its new unit, so
-/// the stop command and hooks of a service that was started without a copy would miss their variables.
+/// the stop command and hooks of a service that was started without a copy would miss their variables. The
+/// copy of an earlier release is replaced if it would give a reserved variable to root's commands.
 pub(crate) fn add_missing_copies(units: &Model, scope: Scope) {
     let directory = runtime_directory(scope);
     let services = units.names().filter(|name| !name.contains("@.")).filter_map(|name| units.unit(name));
@@ -85,7 +90,8 @@ pub(crate) fn add_missing_copies(units: &Model, scope: Scope) {
     }
 }
 
-/// Returns the arguments of a unit's `woodward units environment`, if its tree runs and it has no copy.
+/// Returns the arguments of a unit's `woodward units environment`, if its tree runs and it has no usable
+/// copy.
 fn missing_copy(unit: &Loaded, directory: &Path) -> Option<Args> {
     let (_, command) = unit.commands("Service", "ExecStartPre").into_iter().next()?;
     let words: Vec<String> = command.argv.iter().map(|word| unit.name.expand(&word.text).0).collect();
@@ -93,7 +99,13 @@ fn missing_copy(unit: &Loaded, directory: &Path) -> Option<Args> {
     let copy = words.get(3)?.strip_prefix("%t/woodward-units/")?;
     let (root, _) = copy.strip_prefix(COPIES_PREFIX)?.split_once('/')?;
     let copy = directory.join(copy);
-    if copy.exists() || !directory.join(root).exists() {
+    let rename_reserved = words.iter().any(|word| word == RENAME_FLAG);
+    let is_exposed = |line: &str| {
+        line.split_once('=').is_some_and(|(name, _)| is_reserved(name) && !name.starts_with(PREFIX))
+    };
+    let is_usable =
+        fs::read_to_string(&copy).is_ok_and(|text| !rename_reserved || !text.lines().any(is_exposed));
+    if is_usable || !directory.join(root).exists() {
         return None;
     }
 
@@ -101,6 +113,7 @@ fn missing_copy(unit: &Loaded, directory: &Path) -> Option<Args> {
         copy,
         file: words.iter().filter_map(|word| word.strip_prefix("--file=")).map(str::to_owned).collect(),
         except: words.iter().skip_while(|word| *word != "--except").skip(1).cloned().collect(),
+        rename_reserved,
     })
 }
 
@@ -113,13 +126,15 @@ fn copy_files(args: &Args) -> Result<(), String> {
 
     let mut text = String::new();
     for (name, value) in &variables {
-        if name.len() + value.len() + 1 >= MAX_VARIABLE || text.len() + value.len() > MAX_TOTAL {
+        if PREFIX.len() + name.len() + value.len() + 1 >= MAX_VARIABLE || text.len() + value.len() > MAX_TOTAL
+        {
             return Err(format!(
                 "cannot set {name}: its value or the whole environment is too long for Linux"
             ));
         }
         if escape::is_variable(name, value) {
-            text += &format!("{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""));
+            let prefix = if args.rename_reserved && is_reserved(name) { PREFIX } else { "" };
+            text += &format!("{prefix}{name}=\"{}\"\n", value.replace('\\', "\\\\").replace('"', "\\\""));
         } else {
             print_stderr(format_args!(
                 "systemd rejects {name}, so only `woodward units apply` can change it"

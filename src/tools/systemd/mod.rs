@@ -14,7 +14,9 @@ pub(crate) mod log_file;
 pub mod package;
 pub(crate) mod pipe;
 pub mod ready;
+pub(crate) mod root_environment;
 pub mod search_path;
+pub(crate) mod started;
 pub mod systemctl;
 pub mod unit_dir;
 

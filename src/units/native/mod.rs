@@ -31,6 +31,7 @@ pub mod gate;
 mod layout;
 mod log_files;
 mod order;
+pub(crate) mod reserved_variables;
 pub(super) mod restart_options;
 pub(crate) mod retry;
 pub mod spelled;
@@ -118,6 +119,7 @@ fn render_node(
             super::readiness::lines(&mut unit, described, child, options, &mut rendering.deviations);
             super::readiness::relies(&mut unit, described, &layout.unit_names(order::relied_on(layout, at)));
             template::fill(&mut unit);
+            reserved_variables::rename(&mut unit, described, options);
 
             let root = &layout.nodes[0].unit;
             let mut beside = sockets::units(&mut unit, described, root, options, &mut rendering.deviations);

@@ -6,8 +6,8 @@
 
 use woodward_engine::spec::Exhausted;
 
-use super::UP;
 use super::gate::Admission;
+use super::{UP, reserved_variables};
 use crate::units::{escape, manifest, wrapping};
 
 /// The key in `[X-Woodward]` that marks a file as edited since it was generated.
@@ -29,6 +29,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
 
     let mut lines = Vec::new();
     for line in wrapping::join(text).lines() {
+        let line = &*reserved_variables::restore_line(line);
         let Some((verb, state, words)) = parse_units_call(line) else {
             lines.push(rewrite_plain_line(line));
             continue;

@@ -37,6 +37,7 @@ pub fn render(
     units::service::lines(&mut service, plan, child, options, &mut rendering.deviations);
     units::readiness::lines(&mut service, plan, child, options, &mut rendering.deviations);
     units::template::fill(&mut service);
+    super::reserved_variables::rename(&mut service, plan, options);
     order::add_lines(layout, at, &mut service);
 
     // `Requisite=` and `PartOf=` also propagate restarts, which would run the job twice for one due time.

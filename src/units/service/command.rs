@@ -95,9 +95,19 @@ impl Writer<'_> {
         }
 
         if plan.command_on_restart.is_some() {
-            let script = format!("{SCRIPT_PATH}; : > {}", self.started_marker());
-            let prefix = if self.options.scope == Scope::User { "-" } else { "-+" };
-            let line = prefix.to_owned() + &self.escape_command(&[SHELL.to_owned(), "-c".to_owned(), script]);
+            let line = match self.options.scope {
+                Scope::System => {
+                    let marker = format!("/run{}", self.started_marker_name());
+                    escape::command(
+                        "-+",
+                        &[&*self.options.program.to_string_lossy(), "units", "started", &marker],
+                    )
+                }
+                Scope::User => {
+                    let script = format!("{SCRIPT_PATH}; : > {}", self.started_marker());
+                    escape::command("-", &[SHELL, "-c", &script])
+                }
+            };
             let rule = "Records that the service has started in this run of the tree, so the next start is a restart.";
             self.set("ExecStopPost", line, "command_on_restart", rule);
         }
@@ -361,9 +371,14 @@ impl Writer<'_> {
     /// Returns the path of the file that marks the service as already started in this run of the tree, quoted
     /// for a script.
     fn started_marker(&self) -> String {
+        self.runtime_path(&self.started_marker_name())
+    }
+
+    /// Returns the path of that file below the runtime directory.
+    fn started_marker_name(&self) -> String {
         let tree = self.plan.path.split('/').next().unwrap_or_default();
         let root = names::stem(&self.options.prefix, tree).replace('\\', "+");
-        self.runtime_path(&format!("/woodward-units/{root}/started-{}", self.stem()))
+        format!("/woodward-units/{root}/started-{}", self.stem())
     }
 
     /// Returns a path below the runtime directory (/run or `$XDG_RUNTIME_DIR`), quoted for a script.

@@ -29,7 +29,9 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-use crate::tools::systemd::{admission, directories, environment, exec, log_file, pipe};
+use crate::tools::systemd::{
+    admission, directories, environment, exec, log_file, pipe, root_environment, started,
+};
 use crate::util::report;
 
 /// Convert trees to systemd units and back
@@ -59,6 +61,10 @@ enum UnitsCommand {
     IfExists(environment::IfExistsArgs),
     #[command(hide = true)]
     Pipe(pipe::Args),
+    #[command(hide = true)]
+    ServiceEnvironment(root_environment::Args),
+    #[command(hide = true)]
+    Started(started::Args),
     Check(check::Args),
     Diff(diff::Args),
     Install(install::Args),
@@ -94,8 +100,35 @@ enum UnitsCommand {
     Alert(admission::alerts::AlertArgs),
 }
 
+impl UnitsCommand {
+    /// Returns whether a service's unit runs this command with the prefix `+`.
+    fn runs_as_root_beside_service(&self) -> bool {
+        use UnitsCommand::{
+            Admit, Close, Directories, Ended, Environment, Failed, Needs, Parked, Started, Up,
+        };
+
+        matches!(
+            self,
+            Admit(_)
+                | Close(_)
+                | Directories(_)
+                | Ended(_)
+                | Environment(_)
+                | Failed(_)
+                | Needs(_)
+                | Parked(_)
+                | Started(_)
+                | Up(_)
+        )
+    }
+}
+
 /// Runs the selected `units` subcommand.
 pub fn run(args: Args) -> ExitCode {
+    if args.verb.runs_as_root_beside_service() {
+        root_environment::discard_service_variables();
+    }
+
     report::end(match args.verb {
         UnitsCommand::Generate(args) => generate::run(&args),
         UnitsCommand::Apply(args) => apply::run(&args),
@@ -106,6 +139,8 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Directories(args) => directories::run(&args),
         UnitsCommand::LogFile(args) => log_file::run(args),
         UnitsCommand::Pipe(args) => pipe::run(&args),
+        UnitsCommand::Started(args) => started::run(&args),
+        UnitsCommand::ServiceEnvironment(args) => return root_environment::run(args),
         UnitsCommand::Check(args) => check::run(&args),
         UnitsCommand::Diff(args) => diff::run(&args),
         UnitsCommand::Install(args) => install::run(&args),

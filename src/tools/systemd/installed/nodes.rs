@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use crate::record::format::parent;
 use crate::units::Mode;
 use crate::units::forecast::{Model, is_job};
+use crate::units::native::reserved_variables;
 use crate::units::read::Loaded;
 
 /// A supervisor or service of an installed tree.
@@ -106,7 +107,10 @@ fn units_by_path(model: &Model) -> BTreeMap<String, Vec<String>> {
 }
 
 fn role(unit: &Loaded) -> Role {
-    let command = arguments(unit, "ExecStart");
+    let mut command = arguments(unit, "ExecStart");
+    if command.get(2..4).is_some_and(|words| words == [reserved_variables::WRAPPER, "--"]) {
+        command.drain(..4);
+    }
     let is_external = command.get(1).is_some_and(|word| word == "ready")
         && command
             .iter()

@@ -10,6 +10,7 @@ use crate::os::clock;
 use crate::tools::systemd::systemctl::{Manager, UnitProperties};
 use crate::tree::environment_file;
 use crate::units::forecast::{Model, is_job};
+use crate::units::native::reserved_variables::PREFIX;
 use crate::units::read::Loaded;
 use crate::util::report::Failure;
 
@@ -91,8 +92,8 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
         .flatten()
         .collect();
     let words = ["Environment", "PassEnvironment"].into_iter().flat_map(|key| unit.words("Service", key));
-    let of_unit: BTreeSet<String> =
-        words.filter_map(|(_, word)| Some(word.text.split('=').next()?.to_owned())).collect();
+    let name_of = |word: &str| Some(word.strip_prefix(PREFIX).unwrap_or(word).split('=').next()?.to_owned());
+    let of_unit: BTreeSet<String> = words.filter_map(|(_, word)| name_of(&word.text)).collect();
 
     let is_missing = |(name, value): (&String, &String)| {
         !of_unit.contains(name) && running.get(&**name) != Some(&&**value)
