@@ -300,3 +300,23 @@ fn an_upgrade_never_deletes_a_modified_file() {
     let output = host.sh(include_str!("modified-files.sh"));
     assert!(output.ends_with("new"), "{output}");
 }
+
+#[test]
+fn a_package_is_as_private_as_its_files() {
+    use std::os::unix::fs::PermissionsExt;
+
+    let bed = crate::support::bed::Bed::new();
+    let service = "id = \"a\"\ncommand = \"/bin/sleep 1000\"\nenvironment_file = \"${dir}/a.env\"";
+    bed.write("t.toml", &format!("id = \"t\"\n[[child]]\n{service}\n"));
+    let file = bed.write("a.env", "KEY=example\n");
+
+    for (mode, expected) in [(0o644, 0o644), (0o640, 0o600)] {
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(mode)).expect("it is ours");
+        for kind in ["--deb", "--rpm"] {
+            let package = bed.client_ok(&["units", "package", "t.toml", kind, "--package-version=1"]);
+            let package = bed.path().join(package.lines().last().expect("its name is printed"));
+            let found = package.metadata().expect("it exists").permissions().mode() & 0o777;
+            assert_eq!(found, expected, "{kind} with a file of mode {mode:o}");
+        }
+    }
+}
