@@ -235,3 +235,25 @@ fn a_compose_project_has_its_networks_terminals_and_ports(mut host: Host) {
     host.shut_down();
     assert_eq!(host.sh("$RUNTIME ps --quiet"), "");
 }
+
+#[test]
+fn a_container_whose_creation_was_interrupted_does_not_block_its_name() {
+    let mut host = Host::podman().with_networks();
+    // podman adds a container to its storage first, and to its own database afterwards.
+    host.sh("podman create --name half --network none localhost/small sleep 1
+        rm -f images/libpod/bolt_state.db images/db.sql
+        podman container exists --external half; if podman container exists half; then exit 1; fi");
+
+    host.start(
+        r#"
+id = "t"
+[[child]]
+id        = "a"
+command   = ["sh", "-c", "echo running; exec sleep 1000"]
+shutdown  = "brutal_kill"
+container = { engine = "ENGINE", image = "localhost/small", network = "none", name = "half" }
+"#,
+    );
+    host.wait_for_output("t/a: running");
+    host.shut_down();
+}

@@ -5,7 +5,7 @@ use std::fs;
 use super::{Container, OWNER_LABEL, bundle, is_monitor, owner_ids, with_retries};
 use crate::os::sidecar;
 use crate::plan::container::Engine;
-use crate::util::report::Failure;
+use crate::util::report::{Failure, print_stderr};
 
 impl Container {
     /// Returns whether the existing container with this name may be removed, because it is dead or its owner
@@ -61,6 +61,19 @@ impl Container {
             sidecar::clear_v1(&group);
         }
         found.map(drop).map_err(|why| self.failure("remove", &why))
+    }
+
+    /// Removes what a podman leaves that is killed while it creates the container: an entry in its storage that
+    /// reserves the name, but that `inspect` does not find. Returns whether there was one.
+    pub(super) async fn remove_half_created(&self) -> Result<bool, Failure> {
+        let exists = self.runtime_command(&["container", "exists", "--external"]);
+        if self.engine != Engine::Podman || sidecar::asked(&exists).await.is_err() {
+            return Ok(false);
+        }
+
+        print_stderr(format_args!("removing the container {}, whose creation was interrupted", self.name));
+        self.remove().await?;
+        Ok(true)
     }
 
     /// Removes the container and keeps its volumes.

@@ -127,7 +127,11 @@ impl Container {
     /// Removes an old container that has this name, such as one that the runtime still lists after a power
     /// loss. Returns whether there was one. Fails if it is running and has another owner.
     async fn remove_old_container(&self, group: Option<&str>) -> Result<bool, Failure> {
-        let Ok(Some(is_removable)) = self.is_removable(&[owner_id(group)]).await else { return Ok(false) };
+        let is_removable = match self.is_removable(&[owner_id(group)]).await {
+            Ok(Some(is_removable)) => is_removable,
+            Ok(None) => return self.remove_half_created().await,
+            Err(_) => return Ok(false),
+        };
         if !is_removable {
             let why = "a running container with that name has another owner (another service or program)";
             let hint = "stop that container, or set another `name` in `container`";
