@@ -10,7 +10,7 @@ use super::Args;
 use super::trees::{self, cannot_run_with_settings};
 use crate::import::supervisord::direct::LOG_SUFFIX_VARIABLE;
 use crate::plan::{Plan, accounts, external};
-use crate::runtime::applied::{Applied, Source, StartCommand};
+use crate::runtime::applied::{Applied, SETTINGS_FILE, Source, StartCommand};
 use crate::runtime::boot::NextStart;
 use crate::runtime::groups::{GIVEN_TOKEN, Groups, Token, token};
 use crate::runtime::saved::Saved;
@@ -234,13 +234,13 @@ pub(super) fn choose_settings(
     read: Result<Loaded, Refused>,
     follows: bool,
 ) -> Result<(Loaded, Option<String>), Failure> {
-    let kept = args.run.join("settings.json");
+    let kept = args.run.join(SETTINGS_FILE);
     let why = match read {
         Ok(loaded) => {
             // Save a copy. Without it, an invalid settings file would make every later daemon exit until the
             // file is fixed. The write is atomic, so a full disk leaves the previous copy intact.
             let _ = serde_json::to_vec(&loaded.said)
-                .map(|json| atomic_file::replace_unsynced(&kept, json, atomic_file::ORDINARY));
+                .map(|json| atomic_file::replace_unsynced(&kept, json, atomic_file::PRIVATE));
             return Ok((loaded, None));
         }
         Err(why) => why,

@@ -33,6 +33,8 @@ use crate::util::values::encoding::{from_path, to_path};
 use crate::util::{atomic_file, input};
 
 const FILE: &str = "applied.json";
+/// The copy of the settings for the next daemon. It contains secrets, such as the key in a webhook's URL.
+pub(crate) const SETTINGS_FILE: &str = "settings.json";
 
 /// The file and variables from which a tree is read.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -433,8 +435,8 @@ impl Applied {
     }
 }
 
-/// Removes the values of environment files and variables from the run state of trees that have stopped.
-/// Without root, the run state may be on a disk.
+/// Removes the settings, and the values of environment files and variables, from the run state of trees that
+/// have stopped. Without root, the run state may be on a disk.
 pub(crate) fn erase_secrets(run: &Path) {
     let erase_applied = || {
         let Some(Applied { mut sources, at, run: directory, .. }) = Applied::kept(run) else { return Ok(()) };
@@ -444,7 +446,12 @@ pub(crate) fn erase_secrets(run: &Path) {
         erased.keep().or_else(|_| std::fs::remove_file(run.join(FILE)))
     };
 
-    if let Err(error) = erase_applied().and(store::erase_secrets(run)) {
+    let erased_settings = match std::fs::remove_file(run.join(SETTINGS_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
+    };
+
+    if let Err(error) = erase_applied().and(store::erase_secrets(run)).and(erased_settings) {
         print_stderr(format_args!("warning: cannot erase the secrets in {}: {error}", run.display()));
     }
 }

@@ -152,3 +152,21 @@ fn values_of_an_environment_file_are_masked_in_the_last_lines_of_a_crash() {
     let history = std::fs::read_to_string(bed.find("history.jsonl")).expect("a history");
     assert!(history.contains("tried (not shown) at (not shown) on 8080"), "{history}");
 }
+
+#[test]
+fn the_key_of_a_webhook_is_private_and_gone_after_a_shutdown() {
+    let mut bed = Bed::new();
+    let port = crate::support::bed::free_port();
+    bed.settings(&format!("webhook = \"http://127.0.0.1:{port}/hush-key-of-the-chat-channel\"\n"));
+    bed.write("tree.toml", "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+    let copy = fs::metadata(bed.find("settings.json")).expect("the next daemon may need it");
+    assert_eq!(copy.permissions().mode() & 0o777, 0o600);
+
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
+    let mut grep = std::process::Command::new("grep");
+    let found = grep.args(["-rl", "hush"]).arg(bed.path().join("state")).output().expect("grep runs");
+    assert_eq!(found.status.code(), Some(1), "{found:?}");
+}
