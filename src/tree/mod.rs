@@ -446,6 +446,8 @@ fn plan_root(
             .hint("set shutdown = \"8s\" (docker waits 10 s, kubernetes 30 s)");
     }
 
+    checks::advice::before_apply(reader.report(), tree, &settings);
+
     let failover = failover::read(&mut reader.vars, tree, &settings, &id);
     if failover.is_some() {
         service::contained::reject_docker_in_failover(reader, tree);

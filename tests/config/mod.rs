@@ -15,6 +15,7 @@ mod keys;
 mod limits;
 mod manual;
 mod moving_in;
+mod privileges;
 mod probe_options;
 mod schedules;
 mod settings;

@@ -38,6 +38,25 @@ fn parks_every_failure(child: &spec::Child) -> bool {
     }
 }
 
+/// Warns if the root's `before_apply` commands have privileges that its `defaults` take from the services.
+pub fn before_apply(report: &mut Report, root: &Table, settings: &DecodedTable) {
+    let chooses_user = |command: &Vec<String>| {
+        let program = command.first().and_then(|program| program.rsplit('/').next());
+        matches!(program, Some("runuser" | "setpriv" | "su" | "sudo"))
+    };
+    let defaults = root.get("defaults").and_then(Value::table);
+    let has_user = defaults
+        .is_some_and(|defaults| defaults.has("user") && !matches!(defaults.text("user"), Some("root" | "0")));
+
+    if has_user && !settings.commands("before_apply").iter().all(chooses_user) {
+        let message =
+            "`before_apply` runs as woodward's own user, which is usually root, and not as `defaults.user`";
+        report.warning(settings.span("before_apply").unwrap_or(root.span), message).hint(
+            "begin each command with `runuser -u USER --`, or with `runuser -u root --` if it needs root",
+        );
+    }
+}
+
 /// Warns about a supervisor and its children.
 pub fn supervisor(
     report: &mut Report,

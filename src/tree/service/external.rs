@@ -176,8 +176,6 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
     }
     let health = whole.health.or_else(|| repeated.map(health::with_defaults));
 
-    let runs_commands = matches!(whole.ready, Some(Probe::Exec(_)))
-        || matches!(health, Some(Health { check: Check::Probe(Probe::Exec(_)), .. }));
     let plan = WorkerPlan {
         path: whole.path,
         description: whole.description,
@@ -188,7 +186,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
         probe_options,
         ..WorkerPlan::default()
     };
-    if !runs_commands {
+    if !runs_commands(&plan) {
         return plan;
     }
 
@@ -200,6 +198,25 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
         secret_names: whole.secret_names,
         passes: whole.passes,
         ..plan
+    }
+}
+
+fn runs_commands(plan: &WorkerPlan) -> bool {
+    matches!(plan.ready, Some(Probe::Exec(_)))
+        || matches!(plan.health, Some(Health { check: Check::Probe(Probe::Exec(_)), .. }))
+}
+
+/// Warns if a child that has inherited `harden` runs a command. Its own `harden` is an error already.
+pub fn warn_about_sandbox(vars: &mut Variables, own: &Table, plan: &WorkerPlan) {
+    if runs_commands(plan) && own.entry("harden").is_none() {
+        let span = own.entry("kind").map_or(own.span, |entry| entry.value.span);
+        let message = format!(
+            "{}: `defaults.harden` does not apply to an external child, so its `exec` probe runs without a sandbox",
+            plan.path
+        );
+        vars.report
+            .warning(span, message)
+            .hint("use a probe such as tcp or http, or move `harden` from `defaults` to the services");
     }
 }
 

@@ -122,7 +122,11 @@ pub fn worker(
         reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
 
     if is_external {
+        let is_hardened = plan.sandbox.strict.is_some();
         plan = external::plan(plan, &settings);
+        if is_hardened {
+            external::warn_about_sandbox(&mut reader.vars, own, &plan);
+        }
     } else {
         sockets::worker(reader, own, &settings, &plan, mode);
         plan.identity.limits.extend(resources::substitutes(&plan));
