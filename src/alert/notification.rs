@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::record::format::rfc3339;
 use crate::record::problems::Severity;
+use crate::util::terminal::inert;
 
 /// What is known about the end of an [`Alert`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,11 +104,11 @@ impl Notification {
         text + &self.text()
     }
 
-    /// Returns the body without the subject.
+    /// Returns the body without the subject, and without control sequences.
     pub(super) fn text(&self) -> String {
         let mut text = String::new();
         for (name, value) in &self.rows {
-            text += &format!("{:<6}{}\n", format!("{name}:"), value.trim().replace('\n', "\n      "));
+            text += &format!("{:<6}{}\n", format!("{name}:"), inert(value.trim()).replace('\n', "\n      "));
         }
         if self.lost > 0 {
             text += &format!("\n{} earlier messages could not be delivered.\n", self.lost);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use woodward_engine::Exit;
 
+use crate::util::terminal;
 pub use crate::util::values::durations::{about, span};
 use crate::util::values::timestamps;
 
@@ -71,27 +72,12 @@ pub fn exit(exit: Exit) -> String {
 /// Makes a service's output safe for a terminal. Colour codes are removed, and other control characters
 /// except tabs are replaced.
 pub fn printable(text: &str) -> Cow<'_, str> {
-    let steers = |c: char| c.is_control() && c != '\t';
     // Remove the carriage return of a CRLF line ending.
     let text = text.trim_end_matches('\r');
-    if !text.contains(steers) {
-        return Cow::Borrowed(text);
+    if text.contains('\n') {
+        return Cow::Owned(terminal::inert(&text.replace('\n', "?")).into_owned());
     }
-    let mut out = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(c) = rest.chars().next() {
-        let colour = rest.strip_prefix("\x1b[").and_then(|after| {
-            let end = after.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':')?;
-            after[end..].strip_prefix('m')
-        });
-        if let Some(after) = colour {
-            rest = after;
-            continue;
-        }
-        out.push(if steers(c) { '?' } else { c });
-        rest = &rest[c.len_utf8()..];
-    }
-    Cow::Owned(out)
+    terminal::inert(text)
 }
 
 /// Returns the last component of a path.

@@ -86,6 +86,7 @@ impl Style {
             Colour::Cyan => "36",
             Colour::Dim => "2",
         };
+        debug_assert!(report::OWN_COLOURS.contains(&code), "the colour would be removed from the output");
         format!("\x1b[{code}m{text}\x1b[0m")
     }
 
@@ -128,9 +129,10 @@ pub fn watch(show: impl Fn() -> Result<String, Failure>) -> ! {
 
 /// Replaces the contents of the terminal with `text`.
 pub fn redraw(text: &str) {
+    let text = report::for_stdout(text);
     // Move the cursor home, overwrite the text and clear the rest, which avoids flicker.
     let over = || format!("\x1b[H{}\x1b[J", text.replace('\n', "\x1b[K\n"));
-    report::print(&if Style::for_stdout().colour { over() } else { format!("{text}\n") });
+    report::print_unfiltered(&if Style::for_stdout().colour { over() } else { format!("{text}\n") });
     report::exit_if_output_closed();
 }
 

@@ -9,6 +9,7 @@ pub(crate) mod mounts;
 pub mod report;
 pub(crate) mod secrets;
 pub(crate) mod sync;
+pub(crate) mod terminal;
 pub(crate) mod values;
 #[doc(hidden)]
 pub mod version;

@@ -2,10 +2,16 @@
 
 pub(crate) mod background;
 
+use std::borrow::Cow;
 use std::fmt;
-use std::io::{ErrorKind, Write};
+use std::io::{ErrorKind, IsTerminal, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::terminal;
+
+/// The parameters of the colour codes that woodward's own output uses.
+pub(crate) const OWN_COLOURS: [&str; 7] = ["0", "2", "32", "2;32", "33", "1;31", "36"];
 
 /// Whether the command was given `--json`.
 static JSON: AtomicBool = AtomicBool::new(false);
@@ -126,9 +132,27 @@ pub fn end(outcome: Result<Code, Failure>) -> ExitCode {
     }
 }
 
-/// Writes to standard output. If the reader has gone away, as with `| head`, the text is discarded, so that
-/// the command finishes its work and exits with its real result.
+/// Returns `text` without control sequences, except for woodward's own colours on a terminal.
+pub(crate) fn for_stdout(text: &str) -> Cow<'_, str> {
+    let is_coloured = text.contains('\x1b') && std::io::stdout().is_terminal();
+    without_controls(text, if is_coloured { &OWN_COLOURS } else { &[] })
+}
+
+fn without_controls<'t>(text: &'t str, colours: &[&str]) -> Cow<'t, str> {
+    match JSON.load(Ordering::Relaxed).then(|| terminal::escape_in_json(text)) {
+        Some(Cow::Owned(escaped)) => terminal::inert_except(&escaped, colours).into_owned().into(),
+        _ => terminal::inert_except(text, colours),
+    }
+}
+
+/// Writes to standard output, without control sequences. If the reader has gone away, as with `| head`, the
+/// text is discarded, so that the command finishes its work and exits with its real result.
 pub fn print(text: &str) {
+    print_unfiltered(&for_stdout(text));
+}
+
+/// Like [`print()`], but keeps control sequences.
+pub(crate) fn print_unfiltered(text: &str) {
     let mut out = std::io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => {}
@@ -153,9 +177,9 @@ pub(crate) fn exit_if_output_closed() {
     }
 }
 
-/// Writes a line to standard error and ignores write errors, where `eprintln!` would panic. The exit code
-/// stays meaningful and a daemon still shuts down in order after a broken pipe, a closed terminal or a full
-/// disk.
+/// Writes a line to standard error, without control sequences, and ignores write errors, where `eprintln!`
+/// would panic. The exit code stays meaningful and a daemon still shuts down in order after a broken pipe, a
+/// closed terminal or a full disk.
 pub(crate) fn print_stderr(text: impl fmt::Display) {
     print_stderr_raw(format_args!("{text}\n"));
 }
@@ -163,6 +187,7 @@ pub(crate) fn print_stderr(text: impl fmt::Display) {
 /// Like [`print_stderr`], but without the trailing newline.
 pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
     let text = text.to_string();
+    let text = without_controls(&text, &[]);
     if !background::queue(&text) {
         let _ = std::io::stderr().write_all(text.as_bytes());
     }

@@ -4,6 +4,7 @@ mod acting;
 mod asking;
 mod causes;
 mod conditions;
+mod control_sequences;
 mod detached;
 mod first_day;
 mod guarantees;

@@ -287,6 +287,7 @@ async fn next_signal(signals: Option<&SignalPipe>) -> Option<Signal> {
 
 /// Prints to standard output. Errors are ignored, because a full disk must not end a change halfway.
 pub(super) fn print(text: &str) {
+    let text = crate::util::report::for_stdout(text);
     let _ = std::io::Write::write_all(&mut std::io::stdout().lock(), text.as_bytes());
 }
 

@@ -1,6 +1,8 @@
 //! The actions of `supervisorctl` that show or control processes. Where several names fail, the last one sets
 //! the exit code.
 
+use std::io::IsTerminal;
+
 use http::Method;
 
 use super::connection::{Connection, Info, age, full_name};
@@ -285,7 +287,7 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
             &Method::GET,
             vec![(&connection.endpoint, uri + "&follow=true")],
             |json| {
-                report::print(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
+                print_output(&serde_json::from_str(json).ok().and_then(text_of).unwrap_or_default());
                 report::exit_if_output_closed();
                 Ok(())
             },
@@ -295,6 +297,11 @@ pub(super) fn tail(connection: &Connection, arguments: &[&str]) -> Result<u8, Pr
 
     let lines: Vec<Line> = connection.client.get(&connection.endpoint, &format!("{uri}&n={}", u32::MAX))?;
     let text: String = lines.into_iter().filter_map(text_of).collect();
-    print_line(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]));
+    print_output(&(String::from_utf8_lossy(&text.as_bytes()[text.len().saturating_sub(bytes)..]) + "\n"));
     Ok(0)
+}
+
+/// Prints a program's output. A script gets it unchanged, as from the real `supervisorctl`.
+fn print_output(text: &str) {
+    if std::io::stdout().is_terminal() { report::print(text) } else { report::print_unfiltered(text) }
 }

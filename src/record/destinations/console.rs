@@ -14,10 +14,11 @@ use super::sink_thread::JobHandler;
 use super::supervisord::Entry;
 use crate::record::Line;
 use crate::record::fact::FactLine;
-use crate::record::format::rfc3339;
+use crate::record::format::{printable, rfc3339};
 use crate::record::output::raw_lines::RawLines;
 use crate::record::output::stream::Batch;
 use crate::settings::Format;
+use crate::util::terminal::inert;
 
 /// A job for the console thread.
 #[derive(Debug)]
@@ -46,6 +47,8 @@ pub(in crate::record) struct Console {
     format: Format,
     terminal: bool,
     colour: bool,
+    /// Whether standard output is a terminal.
+    is_output_terminal: bool,
     /// The log file of a detached woodward, if standard error points to it. No other program rotates that
     /// file.
     log: Option<PathBuf>,
@@ -79,7 +82,16 @@ impl Console {
     pub(in crate::record) fn new(format: Format, unwritten: Arc<AtomicU64>) -> Console {
         let terminal = std::io::stderr().is_terminal();
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Console { format, terminal, colour, log: detached_log(), raw: RawLines::default(), unwritten }
+        let is_output_terminal = std::io::stdout().is_terminal();
+        Console {
+            format,
+            terminal,
+            colour,
+            is_output_terminal,
+            log: detached_log(),
+            raw: RawLines::default(),
+            unwritten,
+        }
     }
 
     /// Rotates the log by copying and truncating it, because both the keeper and the daemon have it open. If
@@ -129,7 +141,9 @@ impl Console {
         if self.log.is_some() && self.format == Format::Text { rfc3339(at) + " " } else { String::new() }
     }
 
-    fn format_lines(&self, batch: &Batch) -> Vec<u8> {
+    fn format_lines(&self, out: StdStream, batch: &Batch) -> Vec<u8> {
+        // A file or a log collector gets the lines as the service wrote them.
+        let is_terminal = if out == StdStream::Output { self.is_output_terminal } else { self.terminal };
         let path = &*batch.source.path;
         let (on, off) = if self.colour { ("\x1b[36m", "\x1b[0m") } else { ("", "") };
         let prefix = format!("{}{on}{path}{off}: ", self.timestamp(batch.at));
@@ -137,7 +151,11 @@ impl Console {
         batch.for_each_line(|seq, line| match self.format {
             Format::Text => {
                 text.extend_from_slice(prefix.as_bytes());
-                text.extend_from_slice(line);
+                if is_terminal {
+                    text.extend_from_slice(printable(&String::from_utf8_lossy(line)).as_bytes());
+                } else {
+                    text.extend_from_slice(line);
+                }
                 text.push(b'\n');
             }
             Format::Json => {
@@ -158,7 +176,7 @@ impl Console {
                 let name = if self.colour { "\x1b[1mwoodward:\x1b[0m " } else { "woodward: " };
                 let space = if line.path.is_empty() { "" } else { " " };
 
-                for part in [time.as_str(), name, line.path.as_str(), space, line.text.as_str(), "\n"] {
+                for part in [time.as_str(), name, line.path.as_str(), space, &inert(&line.text), "\n"] {
                     text.extend_from_slice(part.as_bytes());
                 }
             }
@@ -186,7 +204,7 @@ impl JobHandler for Console {
 impl Console {
     fn write_job(&mut self, job: &Job) {
         match job {
-            Job::Lines(out, batch) => self.write_output(*out, &self.format_lines(batch), Some(batch)),
+            Job::Lines(out, batch) => self.write_output(*out, &self.format_lines(*out, batch), Some(batch)),
             Job::Raw(out, batch) if self.raw.is_whole(batch.source.token, batch.offset, &batch.bytes) => {
                 self.write_output(*out, &batch.bytes, Some(batch));
             }
@@ -203,7 +221,10 @@ impl Console {
                 self.write(StdStream::Error, &text);
             }
             Job::Diagnostic(text) => {
-                self.write(StdStream::Error, (self.timestamp(crate::os::clock::wall()) + text).as_bytes());
+                self.write(
+                    StdStream::Error,
+                    (self.timestamp(crate::os::clock::wall()) + &inert(text)).as_bytes(),
+                );
             }
         }
     }

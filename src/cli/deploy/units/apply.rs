@@ -102,7 +102,7 @@ pub fn run(args: &Args) -> Result<Code, Failure> {
 /// after any other write error.
 pub(super) fn print_plan(text: &str) -> bool {
     let mut out = std::io::stdout().lock();
-    match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+    match out.write_all(report::for_stdout(text).as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
             print_stderr(format_args!("cannot write to standard output: {error}"));
             false
