@@ -4,7 +4,8 @@
 //! daemons that it may talk to. Both sides share the file locations in [`places`], the path resolution in
 //! [`resolve`] and the message types in [`message`].
 //!
-//! Only the daemon's user, root and the group in the `socket_group` setting are admitted. Queries are
+//! Only the daemon's user, root and the group in the `socket_group` setting are admitted, and other users for
+//! the actions of `supervisorctl` (`server/access.rs`, `server/admission.rs`). Queries are
 //! answered from the published view, so only commands that change something wait for the dispatcher. This
 //! module makes no supervision decisions.
 //!

@@ -34,6 +34,11 @@ impl Params {
         }
     }
 
+    /// Returns the names and values that have not been consumed.
+    pub(super) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.pairs.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+
     /// Removes the parameter `name` and returns its value, unless it is missing or empty.
     pub(super) fn take(&mut self, name: &str) -> Option<String> {
         let at = self.pairs.iter().position(|(n, _)| n == name)?;

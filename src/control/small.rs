@@ -3,7 +3,6 @@
 //! other requests are refused with a reason.
 
 use std::io;
-use std::time::Duration;
 
 use bytes::Bytes;
 use http::{StatusCode, header};
@@ -14,19 +13,16 @@ use tokio::sync::mpsc;
 use tokio::task::spawn;
 use tokio::time::timeout;
 
-use super::bind::Listener;
 use super::message::Problem;
 use super::params::{KEEP_WAITING, Params};
+use super::server::admission::{Connection, Connections, REQUEST_TIMEOUT, read_head};
 use super::server::{
-    Access, Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries,
+    Peer, Response, ServerConfig, ServerState, internal_error, json, problem_response, queries,
 };
 use super::{commands, follow, programs, revisions, show, waits};
 use crate::runtime::Handle;
 use crate::util::input::limits::SMALL_REQUEST;
 use crate::util::report::Code;
-
-/// The time that a client has for sending its request.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Replaces axum's extractor of the shared state.
 pub(super) struct State<T>(pub(super) T);
@@ -78,21 +74,17 @@ impl Request {
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
 pub async fn serve(handle: Handle, listener: UnixListener, config: ServerConfig) -> io::Result<()> {
-    let mut listener = Listener::new(listener, &config);
-    let access = Access::of(&config);
+    let mut connections = Connections::new(listener, &config);
     let server = ServerState::new(handle, config);
     loop {
-        let stream = listener.next().await;
+        let connection = connections.next().await;
         // An error of the task means that the client has disconnected, and is ignored.
-        drop(spawn(serve_connection(server.clone(), stream, access)));
+        drop(spawn(serve_connection(server.clone(), connection)));
     }
 }
 
-async fn serve_connection(
-    server: ServerState<Handle>,
-    mut stream: UnixStream,
-    access: Access,
-) -> io::Result<()> {
+async fn serve_connection(server: ServerState<Handle>, connection: Connection) -> io::Result<()> {
+    let Connection { mut stream, peer, tickets: _tickets } = connection;
     let head = timeout(REQUEST_TIMEOUT, read_head(&mut stream)).await??;
     if let Err(exceeded) = SMALL_REQUEST.check(head.len()) {
         let problem = Problem::with_code(Code::Usage, format!("cannot accept the request: {exceeded}"));
@@ -102,7 +94,7 @@ async fn serve_connection(
 
     let request = Request::parse(&String::from_utf8_lossy(&head));
     let accepts_chunks = request.accepts_chunks;
-    let response = match Peer::of(&stream).authorize(access, &request.path, request.method != "GET").await {
+    let response = match peer.authorize(&request.path, &request.params, request.method != "GET").await {
         Ok(peer)
             if request.method == "POST" && matches!(request.path.as_str(), "/v1/attach" | "/v1/exec") =>
         {
@@ -122,17 +114,6 @@ async fn serve_connection(
 
     write_response(stream, response.unwrap_or_else(|problem| problem_response(&problem)), accepts_chunks)
         .await
-}
-
-/// Reads until the headers end, the client stops sending, or the request is too large.
-async fn read_head(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
-    let mut head = Vec::with_capacity(1024);
-    while memchr::memmem::find(&head, b"\r\n\r\n").is_none() && SMALL_REQUEST.check(head.len()).is_ok() {
-        if stream.read_buf(&mut head).await? == 0 {
-            break;
-        }
-    }
-    Ok(head)
 }
 
 async fn route(server: ServerState<Handle>, peer: Peer, request: Request) -> Result<Response, Problem> {

@@ -13,7 +13,11 @@ use crate::util::report::{Code, Failure, print_stderr};
 
 /// Returns the options that the `supervisord` command has left for the daemon.
 pub(super) fn options(args: &Args) -> Option<DropIn> {
-    args.trees.vars.iter().find(|(name, _)| name == TREE_VARIABLE).and_then(|_| DropIn::load(&args.run))
+    tree_id(args).and_then(|_| DropIn::load(&args.run))
+}
+
+fn tree_id(args: &Args) -> Option<&String> {
+    args.trees.vars.iter().find(|(name, _)| name == TREE_VARIABLE).map(|(_, id)| id)
 }
 
 /// The bound socket of `[unix_http_server]`.
@@ -26,6 +30,7 @@ impl SecondSocket {
     /// Binds the socket, if there is one. Programs that are already running need supervision even without it.
     pub(super) fn bind(args: &Args, is_successor: bool) -> Result<Option<SecondSocket>, Failure> {
         let Some(socket) = options(args).and_then(|options| options.socket) else { return Ok(None) };
+        let socket = Socket { tree: tree_id(args).cloned().unwrap_or_default(), ..socket };
         match bind_for_supervisorctl(&socket) {
             Ok(listener) => Ok(Some(SecondSocket { socket, listener })),
             Err(error) if is_successor => {

@@ -1,6 +1,7 @@
 //! An HTTP client with TLS and renewable credentials, shared by the etcd client, webhooks, probes and the web
 //! console.
 
+pub(crate) mod counted;
 pub mod http;
 pub mod renewed;
 pub mod tls;

@@ -164,6 +164,9 @@ pub struct Socket {
     pub(crate) gid: Option<u32>,
     /// Whether the file sets a password. woodward cannot check one, so the mode alone then admits no client.
     pub(crate) has_password: bool,
+    /// The ID of the tree that other users may control. The daemon sets it.
+    #[serde(skip)]
+    pub(crate) tree: String,
 }
 
 impl DropIn {

@@ -5,6 +5,7 @@ pub(crate) mod diagnostic;
 pub(crate) mod hash;
 pub(crate) mod input;
 pub(crate) mod mounts;
+pub(crate) mod quota;
 #[doc(hidden)]
 pub mod report;
 pub(crate) mod secrets;

@@ -4,7 +4,7 @@
 //! uses the current certificate file, because certificates are renewed every few weeks.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -16,12 +16,20 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::spawn;
 
+use crate::net::counted::Counted;
+use crate::util::quota::{Quota, descriptor_limit};
 use crate::util::report::{Code, Failure};
 
-/// The time limit for a TLS handshake.
+/// The time limit for a TLS handshake, or without TLS for the beginning of the first request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed `accept`, which usually means that no file descriptors are left.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The most connections of one address. All users behind a reverse proxy share them.
+const MAX_PER_ADDRESS: u64 = 4096;
+
+/// The open connections of each address, and under `None` those of all addresses.
+static CONNECTIONS: Quota<Option<IpAddr>> = Quota::new();
 
 /// A connection, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -87,6 +95,11 @@ async fn accept(
             continue;
         };
 
+        // Each connection may need another descriptor, for its request to a daemon.
+        let limit = descriptor_limit();
+        let own = CONNECTIONS.take(Some(from.ip()), (limit / 4).min(MAX_PER_ADDRESS));
+        let Some(tickets) = own.zip(CONNECTIONS.take(None, limit * 3 / 8)) else { continue };
+
         let _ = stream.set_nodelay(true);
         // Without keepalive, the connection of a suspended laptop would hold its descriptor forever.
         let _ = setsockopt(&stream, sockopt::KeepAlive, &true);
@@ -95,9 +108,10 @@ async fn accept(
         let ready = ready.clone();
         spawn(async move {
             let stream: Box<dyn Stream> = match tls {
-                None => Box::new(stream),
+                None if tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.readable()).await.is_err() => return,
+                None => Box::new(Counted::new(stream, tickets)),
                 Some(tls) => match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-                    Ok(Ok(stream)) => stream,
+                    Ok(Ok(stream)) => Box::new(Counted::new(stream, tickets)),
                     // A client whose handshake fails or times out gets no response.
                     Ok(Err(_)) | Err(_) => return,
                 },

@@ -1,5 +1,6 @@
 //! Features that need root, such as other users, cgroups, namespaces and mounts.
 
+mod control_socket;
 mod disks;
 mod hung_mount;
 mod installer;

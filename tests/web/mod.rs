@@ -196,6 +196,39 @@ fn the_printed_link_is_required_for_access() {
 }
 
 #[test]
+fn idle_connections_of_one_address_do_not_lock_out_another() {
+    let bed = Bed::up("id = \"t\"\n[[child]]\nid = \"a\"\ncommand = \"sleep 1000\"\n");
+    let console = Console::start(&bed, &[]);
+    let limit = [format!("--pid={}", console.process.id()), "--nofile=128:".to_owned()];
+    assert!(Command::new("prlimit").args(limit).status().expect("prlimit runs").success());
+
+    let connect = |_| {
+        let mut stream = TcpStream::connect(console.address()).expect("the console listens");
+        // The console closes the connections beyond the limit.
+        let _ = stream.write_all(b"GET / HTTP/1.1\r\n");
+        stream
+    };
+    let idle: Vec<TcpStream> = (0..150).map(connect).collect();
+
+    let mut curl = Command::new("curl");
+    curl.args([
+        "-qsf",
+        "--noproxy",
+        "*",
+        "--max-time",
+        "60",
+        "--interface",
+        "127.0.0.2",
+        "-H",
+        &console.auth_header(),
+    ]);
+    let output = curl.arg(format!("http://{}/v1/status", console.address())).output().expect("curl runs");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("t/a"), "{output:?}");
+    drop((idle, console));
+    bed.stop();
+}
+
+#[test]
 fn roles_limit_commands_and_events_name_the_user() {
     let bed = Bed::up(TREE);
     let console = Console::start(&bed, &["--set", &create_accounts(&bed)]);

@@ -55,12 +55,8 @@ impl Configuration {
 
     /// Returns the settings of woodward that the configuration implies.
     pub fn settings(&self) -> Result<Vec<(String, String)>, String> {
-        let can_group_write = self.socket_mode()? & 0o020 != 0;
-        let owner = self.file.get("unix_http_server", "chown")?.unwrap_or_default();
-        let group = owner.split_once(':').map(|(_, group)| group).filter(|_| can_group_write);
-
-        let settings = [("log_level", self.log_levels()?.1), ("socket_group", group)].into_iter();
-        Ok(settings.filter_map(|(key, value)| Some((key.to_owned(), value?.to_owned()))).collect())
+        let (_, level) = self.log_levels()?;
+        Ok(Vec::from_iter(level.map(|level| ("log_level".to_owned(), level.to_owned()))))
     }
 
     pub fn socket(&self) -> Result<Option<Socket>, String> {

@@ -157,8 +157,9 @@ impl Connection {
         let unanswered =
             |info: &&Info<'_>| (info.process.path.clone(), "the daemon did not answer".to_owned());
         let mut errors: HashMap<String, String> = processes.iter().map(unanswered).collect();
-        // The batches stay below the usual limit on open files.
-        for batch in processes.chunks(500) {
+        // The batches stay below the usual limit on open files, and below the daemon's limit on connections.
+        let batch_size = if nix::unistd::geteuid().is_root() { 500 } else { 100 };
+        for batch in processes.chunks(batch_size) {
             self.client.stream(&Method::POST, batch.iter().map(request).collect(), |line| {
                 if let Ok(Step::Outcome { path, problem, .. }) = serde_json::from_str(line) {
                     errors.remove(&path);

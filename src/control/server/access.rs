@@ -1,4 +1,6 @@
-//! Decides which clients may use the control socket.
+//! Decides which clients may use the control socket, and for which requests.
+
+use std::sync::Arc;
 
 use nix::unistd::{Gid, geteuid};
 use tokio::net::UnixStream;
@@ -7,30 +9,71 @@ use super::{ServerConfig, run_blocking};
 use crate::control::message::Problem;
 use crate::control::params::Params;
 use crate::plan::accounts;
+use crate::plan::supervisord::Socket;
 use crate::record::Who;
-use crate::record::format::printable;
+use crate::record::format::{is_within, printable};
 use crate::util::report::Code;
 
 /// Which clients a server admits besides the daemon's user and root.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(in crate::control) struct Access {
+    /// The group whose members have all rights.
     group: Option<Gid>,
-    /// Whether every client that can open the socket may use `supervisorctl`.
-    admits_supervisorctl: bool,
+    supervisorctl: Option<Arc<Socket>>,
 }
 
 impl Access {
     pub(in crate::control) fn of(config: &ServerConfig) -> Access {
-        let admits_supervisorctl = config.supervisorctl.as_ref().is_some_and(|socket| !socket.has_password);
-        Access { group: config.group, admits_supervisorctl }
+        Access { group: config.group, supervisorctl: config.supervisorctl.clone().map(Arc::new) }
+    }
+
+    /// Returns the rights of a client, if it has any. This may look up its groups.
+    fn rights_of(&self, peer: &Peer) -> Option<Rights> {
+        let own = geteuid().as_raw();
+        if peer.is_allowed(own, self.group) {
+            return Some(Rights::All);
+        }
+
+        // woodward cannot check a password, so the group in `chown` stands for the clients that know it.
+        let socket = self.supervisorctl.as_ref()?;
+        let group = socket.gid.filter(|_| socket.mode & 0o020 != 0).map(Gid::from_raw);
+        let is_admitted = !socket.has_password || peer.is_allowed(own, group);
+        is_admitted.then(|| Rights::Supervisorctl { tree: socket.tree.clone() })
     }
 }
 
-/// Returns whether `supervisorctl` uses this endpoint. Others, such as `exec`, would give a client more power
-/// than it has under supervisord.
-fn is_for_supervisorctl(path: &str) -> bool {
-    matches!(path, "/v1" | "/v1/programs" | "/v1/logs" | "/v1/start" | "/v1/stop" | "/v1/signal")
-        || path.starts_with("/v1/status/")
+/// What a client may do. This is decided once, when it connects.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Rights {
+    All,
+    /// Only the actions of `supervisorctl`, on the tree of the configuration file.
+    Supervisorctl {
+        tree: String,
+    },
+}
+
+/// Returns whether `supervisorctl` could have sent this request. Other endpoints, such as `exec`, and other
+/// parameters, such as `save`, would give a client more power than it has under supervisord.
+fn is_for_supervisorctl(tree: &str, endpoint: &str, params: &Params) -> bool {
+    let allowed: &[&str] = match endpoint {
+        "/v1" => &[],
+        "/v1/programs" => &["tree", "from_file", "action", "group"],
+        "/v1/logs" => &["path", "n", "follow"],
+        "/v1/start" | "/v1/stop" => &["path"],
+        "/v1/signal" => &["path", "signal"],
+        _ if endpoint.strip_prefix("/v1/status/").is_some_and(|path| is_within(path, tree)) => &["compact"],
+        _ => return false,
+    };
+    let is_allowed = |(name, value): (&str, &str)| match name {
+        _ if !allowed.contains(&name) => false,
+        "path" => value.split(',').all(|path| is_within(path, tree)),
+        "tree" => value == tree,
+        _ => true,
+    };
+
+    // Without a path, a request is about all trees.
+    let lacks_path = allowed.contains(&"path") && params.pairs().all(|(name, _)| name != "path");
+    !lacks_path && params.pairs().all(is_allowed)
 }
 
 /// The process at the other end of a connection.
@@ -41,41 +84,55 @@ pub(in crate::control) struct Peer {
     pub(super) gid: Option<u32>,
     /// The login name, if it has been looked up.
     pub(super) name: Option<String>,
+    /// `None` until the client is admitted.
+    pub(super) rights: Option<Rights>,
 }
 
 impl Peer {
-    /// Identifies the client of a connection.
-    pub(in crate::control) fn of(stream: &UnixStream) -> Peer {
-        let peer = stream.peer_cred().ok();
-        Peer { uid: peer.map(|peer| peer.uid()), gid: peer.map(|peer| peer.gid()), name: None }
-    }
-
-    /// Fails unless the peer has access. For a request that `changes` something, the returned peer has its
-    /// name resolved.
-    pub(in crate::control) async fn authorize(
-        self,
-        access: Access,
-        path: &str,
-        changes: bool,
-    ) -> Result<Peer, Problem> {
-        let own = geteuid().as_raw();
-        let is_open = access.admits_supervisorctl && is_for_supervisorctl(path);
-        if !changes && (is_open || self.is_allowed(own, None)) {
-            return Ok(self);
+    /// Identifies the client of a connection and decides its rights. Fails if it has none.
+    pub(super) async fn admit(stream: &UnixStream, access: Access) -> Result<Peer, Problem> {
+        let client = stream.peer_cred().ok();
+        let (uid, gid) = client.map(|client| (client.uid(), client.gid())).unzip();
+        let peer = Peer { uid, gid, name: None, rights: None };
+        if peer.is_owner_or_root() {
+            return Ok(Peer { rights: Some(Rights::All), ..peer });
         }
+
         // Users and groups may come from a directory server that hangs. Look them up on a thread, so that
-        // only this request waits.
-        let look_up = move || {
-            let may = is_open || self.is_allowed(own, access.group);
-            (may, Peer { name: (changes || !may).then(|| self.name()), ..self.clone() })
-        };
-        let (may, peer) = run_blocking(look_up).await;
-        if !may {
-            let error = format!("access denied for {}: this daemon belongs to another user", peer.name());
-            let hint = "run the command as that user, as root, or as a member of the group in the `socket_group` setting";
-            return Err(Problem::with_code(Code::NotPermitted, error).hint(hint));
+        // only this client waits.
+        let look_up =
+            move || Peer { name: Some(peer.name()), rights: access.rights_of(&peer), ..peer.clone() };
+        let peer = run_blocking(look_up).await;
+        if peer.rights.is_none() {
+            return Err(peer.denial("this daemon belongs to another user"));
         }
         Ok(peer)
+    }
+
+    /// Fails unless the peer's rights cover a request. For a request that `changes` something, the returned
+    /// peer has its name resolved.
+    pub(in crate::control) async fn authorize(
+        self,
+        endpoint: &str,
+        params: &Params,
+        changes: bool,
+    ) -> Result<Peer, Problem> {
+        match &self.rights {
+            Some(Rights::All) => {}
+            Some(Rights::Supervisorctl { tree }) if is_for_supervisorctl(tree, endpoint, params) => {}
+            _ => return Err(self.denial("this socket gives other users only the actions of supervisorctl")),
+        }
+
+        if !changes || self.name.is_some() {
+            return Ok(self);
+        }
+        Ok(run_blocking(move || Peer { name: Some(self.name()), ..self.clone() }).await)
+    }
+
+    fn denial(&self, why: &str) -> Problem {
+        let hint = "run the command as the daemon's user, as root, or as a member of the group in the `socket_group` setting";
+
+        Problem::with_code(Code::NotPermitted, format!("access denied for {}: {why}", self.name())).hint(hint)
     }
 
     /// Returns whether the peer is the daemon's own user or root.

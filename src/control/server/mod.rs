@@ -5,6 +5,7 @@
 //! re-exports.
 
 mod access;
+pub(super) mod admission;
 pub(super) mod queries;
 mod response;
 #[cfg(feature = "full")]
@@ -28,7 +29,8 @@ use super::upgrade::Upgrades;
 use crate::settings::Setting;
 #[cfg(feature = "full")]
 use crate::{alert::Tester, cluster, runtime::own_unit::OwnUnit};
-pub(super) use access::{Access, Peer};
+use access::Access;
+pub(super) use access::Peer;
 pub(super) use queries::{resolve_one, resolve_one_or_all, resolve_recorded};
 pub(crate) use response::json_lines_response;
 pub(super) use response::{Response, internal_error, json, problem_response};

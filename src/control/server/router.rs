@@ -16,17 +16,19 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc;
 use tokio::task::spawn;
 
+use super::admission::{Connection, Connections, Tickets};
 use super::{
-    Access, Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error,
-    problem_response, queries,
+    Body, ConnectInfo, Peer, Response, ServerConfig, ServerState, State, internal_error, problem_response,
+    queries,
 };
 use crate::control::api::DaemonApi;
-use crate::control::bind::Listener;
 use crate::control::message::Problem;
+use crate::control::params::Params;
 use crate::control::{
     apply, chaos, cluster, commands, follow, impact, incidents, problems, programs, request_size, revisions,
     show, shutdown, stream, test_alert, upgrade, uptime, usage, wait, waits,
 };
+use crate::net::counted::Counted;
 use crate::util::report::Code;
 
 /// Serves requests on `listener` until the future is dropped, which also removes the socket file.
@@ -35,13 +37,12 @@ pub async fn serve<H: DaemonApi>(
     listener: UnixListener,
     server_config: ServerConfig,
 ) -> std::io::Result<()> {
-    let listener = Listener::new(listener, &server_config);
+    let connections = Connections::new(listener, &server_config);
     let app = router(daemon, server_config).into_make_service_with_connect_info::<Peer>();
-    axum::serve(listener, app).await
+    axum::serve(connections, app).await
 }
 
 fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
-    let access = Access::of(&server_config);
     let server = ServerState::new(daemon, server_config);
 
     Router::new()
@@ -93,7 +94,7 @@ fn router<H: DaemonApi>(daemon: H, server_config: ServerConfig) -> Router {
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(H::clone(&server.daemon), wait_for_current_view::<H>))
         .layer(middleware::from_fn(request_size::limit))
-        .layer(middleware::from_fn_with_state(access, authorize))
+        .layer(middleware::from_fn(authorize))
         .with_state(server)
 }
 
@@ -108,33 +109,34 @@ async fn wait_for_current_view<H: DaemonApi>(
     next.run(request).await
 }
 
-impl axum::serve::Listener for Listener {
-    type Io = UnixStream;
-    type Addr = ();
+impl axum::serve::Listener for Connections {
+    type Io = Counted<UnixStream, Tickets>;
+    type Addr = Peer;
 
-    async fn accept(&mut self) -> (UnixStream, ()) {
-        (self.next().await, ())
+    async fn accept(&mut self) -> (Self::Io, Peer) {
+        let Connection { stream, peer, tickets } = self.next().await;
+        (Counted::new(stream, tickets), peer)
     }
 
-    fn local_addr(&self) -> std::io::Result<()> {
-        Ok(())
+    fn local_addr(&self) -> std::io::Result<Peer> {
+        Err(std::io::ErrorKind::Unsupported.into())
     }
 }
 
-impl Connected<IncomingStream<'_, Listener>> for Peer {
-    fn connect_info(stream: IncomingStream<'_, Listener>) -> Peer {
-        Peer::of(stream.io())
+impl Connected<IncomingStream<'_, Connections>> for Peer {
+    fn connect_info(stream: IncomingStream<'_, Connections>) -> Peer {
+        stream.remote_addr().clone()
     }
 }
 
 async fn authorize(
-    State(access): State<Access>,
     ConnectInfo(peer): ConnectInfo<Peer>,
+    params: Params,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
     let uri = request.uri().clone();
-    let peer = peer.authorize(access, uri.path(), request.method() != Method::GET).await?;
+    let peer = peer.authorize(uri.path(), &params, request.method() != Method::GET).await?;
     request.extensions_mut().insert(ConnectInfo(peer));
     // Run the handler in its own task, so that a panic produces a response instead of closing the connection.
     Ok(spawn(next.run(request)).await.unwrap_or_else(|error| internal_error(&error)))

@@ -366,7 +366,7 @@ fn a_command_reaches_the_engine_with_its_requester() {
     let served = start_server(fake);
     check(&served.socket, "POST /v1/hold?path=g/b&for=2s&text=being%20moved", "200", "\"problem\":null");
     check(&served.socket, "POST /v1/restart?path=t/a&only=true", "200", "\"what\":\"outcome\"");
-    let name = Peer { uid: Some(geteuid().as_raw()), gid: None, name: None }.name();
+    let name = Peer { uid: Some(geteuid().as_raw()), gid: None, name: None, rights: None }.name();
     let who = |text: Option<&str>| Who { by: name.clone(), text: text.map(str::to_owned) };
     let hold = Verb::Hold { until: Some(Time(3000)) };
     assert_eq!(
@@ -427,7 +427,7 @@ fn an_instance_with_missing_arguments_is_a_usage_error() {
 
 #[test]
 fn only_the_same_user_and_root_have_access() {
-    let may = |uid: Option<u32>| Peer { uid, gid: Some(7), name: None }.is_allowed(1000, None);
+    let may = |uid: Option<u32>| Peer { uid, gid: Some(7), name: None, rights: None }.is_allowed(1000, None);
     assert!(may(Some(1000)) && may(Some(0)));
     assert!(!may(Some(1001)) && !may(None));
 }
@@ -435,14 +435,15 @@ fn only_the_same_user_and_root_have_access() {
 #[test]
 fn members_of_the_socket_group_have_access() {
     let may = |uid, gid| {
-        Peer { uid: Some(uid), gid: Some(gid), name: None }.is_allowed(1000, Some(Gid::from_raw(50)))
+        Peer { uid: Some(uid), gid: Some(gid), name: None, rights: None }
+            .is_allowed(1000, Some(Gid::from_raw(50)))
     };
     assert!(may(1001, 50) && may(1000, 7));
     assert!(!may(1001, 7));
     // The user's group list counts too: the user `daemon` is in its own group, whatever the group ID of the
     // process is.
     let Ok(Some(daemon)) = User::from_name("daemon") else { panic!("every system has a user daemon") };
-    let peer = Peer { uid: Some(daemon.uid.as_raw()), gid: Some(4711), name: None };
+    let peer = Peer { uid: Some(daemon.uid.as_raw()), gid: Some(4711), name: None, rights: None };
     assert!(peer.is_allowed(1000, Some(daemon.gid)));
 }
 

@@ -39,8 +39,7 @@ pub(crate) const CREDENTIALS_SIZE: Limit = Limit::bytes("credentials size", MIB)
 pub(crate) const RAW_LINE: Limit = Limit::bytes("raw line length", MIB);
 /// Errors that are collected before a reader gives up.
 pub(crate) const ERRORS: Limit = Limit::count("errors", 1000);
-/// The request line and headers in the small build.
-#[cfg(any(test, not(feature = "full")))]
+/// The request line and headers in the small build, and of a client that is refused.
 pub(crate) const SMALL_REQUEST: Limit = Limit::bytes("small build request size", 8 * KIB);
 
 /// The path and query of a request. The `http` crate enforces this limit.

@@ -112,6 +112,8 @@ fn serve(
         has_history.then(|| Arc::new(Histories { host: host.clone(), state, socket: socket.clone() }));
 
     runtime.block_on(async {
+        // The limits on connections are fractions of this limit. If it cannot be raised, they are lower.
+        let _ = woodward_keeper::raise_descriptors();
         let connections = Connections::open(listen, certificate.as_ref()).await?;
         let own = connections.address();
         let scheme = if certificate.is_some() { "https" } else { "http" };

@@ -1,0 +1,179 @@
+//! Admits the connections of a control socket, for the servers of both builds.
+//!
+//! A connection reaches a server only if it is within the limits of its client, the client has rights, and
+//! its request has begun. Any other connection is closed, so it cannot hold a descriptor that supervision
+//! needs.
+
+use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use nix::unistd::geteuid;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::task::{JoinSet, spawn};
+use tokio::time::timeout;
+
+use super::{Access, Peer, ServerConfig, problem_response};
+use crate::control::bind::Listener;
+use crate::control::message::Problem;
+use crate::util::input::limits::SMALL_REQUEST;
+use crate::util::quota::{Quota, Ticket, descriptor_limit};
+use crate::util::report::Code;
+
+/// The time that a client has for beginning its request.
+pub(in crate::control) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that a refused client has for sending its request and receiving the reason.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of connections beyond the limits that can wait for that reason. Others are closed at once.
+const MAX_REFUSALS: u64 = 8;
+
+static CONNECTIONS: Quota<Holder> = Quota::new();
+
+/// What a connection is counted for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::control) enum Holder {
+    /// Root is counted by process, so that a faulty script does not lock out the administrator.
+    RootProcess(Option<i32>),
+    User(Option<u32>),
+    /// All users except root and the daemon's own.
+    OtherUsers,
+    Refusals,
+}
+
+/// The places that a connection has in the limits.
+pub(in crate::control) type Tickets = Vec<Ticket<Holder>>;
+
+/// An admitted connection.
+pub(in crate::control) struct Connection {
+    pub stream: UnixStream,
+    pub peer: Peer,
+    pub tickets: Tickets,
+}
+
+/// The admitted connections of a socket. Dropping it removes the socket file.
+pub(in crate::control) struct Connections {
+    listener: Listener,
+    access: Access,
+    /// Each connection is examined in its own task, because a lookup of groups or a client may hang.
+    pending: JoinSet<Option<Connection>>,
+}
+
+impl Connections {
+    pub(in crate::control) fn new(listener: UnixListener, config: &ServerConfig) -> Connections {
+        Connections {
+            listener: Listener::new(listener, config),
+            access: Access::of(config),
+            pending: JoinSet::new(),
+        }
+    }
+
+    /// Waits for the next admitted connection.
+    pub(in crate::control) async fn next(&mut self) -> Connection {
+        loop {
+            tokio::select! {
+                biased;
+                Some(examined) = self.pending.join_next() => {
+                    if let Ok(Some(connection)) = examined {
+                        return connection;
+                    }
+                }
+                stream = self.listener.next() => match take_tickets(&stream) {
+                    Some(tickets) => drop(self.pending.spawn(examine(stream, tickets, self.access.clone()))),
+                    None => refuse_excess(stream),
+                },
+            }
+        }
+    }
+}
+
+/// Counts a new connection, unless that would exceed a limit.
+fn take_tickets(stream: &UnixStream) -> Option<Tickets> {
+    let limit = descriptor_limit();
+    let client = stream.peer_cred().ok();
+    let uid = client.map(|client| client.uid());
+    let (reserve, shares) = match uid {
+        Some(0) => {
+            let process = Holder::RootProcess(client.and_then(|client| client.pid()));
+            ((limit / 8).min(128), vec![(process, limit / 2)])
+        }
+        Some(own) if own == geteuid().as_raw() => {
+            ((limit / 6).min(256), vec![(Holder::User(uid), limit / 2)])
+        }
+        _ => {
+            let shares =
+                [(Holder::User(uid), (limit / 8).min(1024)), (Holder::OtherUsers, (limit / 4).min(4096))];
+            ((limit / 4).min(512), shares.to_vec())
+        }
+    };
+
+    // Linux assigns the lowest free number, so this keeps the highest descriptors from clients, however many
+    // the services use.
+    if u64::from(stream.as_raw_fd().cast_unsigned()) >= limit - reserve {
+        return None;
+    }
+    shares.into_iter().map(|(holder, most)| CONNECTIONS.take(holder, most)).collect()
+}
+
+/// Decides the client's rights, and waits for its request.
+async fn examine(stream: UnixStream, tickets: Tickets, access: Access) -> Option<Connection> {
+    match Peer::admit(&stream, access).await {
+        Ok(peer) => {
+            timeout(REQUEST_TIMEOUT, stream.readable()).await.ok()?.ok()?;
+            Some(Connection { stream, peer, tickets })
+        }
+        Err(problem) => {
+            refuse(stream, &problem).await;
+            None
+        }
+    }
+}
+
+fn refuse_excess(stream: UnixStream) {
+    // Only the 1st, 2nd, 4th and so on are logged, so that a flood cannot fill the log.
+    static REFUSED: AtomicU64 = AtomicU64::new(0);
+    let count = REFUSED.fetch_add(1, Ordering::Relaxed) + 1;
+    if count.is_power_of_two() {
+        let uid = stream.peer_cred().ok().map(|client| client.uid());
+        tracing::warn!(uid, count, "refused a client of the control socket: too many connections are open");
+    }
+
+    let Some(ticket) = CONNECTIONS.take(Holder::Refusals, MAX_REFUSALS) else { return };
+    spawn(async move {
+        let problem = Problem::with_code(
+            Code::TryAgain,
+            "cannot accept the request: too many connections are open",
+        )
+        .hint("stop the clients that keep connections to woodward open, or raise its limit on open files");
+        refuse(stream, &problem).await;
+        drop(ticket);
+    });
+}
+
+/// Answers the client's request with `problem`, and closes the connection.
+async fn refuse(mut stream: UnixStream, problem: &Problem) {
+    let body = serde_json::to_string(problem).unwrap_or_default() + "\n";
+    let response = format!(
+        "HTTP/1.1 {}\r\ncontent-type: application/json\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}",
+        problem_response(problem).status(),
+        body.len()
+    );
+
+    // An HTTP client does not accept a response before it has sent its request.
+    let exchange = async {
+        read_head(&mut stream).await?;
+        stream.write_all(response.as_bytes()).await
+    };
+    let _ = timeout(REFUSAL_TIMEOUT, exchange).await;
+}
+
+/// Reads until the headers end, the client stops sending, or the request is too large for the small build.
+pub(in crate::control) async fn read_head(stream: &mut UnixStream) -> std::io::Result<Vec<u8>> {
+    let mut head = Vec::with_capacity(1024);
+    while memchr::memmem::find(&head, b"\r\n\r\n").is_none() && SMALL_REQUEST.check(head.len()).is_ok() {
+        if stream.read_buf(&mut head).await? == 0 {
+            break;
+        }
+    }
+    Ok(head)
+}
