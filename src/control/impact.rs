@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde::{Deserialize, Serialize};
+use woodward_engine::Verb;
 
 use super::api::DaemonApi;
 use super::message::Problem;
@@ -26,8 +27,11 @@ pub(crate) struct Impact {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct StopImpact {
-    /// The running services at or below the path.
+    /// The running services at or below the path and `siblings`.
     pub stops: Vec<String>,
+    /// The siblings that stop first because of their `restart_with`, and return with the child.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub siblings: Vec<String>,
     /// The siblings that depend on the child and keep running.
     pub stays_up: Vec<String>,
 }
@@ -36,6 +40,9 @@ pub(crate) struct StopImpact {
 pub(crate) struct RestartImpact {
     /// The siblings in the child's restart group, whatever their state.
     pub siblings: Vec<String>,
+    /// The siblings that restart even with `only`, because of their `restart_with`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub with_only: Vec<String>,
     /// The running services that are stopped and started again.
     pub restarts: Vec<String>,
     /// The running services that are stopped and stay down, because they are temporary or below a temporary
@@ -53,19 +60,23 @@ pub(super) async fn impact<H: DaemonApi>(
     let path = resolve_one(&server.daemon, &asked)?;
     let plan = server.daemon.plan_of(&path);
     let children = server.daemon.states_around(parent(&path).unwrap_or(&path));
-    let together = siblings::restarted_together(plan.as_deref(), &path);
-    let temporary = siblings::stopped_by_restart(plan.as_deref(), &path);
-    let restarted = siblings::without_held(&server.daemon, together.clone());
-    let stopped = siblings::without_held(&server.daemon, temporary);
+    let [stop, restart, alone] =
+        [Verb::Stop { with_dependents: false }, Verb::Restart { only: false }, Verb::Restart { only: true }];
+    let siblings = siblings::planned_impact(plan.as_deref(), &path, &restart).starts;
+    let stop = server.daemon.impact(&path, stop).await;
+    let restart = server.daemon.impact(&path, restart).await;
+    let alone = server.daemon.impact(&path, alone).await;
 
     let stop = StopImpact {
-        stops: running_below(&children, [&path]),
-        stays_up: siblings::unaffected_dependents(plan.as_deref(), &path),
+        stops: running_below(&children, stop.stops.iter().chain([&path])),
+        stays_up: stop.stays_up,
+        siblings: stop.stops,
     };
     let restart = RestartImpact {
-        restarts: running_below(&children, restarted.iter().chain([&path])),
-        stops: running_below(&children, &stopped),
-        siblings: together,
+        restarts: running_below(&children, restart.starts.iter().chain([&path])),
+        stops: running_below(&children, &restart.stops),
+        siblings,
+        with_only: alone.starts,
     };
     Ok(json(StatusCode::OK, &Impact { path, stop, restart }))
 }

@@ -146,7 +146,7 @@ pub enum Step {
     Plan {
         /// The full path of the child.
         path: String,
-        /// The siblings that are restarted with it.
+        /// The siblings that start, restart or stop with it.
         goes_along: Vec<String>,
         /// The siblings that list it in `after` and keep running.
         stays_up: Vec<String>,

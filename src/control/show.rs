@@ -5,13 +5,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use http::StatusCode;
+use woodward_engine::Verb;
 use woodward_engine::spec::{self, Child, Children, Kind, Shutdown};
 
 use super::api::DaemonApi;
 use super::message::{Problem, Run, Shown};
 use super::params::Params;
 use super::server::{Path, Response, ServerState, State, json, resolve_one, run_blocking};
-use super::siblings;
 use crate::plan::external::External;
 use crate::plan::probe_options::ProbeOptions;
 use crate::plan::resources::LIMITS;
@@ -121,10 +121,8 @@ pub(super) async fn show<H: DaemonApi>(
         return Ok(json(StatusCode::OK, &shown));
     }
 
-    let plan = server.daemon.plan_of(&path);
-    shown.goes_along =
-        siblings::without_held(&server.daemon, siblings::restarted_together(plan.as_deref(), &path));
-    shown.stays_up = siblings::unaffected_dependents(plan.as_deref(), &path);
+    shown.goes_along = server.daemon.impact(&path, Verb::Restart { only: false }).await.starts;
+    shown.stays_up = server.daemon.impact(&path, Verb::Stop { with_dependents: false }).await.stays_up;
 
     let conditions = Conditions::compute(children.iter().map(Cow::Borrowed), Moment::now());
     let rows: Vec<Status<'_>> = children
@@ -282,6 +280,9 @@ impl<'a> ChildPlan<'a> {
 
             if !child.after.is_empty() {
                 say("after", child.after.join(", "));
+            }
+            if !child.restart_with().is_empty() {
+                say("restart_with", child.restart_with().join(", "));
             }
             if external.is_some() {
                 return all;

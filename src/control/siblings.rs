@@ -1,80 +1,48 @@
-//! Determines from the plan which siblings a manual restart or stop affects, so that this can be reported in
-//! advance.
+//! Reads the siblings of a child from its plan. What a request does to them now is known only to the engine.
 
-use std::collections::HashSet;
-
+use woodward_engine::Verb;
 use woodward_engine::spec::{Children, Kind, Restart, Supervisor, after, dependents};
 
-use super::api::DaemonApi;
-use super::backend::Backend;
 use crate::plan::Plan;
-use crate::record::format::{parent, with_ancestors};
-use crate::runtime::view::State;
+use crate::runtime::Impact;
 
-/// Returns the full paths of the siblings that a crash of `path` also restarts, in start order. Temporary
-/// siblings are omitted, because they are only stopped.
-pub(super) fn restarted_together(plan: Option<&Plan>, path: &str) -> Vec<String> {
-    siblings(plan, path, false, Supervisor::restart_group)
-}
-
-/// Returns the full paths of the temporary siblings that a restart of `path` stops for good.
-#[cfg(feature = "full")]
-pub(super) fn stopped_by_restart(plan: Option<&Plan>, path: &str) -> Vec<String> {
-    siblings(plan, path, true, Supervisor::restart_group)
-}
-
-/// Removes the siblings that a restart leaves alone, because they, a supervisor above them, or a running child
-/// below them is held.
-pub(super) fn without_held<H: DaemonApi>(daemon: &Backend<H>, mut siblings: Vec<String>) -> Vec<String> {
-    let Some(supervisor) = siblings.first().and_then(|path| parent(path)) else { return siblings };
-    let children = daemon.states_around(supervisor);
-    let held = || children.iter().filter(|row| row.held.is_some());
-    let held_paths: HashSet<&str> = held().map(|row| &*row.path).collect();
-    let running = held().filter(|row| matches!(row.state, State::Starting | State::Up));
-    let sheltering: HashSet<&str> = running.flat_map(|row| with_ancestors(&row.path)).collect();
-
-    siblings.retain(|path| {
-        !sheltering.contains(path.as_str()) && !with_ancestors(path).any(|path| held_paths.contains(path))
-    });
-    siblings
-}
-
-/// Returns the full paths of the siblings that depend on `path` through `after`, directly or not. They keep
-/// running when it is stopped manually.
-pub(super) fn unaffected_dependents(plan: Option<&Plan>, path: &str) -> Vec<String> {
-    siblings(plan, path, false, |supervisor, at| dependents(at, &after(supervisor.list())))
-}
-
-/// Returns the paths of the siblings of `path` at the indexes that `which` returns, either the `temporary`
-/// ones or the others. The result is empty for a root, an instance, or a path that is not in the plan.
-fn siblings(
-    plan: Option<&Plan>,
-    path: &str,
-    temporary: bool,
-    which: impl Fn(&Supervisor, usize) -> Vec<usize>,
-) -> Vec<String> {
-    let found = || {
-        let (parent, id) = path.rsplit_once('/')?;
-        let supervisor = find_supervisor(plan?, parent)?;
-        let Children::List(children) = &supervisor.children else { return None };
-        let at = children.iter().position(|child| *child.id == *id)?;
-        let others = which(supervisor, at).into_iter().filter(|&other| other != at);
-        let others = others
-            .map(|other| &children[other])
-            .filter(|child| (child.restart == Restart::Temporary) == temporary);
-        Some(others.map(|child| format!("{parent}/{}", child.id)).collect())
+/// Returns the impact of a request as far as the plan shows it. That is all that is known about a daemon of
+/// another program. It is empty for a root, an instance, or a path that is not in the plan.
+pub(super) fn planned_impact(plan: Option<&Plan>, path: &str, verb: &Verb) -> Impact {
+    let Some((supervisor, above, at)) = plan.and_then(|plan| locate(plan, path)) else {
+        return Impact::default();
     };
-    found().unwrap_or_default()
+    let children = supervisor.list();
+    let paths = |members: &[usize], temporary: bool| {
+        let others = members.iter().filter(|&&other| other != at).map(|&other| &children[other]);
+        let others = others.filter(|child| (child.restart == Restart::Temporary) == temporary);
+        others.map(|child| format!("{above}/{}", child.id)).collect()
+    };
+
+    match verb {
+        Verb::Restart { only: false } => {
+            let group = supervisor.restart_group(at);
+            Impact { starts: paths(&group, false), stops: paths(&group, true), ..Impact::default() }
+        }
+        Verb::Stop { .. } => {
+            Impact { stays_up: paths(&dependents(at, &after(children)), false), ..Impact::default() }
+        }
+        _ => Impact::default(),
+    }
 }
 
-fn find_supervisor<'a>(plan: &'a Plan, path: &str) -> Option<&'a Supervisor> {
+/// Returns the supervisor of a listed child, its path, and the position of the child.
+fn locate<'a>(plan: &'a Plan, path: &'a str) -> Option<(&'a Supervisor, &'a str, usize)> {
+    let (above, id) = path.rsplit_once('/')?;
     let mut supervisor = &plan.tree.root;
-    for id in path.split('/').skip(1) {
+    for id in above.split('/').skip(1) {
         let child = supervisor.list().iter().find(|child| *child.id == *id)?;
         let Kind::Supervisor(below) = &child.kind else { return None };
         supervisor = below;
     }
-    Some(supervisor)
+
+    let Children::List(children) = &supervisor.children else { return None };
+    Some((supervisor, above, children.iter().position(|child| *child.id == *id)?))
 }
 
 #[cfg(test)]
@@ -119,7 +87,8 @@ mod tests {
     fn a_restart_affects_the_same_siblings_as_a_crash() {
         let check = |strategy, order, expected: &[&str]| {
             let plan = plan(strategy, order);
-            assert_eq!(restarted_together(Some(&plan), "t/in/a"), expected, "{strategy:?} {order:?}");
+            let impact = planned_impact(Some(&plan), "t/in/a", &Verb::Restart { only: false });
+            assert_eq!(impact.starts, expected, "{strategy:?} {order:?}");
         };
         check(Strategy::OneForOne, Order::Listed, &[]);
         check(Strategy::OneForAll, Order::Listed, &["t/in/b", "t/in/c", "t/in/d"]);
@@ -130,9 +99,11 @@ mod tests {
     #[test]
     fn dependents_of_a_stopped_child_keep_running() {
         let plan = plan(Strategy::OneForOne, Order::Dependencies);
-        assert_eq!(unaffected_dependents(Some(&plan), "t/in/a"), ["t/in/b", "t/in/d"]);
-        assert_eq!(unaffected_dependents(Some(&plan), "t/in/d"), [""; 0]);
-        assert_eq!(unaffected_dependents(Some(&plan), "t"), [""; 0]);
-        assert_eq!(unaffected_dependents(Some(&plan), "t/no/such"), [""; 0]);
+        let stays_up =
+            |path| planned_impact(Some(&plan), path, &Verb::Stop { with_dependents: false }).stays_up;
+        assert_eq!(stays_up("t/in/a"), ["t/in/b", "t/in/d"]);
+        assert_eq!(stays_up("t/in/d"), [""; 0]);
+        assert_eq!(stays_up("t"), [""; 0]);
+        assert_eq!(stays_up("t/no/such"), [""; 0]);
     }
 }

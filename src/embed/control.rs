@@ -18,7 +18,7 @@ use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
 use crate::runtime::busy::{Deferral, Interruption, Operation};
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
-use crate::runtime::{Closed, Handle};
+use crate::runtime::{Closed, Handle, Impact};
 
 /// The user name under which requests through this API appear in events.
 const REQUESTER: &str = "the program";
@@ -495,15 +495,15 @@ impl Control {
             None => None,
         };
 
-        let is_restart = match what {
-            Verb::Start => false,
-            Verb::Restart { .. } => true,
+        match what {
+            Verb::Start | Verb::Restart { .. } => {}
             Verb::Stop { .. } => return self.stop_and_confirm(&path, what).await,
             _ => return self.request(verb, &path, &path, what).await,
-        };
+        }
+        // As in OTP, the result is that of the child, whatever becomes of its siblings.
+        let impact = Impact { starts: Vec::new(), ..self.handle.impact(&path, what.clone()).await };
         let before = self.handle.states_around(&path);
-        let goal =
-            || if is_restart { Goal::restart(&path, &[], &before) } else { Goal::start(&path, &before) };
+        let goal = || Goal::start(&path, &before).with(&impact);
 
         // The engine does not reply while the child waits for a dependency that stays down.
         let judge = Judge::new(Goal { retries: Retries::Until(u64::MAX), ..goal() }, Phase::Requested);

@@ -6,15 +6,16 @@
 //! |---|---|
 //! | `interface` | Specifications, input events, effects, events for the history and status rows |
 //! | `records` | The records of paths, supervisors and children, their timers, and adding and removing trees |
-//! | `ordering` | Starts and stops, in listed order as in OTP or in dependency order |
+//! | `ordering` | Starts and stops, in listed order as in OTP or in dependency order, and `restart_with` |
 //! | `exits` | The outcomes that children report, restart decisions, restart limits and parking |
-//! | `requests` | OTP's supervisor API, operator commands and jobs |
+//! | `requests` | OTP's supervisor API, operator commands and their impact, and jobs |
 //! | `changes` | Applying a new plan |
 //! | `recovery` | Saving state and adopting running services |
 
 use crate::event::{Event, Gen, PathId, ReqId};
 use crate::exits::blame::Suspicions;
 use crate::fact::Incident;
+use crate::ordering::followers::Followers;
 use crate::ordering::queued::Queued;
 use crate::records::child::{ChildIndex, Children};
 use crate::records::forest::{Tree, forest_node};
@@ -54,6 +55,7 @@ pub struct Engine {
     /// The generations that a rolling restart stops only with the embedder's permission.
     pub(crate) roll_guards: std::collections::BTreeSet<Gen>,
     pub(crate) suspicions: Suspicions,
+    pub(crate) followers: Followers,
     last_generation: u64,
     last_incident: u64,
     stale_event_count: u64,
@@ -79,6 +81,7 @@ impl Default for Engine {
             saved_stops: Default::default(),
             roll_guards: Default::default(),
             suspicions: Suspicions::default(),
+            followers: Followers::default(),
             last_generation: 0,
             last_incident: 0,
             stale_event_count: 0,
@@ -103,6 +106,9 @@ impl Engine {
                 self.turn(now, outputs, |engine| engine.permit_roll(generation))
             }
             Input::CancelRoll(generation) => self.turn(now, outputs, |engine| engine.cancel_roll(generation)),
+            Input::StopFollowers(generation) => {
+                self.turn(now, outputs, |engine| engine.give_up_on_external(generation))
+            }
             Input::ForgetTree(id) => self.turn(now, outputs, |engine| engine.drop_ended_tree(&id)),
 
             Input::GuardRoll { generation, is_guarded } => self.set_roll_guard(generation, is_guarded),
@@ -182,9 +188,10 @@ impl Engine {
 
         let result = change(self);
         self.run_supervisors();
-        while self.retry_waiting_dependents() {
+        while self.retry_waiting_dependents() || self.advance_followers() {
             self.run_supervisors();
         }
+        self.retry_returning_followers();
         self.reply_to_finished_applies();
 
         let Engine { timers, child, nodes, paths, .. } = self;
@@ -199,7 +206,7 @@ impl Engine {
 
     /// Returns the time at which the engine next needs an [`Event::Tick`].
     pub fn next_deadline(&self) -> Option<Time> {
-        self.timers.first().map(|(at, ..)| at)
+        self.timers.first().map(|(at, ..)| at).into_iter().chain(self.followers.deadline).min()
     }
 
     /// Returns how many input events were ignored because their generation was no longer current.

@@ -40,5 +40,7 @@ pub use ordering::queued::QUEUE_STALL;
 pub use records::plan::share;
 pub use recovery::adopt;
 #[doc(hidden)]
+pub use requests::impact::Impact;
+#[doc(hidden)]
 pub use requests::job;
 pub use time::Time;

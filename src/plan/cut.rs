@@ -96,6 +96,7 @@ fn pass_through_supervisor(supervisor: &Supervisor, below: &str) -> Option<(Supe
     child.restart = if normal { Restart::Transient } else { Restart::Permanent };
     child.significant = normal;
     child.after = Vec::new();
+    child.set_restart_with(Vec::new());
     child.backoff = None;
 
     let auto_shutdown = if normal { AutoShutdown::AnySignificant } else { AutoShutdown::Never };
@@ -125,6 +126,7 @@ fn replace_supervisors(
             Some((mut worker, plan)) => {
                 workers.push(plan);
                 worker.key = Key(u32::try_from(workers.len() - 1).unwrap_or(u32::MAX));
+                worker.restart_with = std::mem::take(&mut inner.restart_with);
                 child.kind = Kind::Worker(worker);
                 gone.insert(path);
             }

@@ -200,6 +200,7 @@ pub fn child(old: &spec::Child, new: &spec::Child) -> Vec<Change> {
     keys.service(*significant != new.significant, "significant");
     keys.service(*shutdown != new.shutdown, "shutdown");
     keys.service(*after != new.after, "after");
+    keys.service(old.restart_with() != new.restart_with(), "restart_with");
     keys.service(*backoff != new.backoff, "backoff");
     match (kind, &new.kind) {
         (spec::Kind::Worker(old), spec::Kind::Worker(new)) => keys.worker(old, new),
@@ -367,6 +368,7 @@ impl ChangeList {
             oneshot: _,
             job: _,
             pool: _,
+            restart_with: _,
         } = old;
         self.service(*manual != new.manual, "autostart");
         self.service(*limit != new.limit, "limit");
@@ -392,6 +394,7 @@ impl ChangeList {
             retry_after,
             manual,
             contains_failures,
+            restart_with: _,
             children: _,
         } = old;
         self.record(*manual != new.manual, "autostart");

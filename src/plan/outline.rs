@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, after, restart_groups};
+use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, after};
 
 use super::Plan;
 
@@ -30,8 +30,7 @@ pub fn waves(supervisor: &Supervisor) -> Vec<usize> {
 /// Returns, for each child, the indexes of the children that restart when it crashes. They are in start order
 /// and include the child itself.
 pub fn groups(supervisor: &Supervisor) -> Vec<Vec<usize>> {
-    let after = after(supervisor.list());
-    (0..after.len()).map(restart_groups(supervisor.strategy, supervisor.order, &after)).collect()
+    (0..supervisor.list().len()).map(supervisor.restart_groups()).collect()
 }
 
 /// Returns whether the children's `after` keys form a cycle.

@@ -41,6 +41,12 @@ pub(crate) struct Offer {
     /// Whether the service is stopping or down because an operator has stopped it or a supervisor above it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub planned: bool,
+    /// Whether the service is stopping because it is unhealthy, so that it cannot serve a dependent's cleanup.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unhealthy: bool,
+    /// Whether the service is down, and its host will not start it by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub stays_down: bool,
     /// Whether an operator is shutting the host's woodward down, so that this offer is going to expire.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_last: bool,

@@ -29,6 +29,8 @@ pub(super) type Turn = ();
 pub(super) enum Input {
     /// A request for the engine.
     Request { path: Box<str>, verb: Verb, who: Who, answer: oneshot::Sender<Reply> },
+    /// A question about the children that a request would affect.
+    Impact { path: Box<str>, verb: Verb, answer: oneshot::Sender<super::Impact> },
     /// A request to add a child that is in no plan.
     AddChild(Box<Addition>),
     /// A generation without an actor has steps to take.

@@ -20,6 +20,7 @@
 //! | `directory` | Defines what hosts tell each other through etcd about the services that they depend on. |
 //! | `changes` | Orders all changes, gives each revision its number and outcome, and stores the revisions. |
 //! | [`apply`], [`set`], [`values`] | Read, prepare and switch the plan of a running tree. |
+//! | `impact` | Asks the engine which children a request affects. |
 //! | `verdict` | Decides whether a request has succeeded, for every command. |
 //! | `waiting` | Finds the child that keeps another child from starting. |
 //! | [`applied`], `state_log`, `generations` | Save what the next daemon needs to take over. |
@@ -53,6 +54,7 @@ pub mod faults;
 mod generations;
 pub mod groups;
 pub(crate) mod health;
+mod impact;
 mod inbox;
 pub(crate) mod jobs;
 mod lookup;
@@ -110,6 +112,7 @@ pub use compat::*;
 pub(crate) use console::{AttachMode, Attachment, ConsoleEvent, ShownOutput};
 use faults::Faults;
 use groups::Groups;
+pub(crate) use impact::Impact;
 use inbox::{Inbox, Input};
 pub(crate) use operator::ClientTerminal;
 use running_plan::RunningPlan;

@@ -195,7 +195,6 @@ impl Annotations {
                 && worker.is_some()
                 && external.is_none()
                 && !engine.has_failed_trial(row.path),
-            is_stopped_after_run: state == State::Done && row.stopped_by_hand,
             failing_since: annotation.and_then(|annotation| annotation.outage.as_ref()?.failing_since()),
             ..ChildState::new(whole)
         }))

@@ -87,6 +87,36 @@ fn wait_for_claims(etcd: &Etcd, central: &Bed, node: &str, count: usize) {
 }
 
 #[test]
+fn restart_with_follows_a_provider_through_a_crash_a_planned_stop_and_parking() {
+    let etcd = Etcd::with_members(1);
+    let gated = "before_start = ['sh', '-c', 'while test -e ${dir}/closed; do sleep 0.05; done']\n";
+    let central =
+        host(&etcd, "gas01", &format!("{CENTRAL}{gated}limit = {{ intensity = 1, exhausted = 'park' }}\n"));
+    let following = format!("{}restart_with = ['manager']\n", ANTENNA.replace("rest_for_one", "one_for_one"));
+    let antenna = host(&etcd, "dv01", &following);
+    let containers = new_containers(&antenna, 0);
+
+    let gate = central.write("closed", "");
+    kill(central.pid("acs/manager"), libc::SIGKILL);
+    wait_for_text(&antenna, "waits_for", "not ready on gas01");
+    assert_eq!(antenna.pid("dv/containers"), containers);
+    std::fs::remove_file(gate).expect("the file exists");
+    let containers = new_containers(&antenna, containers);
+    assert!(why(&antenna).contains("acs/manager"), "{}", why(&antenna));
+
+    wait_for_claims(&etcd, &central, "gas01", 1);
+    central.client_ok(&["stop", "manager"]);
+    assert_eq!(events(&central, "dependents_stopped").len(), 1);
+    assert_eq!(antenna.state("dv/containers"), "waiting");
+    central.client_ok(&["start", "manager"]);
+    new_containers(&antenna, containers);
+
+    kill(central.pid("acs/manager"), libc::SIGKILL);
+    central.wait("the manager to be parked", |bed| bed.state("acs/manager") == "parked");
+    antenna.wait("the containers to stop", |bed| bed.state("dv/containers") == "waiting");
+}
+
+#[test]
 fn dependents_start_after_their_provider_and_restart_with_each_new_life() {
     let etcd = Etcd::with_members(1);
     let antenna = host(&etcd, "dv01", ANTENNA);

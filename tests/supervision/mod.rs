@@ -33,6 +33,7 @@ mod output;
 mod probes;
 pub(crate) mod problems;
 mod readiness;
+mod restart_with;
 mod revisions;
 mod saved;
 mod scheduled_jobs;

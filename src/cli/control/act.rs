@@ -11,6 +11,7 @@ use http::Method;
 use super::selection::Selection;
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, encode};
+use crate::control::impact::Impact;
 use crate::control::message::{Problem, Shown, Step};
 use crate::control::target::Target;
 use crate::control::waiting::describe;
@@ -113,7 +114,7 @@ fn locate_here<'c>(
 fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
     let _wait = WaitMonitor::start(&format!("preview the {}", request.command), &args.timeout);
     let client = args.target.client()?;
-    let with_siblings = request.command == "restart" && !request.query.iter().any(|(name, _)| name == "only");
+    let is_only = request.query.iter().any(|(name, _)| name == "only");
 
     let mut restarted: HashSet<String> = HashSet::new();
     for (endpoint, path) in locate_here(&client, request)? {
@@ -122,9 +123,16 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         }
 
         let child: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
-        let goes_along = if with_siblings { child.goes_along } else { Vec::new() };
+        // Daemons that do not report the impact have no `restart_with` either.
+        let impact = || client.get::<Impact>(endpoint, &format!("/v1/impact?path={}", encode(&path))).ok();
+        let goes_along = match request.command {
+            "restart" if is_only => impact().map(|it| it.restart.with_only).unwrap_or_default(),
+            "restart" => child.goes_along,
+            "stop" => impact().map(|it| it.stop.siblings).unwrap_or_default(),
+            _ => Vec::new(),
+        };
         let stays_up = if request.command == "stop" { child.stays_up } else { Vec::new() };
-        restarted.extend(goes_along.iter().cloned());
+        restarted.extend(goes_along.iter().filter(|_| request.command == "restart").cloned());
 
         if args.json {
             let plan = serde_json::json!(Step::Plan { path, goes_along, stays_up });
@@ -137,7 +145,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
             text += &format!("  now: {}\n", describe(row));
         }
         if !goes_along.is_empty() {
-            text += &format!("  would also restart: {}\n", goes_along.join(", "));
+            text += &format!("  would also {}: {}\n", request.command, goes_along.join(", "));
         }
         if !stays_up.is_empty() {
             text += &format!("  would not stop its dependents: {}\n", stays_up.join(", "));

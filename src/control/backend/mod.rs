@@ -12,19 +12,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
+use woodward_engine::Verb;
 
 use super::api::DaemonApi;
 use super::message::Problem;
+use super::siblings;
 use crate::plan::Plan;
 use crate::record::Line;
 use crate::record::condition::Encoding;
 use crate::record::format::is_within;
 use crate::record::state::Moment;
 use crate::record::state::{ChildState, older};
-use crate::runtime::Handle;
 use crate::runtime::busy::{Deferral, Interruption};
 use crate::runtime::verdict::{Judge, Proof, Uptimes, Verdict, Wake};
-use crate::runtime::view::View;
+use crate::runtime::view::{Row, State, View};
+use crate::runtime::{Handle, Impact};
 #[cfg(feature = "full")]
 use crate::runtime::{
     apply::{Operation, Refused},
@@ -91,6 +93,25 @@ impl<H: DaemonApi> Backend<H> {
             Some(runtime) => runtime.states_around(top),
             None => self.view().rows().cloned().map(older::read).collect(),
         }
+    }
+
+    /// Returns what `verb` would do now to the siblings and the children of `path`.
+    pub(super) async fn impact(&self, path: &str, verb: Verb) -> Impact {
+        if let Some(runtime) = &self.runtime {
+            return runtime.impact(path, verb).await;
+        }
+
+        let mut impact = siblings::planned_impact(self.plan_of(path).as_deref(), path, &verb);
+        if matches!(verb, Verb::Restart { .. }) {
+            // Another program's engine cannot be asked, so nothing is expected of a child that is down or held.
+            let view = self.view();
+            let is_left_alone =
+                |row: &&Row| row.held.is_some() || matches!(row.state, State::Stopped | State::Parked);
+            let others = view.rows().filter(is_left_alone).filter(|row| !is_within(path, &row.path));
+            impact.stays_down = others.map(|row| row.path.clone()).collect();
+            impact.starts.retain(|sibling| !impact.stays_down.contains(sibling));
+        }
+        impact
     }
 
     /// Returns a plan that has at least the child at `path` and the supervisors above it.

@@ -19,6 +19,7 @@ use crate::control::message::{Problem, Step};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
+use crate::runtime::Impact;
 use crate::runtime::verdict::{Goal, Judge, Phase};
 use crate::runtime::view::State;
 use crate::util::report::Code;
@@ -46,7 +47,12 @@ impl<H: DaemonApi> CommandTask<H> {
             .await;
 
         let plan = self.daemon.plan_of(&self.path);
-        let goal = self.goal(&ChildCommand::Engine("start", Verb::Start), &self.path, &[], plan.as_deref());
+        let goal = self.goal(
+            &ChildCommand::Engine("start", Verb::Start),
+            &self.path,
+            &Impact::default(),
+            plan.as_deref(),
+        );
 
         let result = match self.request_placement(&cluster).await {
             Ok(epoch) => tokio::select! {

@@ -21,7 +21,6 @@ use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{self, ConnectInfo, Path, Peer, Response, ServerState, resolve_one};
-use super::siblings;
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::Line;
@@ -30,7 +29,7 @@ use crate::record::kinds::EventKind;
 use crate::record::waits::{OpenWait, WaitKind};
 use crate::runtime::busy::{Deferral, Interruption, Operation, STOPPING, Update};
 use crate::runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
-use crate::runtime::{Closed, InstanceError, ServiceAction, ServiceActionError, Who};
+use crate::runtime::{Closed, Impact, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities::{duration, signal};
 
@@ -113,6 +112,15 @@ impl ChildCommand {
                 Ok(()) => Ok(Reply::Ok),
                 Err(error) => Err(CommandError::ServiceAction(error)),
             },
+        }
+    }
+
+    /// Returns the request that the engine gets for an existing child.
+    fn engine_verb(&self) -> Option<Verb> {
+        match self {
+            ChildCommand::Engine(_, verb) => Some(verb.clone()),
+            ChildCommand::SavedStop => Some(Verb::Stop { with_dependents: false }),
+            ChildCommand::Instance(_) | ChildCommand::ServiceAction(..) => None,
         }
     }
 
@@ -327,19 +335,12 @@ impl<H: DaemonApi> CommandTask<H> {
     async fn serve(self, command: ChildCommand, execution: Execution, wait: bool) {
         let verb = command.name();
         let plan = self.daemon.plan_of(&self.path);
-        let goes_along = match &command {
-            ChildCommand::Engine(_, Verb::Restart { only: false }) => siblings::without_held(
-                &self.daemon,
-                siblings::restarted_together(plan.as_deref(), &self.path),
-            ),
-            _ => Vec::new(),
+        let impact = match command.engine_verb() {
+            Some(verb) => self.daemon.impact(&self.path, verb).await,
+            None => Impact::default(),
         };
-        let stays_up = match &command {
-            ChildCommand::Engine(_, Verb::Stop { .. }) | ChildCommand::SavedStop => {
-                siblings::unaffected_dependents(plan.as_deref(), &self.path)
-            }
-            _ => Vec::new(),
-        };
+        let goes_along = if verb == "stop" { impact.stops.clone() } else { impact.starts.clone() };
+        let stays_up = impact.stays_up.clone();
         self.send(&Step::Plan { path: self.path.clone(), goes_along: goes_along.clone(), stays_up }).await;
 
         if wait
@@ -368,7 +369,7 @@ impl<H: DaemonApi> CommandTask<H> {
         }
 
         let top = parent(&self.path).filter(|_| !goes_along.is_empty()).unwrap_or(&self.path);
-        let goal = self.goal(&command, top, &goes_along, plan.as_deref());
+        let goal = self.goal(&command, top, &impact, plan.as_deref());
         let follower = Follower {
             task: &self,
             verb,
@@ -402,20 +403,15 @@ impl<H: DaemonApi> CommandTask<H> {
     /// The engine replies as OTP does: a supervisor has started even if one of its children is parked, and
     /// the reply to a restart does not cover the siblings that restart with the child. An operator expects
     /// more.
-    fn goal(
-        &self,
-        command: &ChildCommand,
-        top: &str,
-        siblings: &[String],
-        plan: Option<&Plan>,
-    ) -> Option<Goal> {
+    fn goal(&self, command: &ChildCommand, top: &str, impact: &Impact, plan: Option<&Plan>) -> Option<Goal> {
         let before = || self.daemon.states_around(top);
         let goal = match command {
-            ChildCommand::Engine(_, Verb::Start) => Goal::start(&self.path, &before()),
-            ChildCommand::Engine(_, Verb::Restart { .. }) => Goal::restart(&self.path, siblings, &before()),
+            ChildCommand::Engine(_, Verb::Start | Verb::Restart { .. }) => {
+                Goal::start(&self.path, &before()).with(impact)
+            }
             // The released API does not require another program's view to show a stop.
             ChildCommand::Engine(_, Verb::Stop { .. }) | ChildCommand::SavedStop => {
-                return self.daemon.handle().is_ok().then(|| Goal::stop(&self.path, &before()));
+                return self.daemon.handle().is_ok().then(|| Goal::stop(&self.path, &before()).with(impact));
             }
             _ => return None,
         };

@@ -11,7 +11,7 @@
 //! | child | result |
 //! |---|---|
 //! | same id, kind and [`Key`] | keeps running; the rest of its specification changes in place |
-//! | different key | restarts, with its restart group under the *new* plan |
+//! | different key | restarts, with its restart group and its followers under the *new* plan |
 //! | different key, temporary or held | keeps running; its next start uses the new plan |
 //! | different key, restart pending | starts at once with its backoff reset (with the same key it keeps its delay) |
 //! | different key, finished one-shot (even if temporary) | runs again |
@@ -233,6 +233,13 @@ impl Engine {
             self.child[other].desired = DesiredState::Up;
             if self.child[other].state.is_live() {
                 self.record_sibling_restart(other, because);
+            }
+        }
+        let follows = |item: &&Arc<ChildSpec>| !item.restart_with().is_empty();
+        let followers: HashSet<&str> = part.sup.items.iter().filter(follows).map(|item| &*item.id).collect();
+        for &(other, _) in &along {
+            if followers.contains(&*self.child[other].item.id) {
+                self.mark_outdated(other);
             }
         }
         self.unpark_changed_below(along.iter().map(|&(other, _)| other).collect(), &part.sup);
@@ -462,8 +469,10 @@ impl Engine {
             self.link_all_edges(node_index);
             for child_index in all {
                 self.nodes[node_index].notice(child_index);
+                self.review_follower(child_index);
             }
         } else {
+            all.iter().for_each(|&child_index| self.review_follower(child_index));
             let node = &mut self.nodes[node_index];
             node.changed.clear();
             node.barred.clear();

@@ -8,7 +8,7 @@ use crate::records::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use crate::records::forest;
 use crate::records::node::{NodeIndex, Phase};
 use crate::records::plan::{ChildSpec, SupervisorSpec};
-use crate::spec::{self, Restart, Strategy, restart_groups};
+use crate::spec::{self, Restart, Strategy, groups_with_followers};
 use crate::view::State;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -190,24 +190,27 @@ impl Engine {
     ) -> Vec<(ChildIndex, ChildIndex)> {
         let mut seen: HashSet<ChildIndex> = changed.iter().copied().collect();
         let mut along = Vec::new();
-        if changed.is_empty() || new.strategy == Strategy::OneForOne {
+        let only_followers = new.strategy == Strategy::OneForOne;
+        if changed.is_empty() || only_followers && new.items.iter().all(|item| item.restart_with().is_empty())
+        {
             return along;
         }
 
-        let takes_part = |other: ChildIndex| !self.sits_out(other);
+        let takes_part =
+            |other: ChildIndex| !self.sits_out(other) && (!only_followers || self.is_in_effect(other));
         let id_of = |child_index: ChildIndex| &*self.child[child_index].item.id;
-        let after = |other: ChildIndex| {
-            let own = &self.child[other].item.after;
-            planned.get(id_of(other)).map_or(own, |(_, item)| &item.after)
-        };
+        let item_of =
+            |other: ChildIndex| planned.get(id_of(other)).map_or(&*self.child[other].item, |(_, item)| item);
 
         let places: HashMap<&str, usize> =
             stay.iter().enumerate().map(|(at, &(_, other))| (id_of(other), at)).collect();
-        let edges = |&(_, other): &(usize, ChildIndex)| {
-            after(other).iter().filter_map(|id| places.get(&**id).copied()).collect::<Vec<usize>>()
+        let edges = |ids: fn(&ChildSpec) -> &[Box<str>]| -> Vec<Vec<usize>> {
+            let named =
+                |other: ChildIndex| ids(item_of(other)).iter().filter_map(|id| places.get(&**id).copied());
+            stay.iter().map(|&(_, other)| named(other).collect()).collect()
         };
-        let edges: Vec<Vec<usize>> = stay.iter().map(edges).collect();
-        let group = restart_groups(new.strategy, new.order, &edges);
+        let after = edges(|item| &item.after);
+        let group = groups_with_followers(new.strategy, new.order, &after, || edges(ChildSpec::restart_with));
 
         let mut known = vec![false; stay.len()];
         for &child_index in changed {
@@ -428,12 +431,19 @@ impl Engine {
         let items: HashMap<&str, &Arc<ChildSpec>> =
             new.items.iter().filter(|_| !new.is_pool()).map(|item| (&*item.id, item)).collect();
 
+        let mut upwards =
+            std::iter::successors(self.nodes[node_index].child, |&below| self.node_of(below).child);
+        let follows = matches!(why, Outlook::Restarts(Some(_)))
+            && (!new.restart_with.is_empty()
+                || upwards.any(|it| !self.child[it].item.restart_with().is_empty()));
+
         let mut there = HashSet::new();
         for child_index in self.children(node_index) {
             let id = &*self.child[child_index].item.id;
             let planned = items.get(id).copied();
-            let stays_down =
-                self.is_held(child_index) || self.child[child_index].state == ChildStatus::Parked;
+            let stays_down = self.is_held(child_index)
+                || self.child[child_index].state == ChildStatus::Parked
+                || follows && self.has_finished_alone(child_index);
             there.insert(id);
             let what = match planned {
                 None => Outlook::Stops,

@@ -145,9 +145,13 @@ impl Engine {
             pools.insert(&item.id, pool);
         }
 
+        // The followers of an instance stop first, and would have to do so again for each further instance.
+        let followed: HashSet<&str> =
+            new.items.iter().flat_map(|item| item.restart_with()).map(|id| &**id).collect();
         let is_one_of_many = |child_index: ChildIndex| {
-            let pool = pools.get(&*self.child[child_index].item.id).copied().unwrap_or(0);
-            pool != 0 && sizes.get(&pool).is_some_and(|&size| size > 1)
+            let id = &*self.child[child_index].item.id;
+            let pool = pools.get(id).copied().unwrap_or(0);
+            pool != 0 && !followed.contains(id) && sizes.get(&pool).is_some_and(|&size| size > 1)
         };
         let serves =
             |child_index: ChildIndex| self.child[child_index].state == ChildStatus::Up { ready: true };

@@ -69,10 +69,7 @@ impl Engine {
     /// Returns the trial of a path. It has to be saved together with [`Engine::saved`].
     #[doc(hidden)]
     pub fn trial(&self, id: PathId) -> Trial {
-        match self.paths[id].child {
-            Some(child_index) => self.child[child_index].history.trial,
-            None => self.paths[id].history().trial,
-        }
+        self.history_of(id).trial
     }
 
     /// Returns whether a path is parked because it failed the trial of an apply.
@@ -121,7 +118,12 @@ impl Engine {
         self.change_history(id, |history| history.trial = trial);
     }
 
-    fn change_history(&mut self, id: PathId, change: impl FnOnce(&mut PathHistory)) {
+    pub(crate) fn history_of(&self, id: PathId) -> PathHistory {
+        let place = &self.paths[id];
+        place.child.map_or_else(|| place.history(), |child_index| self.child[child_index].history)
+    }
+
+    pub(crate) fn change_history(&mut self, id: PathId, change: impl FnOnce(&mut PathHistory)) {
         match self.paths[id].child {
             Some(child_index) => change(&mut self.child[child_index].history),
             None => {

@@ -56,6 +56,10 @@ impl Engine {
             return;
         }
 
+        if verdict == Verdict::LeaveDown && self.restart_if_outdated(child_index) {
+            return;
+        }
+
         if restart == Restart::Permanent || !reason.is_normal() {
             self.record_fact(child_index, What::ReportChildTerminated { reason });
         }
@@ -64,7 +68,12 @@ impl Engine {
             Verdict::LeaveDown if self.is_unproven(child_index) && !reason.is_normal() => {
                 self.fail_trial(child_index)
             }
-            Verdict::Restart => self.count_and_restart(node_index, child_index),
+            Verdict::Restart => {
+                self.count_and_restart(node_index, child_index);
+                if self.is_given_up(child_index) {
+                    self.stop_followers(child_index);
+                }
+            }
             Verdict::Park => self.park(child_index, None),
             Verdict::LeaveDown => self.leave_down(node_index, child_index),
         }
@@ -273,12 +282,13 @@ impl Engine {
         delay
     }
 
-    /// Resets the backoff of a child and of everything below it.
+    /// Resets the backoff of a child and of everything below it, which all starts afresh.
     pub(crate) fn reset_backoff(&mut self, child_index: ChildIndex) {
         self.child[child_index].history.tries = 0;
         self.mark_dirty(child_index);
         if self.child[child_index].is_supervisor() {
             self.reset_backoff_below(self.child[child_index].path);
+            self.forget_finished_below(self.child[child_index].path);
         }
     }
 
@@ -541,13 +551,22 @@ impl Engine {
         let others = group.len() as u32 - 1;
         let intensity = self.nodes[node_index].sup.intensity;
         let period = self.nodes[node_index].sup.period;
+        let followers = self.all_followers(child_index, |it| self.is_in_effect(it));
+        // The followers of a child that is down keep running until it is back, as after its crash.
+        let stops_followers = self.child[child_index].state.is_ready_or_done();
+
         self.put_group_on_trial(child_index, &group);
+        followers.into_iter().for_each(|(follower, _)| self.put_group_on_trial(follower, &[]));
         self.child[child_index].incident = self.current_incident;
         self.record_fact(
             child_index,
             What::Restart { strategy, others, count: 0, intensity, period, own_limit: false },
         );
+
         self.begin_group_restart(node_index, child_index, &group, true);
+        if stops_followers {
+            self.stop_followers(child_index);
+        }
     }
 
     pub(crate) fn has_start_request(&self, child_index: ChildIndex) -> bool {

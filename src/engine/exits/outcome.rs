@@ -28,6 +28,11 @@ impl Engine {
         if self.child[child_index].summary.job {
             return self.begin_job_start(child_index);
         }
+
+        let history = &mut self.child[child_index].history;
+        (history.is_outdated, history.stays_finished) = (false, false);
+        self.note_lost_dependency(child_index);
+
         if self.begin_trial(child_index) {
             self.child[child_index].key = self.child[child_index].wanted_key;
             self.record_fact(child_index, What::Done);
@@ -154,6 +159,9 @@ impl Engine {
     /// Marks a child as ready. It stays ready until this generation stops or exits.
     pub(crate) fn mark_ready(&mut self, child_index: ChildIndex) {
         self.child[child_index].at = self.now;
+        if let Some(extensions) = &mut self.child[child_index].extensions {
+            extensions.given_up = Gen(0);
+        }
         self.set_state(child_index, ChildStatus::Up { ready: true });
         self.record_fact(child_index, What::Ready);
         self.reply_to_waiters(child_index, |of| of != WaitKind::Stopped, Reply::Ok);

@@ -92,9 +92,7 @@ impl Engine {
         let child = &self.child[dependency];
         let is_giving_up = self.node_of(dependency).sup.contains_failures
             && child.sub.is_some_and(|node_index| self.nodes[node_index].is_ending());
-        matches!(child.state, ChildStatus::Up { ready: true } | ChildStatus::Done)
-            && !child.mark
-            && !is_giving_up
+        child.state.is_ready_or_done() && !child.mark && !is_giving_up
     }
 
     /// Returns whether an indirect dependency is worth waiting for. It is not if it has exited for good, or

@@ -24,6 +24,9 @@ pub enum Input {
     ContinueRoll(Gen),
     /// Gives up the rolling restart that waits for this generation. The remaining instances keep running.
     CancelRoll(Gen),
+    /// The provider of this external generation is being stopped on purpose, or stays down. The children that
+    /// name it in `restart_with` stop as soon as the generation is not ready, instead of awaiting its return.
+    StopFollowers(Gen),
     /// Forgets this tree and everything that an operator has set on its paths, if the tree has ended.
     ForgetTree(Box<str>),
 

@@ -46,6 +46,8 @@ pub struct Supervisor {
     /// worker that fails right after an operator has started it is parked. A child that hangs in its start or
     /// stop does not delay its independent siblings.
     pub contains_failures: bool,
+    /// *Beyond OTP.* See [`Child::restart_with`].
+    pub restart_with: Vec<Box<str>>,
     /// The children, in start order, or the template of `simple_one_for_one`.
     pub children: Children,
 }
@@ -63,6 +65,7 @@ impl Default for Supervisor {
             retry_after: None,
             manual: false,
             contains_failures: false,
+            restart_with: Vec::new(),
             children: Children::List(Vec::new()),
         }
     }
@@ -77,22 +80,51 @@ impl Supervisor {
         }
     }
 
-    /// Returns the indices of the children that restart when the child at index `at` crashes. See
-    /// [`restart_group`].
+    /// Returns the indices of the children that restart when the child at index `at` crashes: its
+    /// [`restart_group`], and the children that follow it through `restart_with`.
     pub fn restart_group(&self, at: usize) -> Vec<usize> {
         match self.list().get(at) {
             Some(child) if child.is_job() => vec![at],
-            _ => restart_group(self.strategy, self.order, at, &after(self.list())),
+            _ => self.restart_groups()(at),
         }
+    }
+
+    /// Returns a function that computes [`Supervisor::restart_group`] for any child that is not a job.
+    #[doc(hidden)]
+    pub fn restart_groups(&self) -> impl Fn(usize) -> Vec<usize> + use<> {
+        let list = self.list();
+        let followed = || positions(list, Child::restart_with);
+        groups_with_followers(self.strategy, self.order, &after(list), followed)
     }
 }
 
 /// Returns, for each child, the indices of the siblings named in its `after`.
 pub fn after(children: &[Child]) -> Vec<Vec<usize>> {
+    positions(children, |child| &child.after)
+}
+
+fn positions(children: &[Child], ids: impl Fn(&Child) -> &[Box<str>]) -> Vec<Vec<usize>> {
     let places: HashMap<&str, usize> =
         children.iter().enumerate().map(|(at, child)| (&*child.id, at)).collect();
-    let after = |child: &Child| child.after.iter().filter_map(|id| places.get(&**id).copied()).collect();
-    children.iter().map(after).collect()
+    let named = |child: &Child| ids(child).iter().filter_map(|id| places.get(&**id).copied()).collect();
+    children.iter().map(named).collect()
+}
+
+/// Like [`restart_groups`], with the children that follow a member through `restart_with`. `followed` returns
+/// the indices that each sibling names there.
+pub(crate) fn groups_with_followers<F: FnOnce() -> Vec<Vec<usize>>>(
+    strategy: Strategy,
+    order: Order,
+    after: &[Vec<usize>],
+    followed: F,
+) -> Box<dyn Fn(usize) -> Vec<usize>> {
+    match (strategy, order) {
+        (Strategy::OneForOne, Order::Dependencies) => {
+            Box::new(restart_groups(Strategy::RestForOne, order, &followed()))
+        }
+        // The other strategies restart all dependents anyway.
+        _ => Box::new(restart_groups(strategy, order, after)),
+    }
 }
 
 /// Returns the indices of the siblings that restart when the child at index `at` crashes, in list order and
@@ -179,6 +211,23 @@ impl Child {
     pub fn is_job(&self) -> bool {
         matches!(&self.kind, Kind::Worker(worker) if worker.job)
     }
+
+    /// *Beyond OTP.* Returns the ids in `after` with which the child also stops and restarts. It stops before
+    /// a planned stop of such a dependency, and restarts after the dependency has come back from a crash.
+    pub fn restart_with(&self) -> &[Box<str>] {
+        match &self.kind {
+            Kind::Worker(worker) => &worker.restart_with,
+            Kind::Supervisor(supervisor) => &supervisor.restart_with,
+        }
+    }
+
+    /// Replaces [`Child::restart_with`].
+    pub fn set_restart_with(&mut self, ids: Vec<Box<str>>) {
+        match &mut self.kind {
+            Kind::Worker(worker) => worker.restart_with = ids,
+            Kind::Supervisor(supervisor) => supervisor.restart_with = ids,
+        }
+    }
 }
 
 /// The kind of a child, with the settings for that kind.
@@ -217,6 +266,8 @@ pub struct Worker {
     /// Siblings with the same nonzero number do the same work. If the strategy restarts them individually, an
     /// apply replaces them one at a time, each after the previous one is ready.
     pub pool: u32,
+    /// See [`Child::restart_with`].
+    pub restart_with: Vec<Box<str>>,
 }
 
 impl Worker {

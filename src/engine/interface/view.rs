@@ -243,10 +243,8 @@ impl Engine {
             .filter(|_| child.state == ChildStatus::Waiting)
             .and_then(|edges| {
                 let unmet = edges.after.iter().filter(|&&dependency| {
-                    !matches!(
-                        self.child[dependency].state,
-                        ChildStatus::Up { ready: true } | ChildStatus::Done
-                    )
+                    !self.child[dependency].state.is_ready_or_done()
+                        && self.blocks_start(child_index, dependency)
                 });
                 // The dependency that is least likely to come up by itself is the one an operator has to know
                 // about.
@@ -328,8 +326,7 @@ impl Engine {
     /// Returns a row with the fields that are known for a path even without a child.
     fn row_of_path(&self, path: PathId) -> Row {
         let place = &self.paths[path];
-        let history =
-            place.child.map_or_else(|| place.history(), |child_index| self.child[child_index].history);
+        let history = self.history_of(path);
         Row {
             path,
             parent: (place.parent != FOREST).then_some(place.parent),

@@ -12,7 +12,7 @@
 //!
 //! A crash marks the running members of its restart group and makes the others wait, so overlapping groups
 //! merge automatically. If a marked child exits by itself, that counts as its stop. An operator's stop
-//! affects only the named child, and its dependents keep running.
+//! affects only the named child, and its dependents keep running unless they [follow](super::followers) it.
 
 use super::listed::Progress;
 use crate::Engine;
@@ -81,6 +81,7 @@ impl Engine {
                     self.begin_start(child_index);
                 }
             }
+            ChildStatus::Waiting => self.note_returning(child_index),
             _ => {}
         }
     }
@@ -137,7 +138,7 @@ impl Engine {
     }
 
     fn dependencies_are_ready(&self, node_index: NodeIndex, child_index: ChildIndex) -> bool {
-        let is_ready = |&dependency: &ChildIndex| self.is_available(dependency);
+        let is_ready = |&dependency: &ChildIndex| !self.blocks_start(child_index, dependency);
         // A job that is not asked to run only becomes idle. Its dependencies are checked when a run is due.
         let becomes_idle = self.child[child_index].summary.job && !self.has_start_request(child_index);
         !self.nodes[node_index].is_ending()
@@ -181,12 +182,16 @@ impl Engine {
                 .any(|&dependent| self.child[dependent].mark && self.child[dependent].state.is_live())
     }
 
-    fn edges(&self, child_index: ChildIndex, which: impl Fn(&Edges) -> &Vec<ChildIndex>) -> &[ChildIndex] {
+    pub(crate) fn edges(
+        &self,
+        child_index: ChildIndex,
+        which: impl Fn(&Edges) -> &Vec<ChildIndex>,
+    ) -> &[ChildIndex] {
         self.child[child_index].edges.as_deref().map_or(&[], |edges| which(edges).as_slice())
     }
 
     /// Returns the transitive dependents of `child_index`, excluding `child_index`, in no particular order.
-    fn dependents(&self, child_index: ChildIndex) -> Vec<ChildIndex> {
+    pub(crate) fn dependents(&self, child_index: ChildIndex) -> Vec<ChildIndex> {
         let mut found = Vec::new();
         let mut seen = HashSet::from([child_index]);
         let mut open = vec![child_index];
@@ -267,9 +272,18 @@ impl Engine {
         }
     }
 
-    /// Stops one child without stopping its dependents.
+    /// Stops one child after its followers, and leaves its other dependents running.
     pub(crate) fn bring_down_by_dependencies(&mut self, child_index: ChildIndex) {
-        match self.child[child_index].state {
+        let child = &self.child[child_index];
+        // An unhealthy child is of no use for the cleanup of its followers.
+        let stops_followers = !self.followers_of(child_index).is_empty() && !child.is_sick();
+
+        match child.state {
+            ChildStatus::Up { .. } | ChildStatus::Starting if stops_followers => {
+                self.child[child_index].incident = self.current_incident;
+                self.stop_followers(child_index);
+                self.mark_to_stop(child_index);
+            }
             ChildStatus::Up { .. } | ChildStatus::Starting => {
                 self.mark_to_stop(child_index);
                 self.request_stop(child_index);
@@ -346,6 +360,13 @@ impl Engine {
     fn link(&mut self, child_index: ChildIndex, after: ChildIndex) {
         self.child[child_index].edges.get_or_insert_default().after.push(after);
         self.child[after].edges.get_or_insert_default().dependents.push(child_index);
+
+        let is_followed =
+            self.child[child_index].item.restart_with().iter().any(|id| **id == *self.child[after].item.id);
+        if is_followed && !self.child[after].summary.job {
+            self.child[child_index].edges.get_or_insert_default().followed.push(after);
+            self.child[after].edges.get_or_insert_default().followers.push(child_index);
+        }
     }
 
     pub(crate) fn unlink_edges(&mut self, child_index: ChildIndex) {
@@ -354,11 +375,13 @@ impl Engine {
         for &dependency in &edges.after {
             if let Some(edges) = &mut self.child[dependency].edges {
                 edges.dependents.retain(|&other| other != child_index);
+                edges.followers.retain(|&other| other != child_index);
             }
         }
         for &dependent in &edges.dependents {
             if let Some(edges) = &mut self.child[dependent].edges {
                 edges.after.retain(|&other| other != child_index);
+                edges.followed.retain(|&other| other != child_index);
             }
         }
         // These neighbours may have been waiting only for `child_index`, to stop or to start.

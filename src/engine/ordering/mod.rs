@@ -1,6 +1,7 @@
 //! Starts and stops the children of a supervisor in the right order.
 
 pub(super) mod dependencies;
+pub(super) mod followers;
 pub(super) mod listed;
 mod overlap;
 pub(super) mod queued;

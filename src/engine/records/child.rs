@@ -106,6 +106,11 @@ impl ChildStatus {
         )
     }
 
+    /// Returns whether the child has become ready or has done its work.
+    pub(crate) fn is_ready_or_done(self) -> bool {
+        matches!(self, ChildStatus::Up { ready: true } | ChildStatus::Done)
+    }
+
     pub(crate) fn is_pending(self) -> bool {
         matches!(self, ChildStatus::Pending { .. })
     }
@@ -123,6 +128,10 @@ pub(crate) enum DesiredState {
 pub(crate) struct Edges {
     pub after: Vec<ChildIndex>,
     pub dependents: Vec<ChildIndex>,
+    /// The part of `after` that the child names in `restart_with`.
+    pub followed: Vec<ChildIndex>,
+    /// The part of `dependents` that names the child in `restart_with`.
+    pub followers: Vec<ChildIndex>,
 }
 
 /// The state of one child of a running supervisor.
@@ -185,6 +194,8 @@ pub(crate) struct Extensions {
     pub passed_over: Gen,
     /// The generation whose program could not be executed, and which therefore has no exit status.
     pub unexecuted: Gen,
+    /// The external generation for which the embedder has sent [`crate::Input::StopFollowers`].
+    pub given_up: Gen,
     /// `Some` if this child is a supervisor that gave up. The inner value is the exit status of the essential
     /// child that caused it, if any.
     pub gave_up: Option<Option<Exit>>,
@@ -332,6 +343,8 @@ impl Engine {
         let before =
             (child.state.is_live(), child.is_live_significant(), child.blocks_supervisor_readiness());
 
+        let is_lost = child.edges.is_some() && child.state.is_ready_or_done() && !state.is_ready_or_done();
+
         child.history.trial = child.trial_at(self.now);
         child.history.trial_by_operator &= child.history.trial != Trial::None;
         child.state = state;
@@ -361,6 +374,9 @@ impl Engine {
         self.mark_dirty(child_index);
         if wanted {
             self.wake(node_index);
+        }
+        if is_lost {
+            self.note_lost_dependency(child_index);
         }
     }
 
@@ -433,7 +449,9 @@ impl Engine {
         self.reply_to_waiters(child_index, |_| true, Reply::Error(ErrorKind::StartFailed));
         self.set_state(child_index, ChildStatus::Down);
         self.cancel_timer(child_index);
+        let followers = self.followers_of(child_index).to_vec();
         self.unlink_edges(child_index);
+        followers.into_iter().for_each(|follower| self.review_follower(follower));
         let Child { node: node_index, prev, next, path, history, .. } = self.child[child_index];
         let node = &mut self.nodes[node_index];
         node.len -= 1;

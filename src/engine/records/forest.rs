@@ -80,6 +80,7 @@ impl Engine {
         self.intern_subtree(place, &item);
         self.mark_saved_stops(&item.id);
         self.reset_backoff_below(place);
+        self.forget_finished_below(place);
         let child_index = self.add_child(FOREST_NODE, Arc::new(item), place, ChildStatus::Down);
         self.trees.push(Tree { root: child_index, seed, end: None, applying: None });
         Some(child_index)

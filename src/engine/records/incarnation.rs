@@ -9,7 +9,7 @@
 //!
 //! The parent handles the supervisor's exit like that of any other child.
 
-use super::child::{ChildIndex, ChildStatus, Stop};
+use super::child::{ChildIndex, ChildStatus, DesiredState, Stop};
 use super::node::{Msg, NodeIndex, Phase};
 use super::plan::ChildSpec;
 use super::timers::Alarm;
@@ -51,13 +51,21 @@ impl Engine {
         self.wake(node_index);
     }
 
-    /// Adds a planned child to a supervisor. The child waits to start unless its path is parked or held.
+    /// Adds a planned child to a supervisor. The child waits to start unless its path is parked or held,
+    /// or it stays finished.
     pub(crate) fn add_planned(
         &mut self,
         node_index: NodeIndex,
         item: Arc<ChildSpec>,
         place: PathId,
     ) -> ChildIndex {
+        let history = self.history_of(place);
+        if history.is_outdated || history.stays_finished {
+            self.change_history(place, |history| {
+                (history.is_outdated, history.stays_finished) = (false, false)
+            });
+        }
+
         match self.paths[place].parked() {
             Some(until) if until.is_none_or(|until| until > self.now) => {
                 let child_index = self.add_child(node_index, item, place, ChildStatus::Parked);
@@ -69,8 +77,14 @@ impl Engine {
             Some(_) => self.paths.stick(place, |sticky| sticky.parked = None),
             None => {}
         }
-        let state = if self.paths.is_held(place) { ChildStatus::Down } else { ChildStatus::Waiting };
-        self.add_child(node_index, item, place, state)
+
+        let stays_down = history.stays_finished || self.paths.is_held(place);
+        let state = if stays_down { ChildStatus::Down } else { ChildStatus::Waiting };
+        let child_index = self.add_child(node_index, item, place, state);
+        if history.stays_finished {
+            self.child[child_index].desired = DesiredState::Down;
+        }
+        child_index
     }
 
     /// Tells the parent that this supervisor has started.

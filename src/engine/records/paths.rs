@@ -62,6 +62,10 @@ pub(crate) struct PathHistory {
     pub trial: Trial,
     /// The trial was begun by `start` or `restart`, so it says nothing about the last apply.
     pub trial_by_operator: bool,
+    /// The latest generation has lost a dependency that it [follows](crate::ordering::followers).
+    pub is_outdated: bool,
+    /// The child had exited for good when a supervisor above it became outdated, and skips its next start.
+    pub stays_finished: bool,
 }
 
 /// Operator overrides and parking. They stay with a path whatever happens to the supervisors above it.

@@ -57,6 +57,7 @@ pub(crate) struct SupervisorSpec {
     pub retry_after: Option<Duration>,
     pub manual: bool,
     pub contains_failures: bool,
+    pub restart_with: Vec<Box<str>>,
     /// The children in start order. Under `simple_one_for_one`, this is the single template.
     pub items: Vec<Arc<ChildSpec>>,
     /// The ids are unique, OTP accepts all combinations of settings, and `after` names only siblings and has
@@ -124,6 +125,15 @@ impl ChildSpec {
         }
     }
 
+    /// Returns the ids of the dependencies that the child follows. A job runs only when it is due.
+    pub fn restart_with(&self) -> &[Box<str>] {
+        match &self.kind {
+            ChildKind::Worker(worker) if worker.job => &[],
+            ChildKind::Worker(worker) => &worker.restart_with,
+            ChildKind::Supervisor(sup) => &sup.restart_with,
+        }
+    }
+
     /// Returns whether the child is started only by an operator.
     pub fn is_manual(&self) -> bool {
         match &self.kind {
@@ -166,6 +176,7 @@ impl SupervisorSpec {
             retry_after: supervisor.retry_after,
             manual: supervisor.manual,
             contains_failures: supervisor.contains_failures,
+            restart_with: supervisor.restart_with,
             items,
             valid,
         }

@@ -97,6 +97,10 @@ pub struct SavedPath {
     pub instances: u32,
     /// The path's trial was begun by an operator, not by an apply.
     pub trial_by_operator: bool,
+    /// The latest generation has lost a dependency that the child names in `restart_with`.
+    pub is_outdated: bool,
+    /// The child had exited for good, and stays down when a supervisor above it returns with a dependency.
+    pub stays_finished: bool,
     /// The counted restarts of a supervisor, or of a child with its own limit.
     pub window: SavedWindow,
     /// The child that currently exists at this path.
@@ -197,8 +201,7 @@ impl Engine {
 
         let place = &self.paths[id];
         let sticky = place.sticky.as_deref().cloned().unwrap_or_default();
-        let saved_path =
-            place.child.map_or_else(|| place.history(), |child_index| self.child[child_index].history);
+        let saved_path = self.history_of(id);
         let is_nothing = place.child.is_none()
             && place.sticky.is_none()
             && (place.dynamic || (saved_path.generation == Gen(0) && place.instances == 0));
@@ -220,6 +223,8 @@ impl Engine {
             reason: saved_path.reason,
             instances: place.instances,
             trial_by_operator: saved_path.trial_by_operator,
+            is_outdated: saved_path.is_outdated,
+            stays_finished: saved_path.stays_finished,
             // A restart of the previous second may have been taken back.
             window: SavedWindow { len, runs: self.latest_window_entries(id, 2) },
             child: place.child.map(|child_index| self.saved_child(child_index)),
@@ -333,6 +338,8 @@ impl Engine {
                 exit: saved_path.exit,
                 reason: saved_path.reason,
                 trial_by_operator: saved_path.trial_by_operator,
+                is_outdated: saved_path.is_outdated,
+                stays_finished: saved_path.stays_finished,
                 ..place.history()
             });
 

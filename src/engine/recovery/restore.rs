@@ -422,6 +422,7 @@ impl Engine {
         for (child_index, exit) in ends {
             self.handle_exit(child_index, exit, None);
         }
+        children.iter().for_each(|&child_index| self.review_follower(child_index));
         self.restart_outdated_adoptees(node_index);
 
         let waits = |&&child_index: &&ChildIndex| {

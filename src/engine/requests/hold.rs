@@ -167,15 +167,6 @@ impl Engine {
         self.paths.is_held(id)
     }
 
-    /// Returns the path `id` and those of the siblings that its restart also restarts.
-    #[doc(hidden)]
-    pub fn restarted_with(&self, id: PathId) -> Vec<PathId> {
-        let Some(child_index) = self.paths[id].child else { return Vec::new() };
-        let group = self.restart_group_of(self.child[child_index].node, child_index).into_iter();
-        let group = group.filter(|&other| other == child_index || !self.sits_out(other));
-        group.map(|other| self.child[other].path).collect()
-    }
-
     /// Returns whether the restart of a sibling leaves this child as it is.
     pub(crate) fn sits_out(&self, child_index: ChildIndex) -> bool {
         self.is_held(child_index)
@@ -242,11 +233,7 @@ impl Engine {
 
     /// Emits a [`Fact`] about a path, whether or not a child exists there.
     pub(crate) fn record_path_fact(&mut self, path: PathId, what: What) {
-        let place = &self.paths[path];
-        let generation = place
-            .child
-            .map_or_else(|| place.history(), |child_index| self.child[child_index].history)
-            .generation;
+        let generation = self.history_of(path).generation;
         self.emit(Effect::Fact(Fact { incident: self.current_incident, path, generation, what }));
     }
 

@@ -2,6 +2,7 @@
 
 mod dynamic;
 pub(super) mod hold;
+pub(super) mod impact;
 #[doc(hidden)]
 pub mod job;
 pub(super) mod request;

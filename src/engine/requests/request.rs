@@ -454,15 +454,17 @@ impl Engine {
             ChildStatus::Starting | ChildStatus::Up { .. } if self.child[child_index].summary.job => {
                 self.add_waiter(child_index, id, WaitKind::JobResult)
             }
+            // The stop of a marked child only waits for its dependents, and cannot be taken back.
+            ChildStatus::Starting | ChildStatus::Up { .. }
+                if self.child[child_index].mark && self.child[child_index].desired == DesiredState::Down =>
+            {
+                self.start_after_stop(child_index, id)
+            }
             ChildStatus::Up { ready: true } | ChildStatus::Ended { .. } => return Some(Reply::Ok),
             ChildStatus::Starting | ChildStatus::Up { ready: false } => {
                 self.add_waiter(child_index, id, WaitKind::OperatorStart)
             }
-            ChildStatus::Stopping { .. } => {
-                self.child[child_index].desired = DesiredState::Up;
-                self.mark_dirty(child_index);
-                self.add_operator_start(child_index, id);
-            }
+            ChildStatus::Stopping { .. } => self.start_after_stop(child_index, id),
             ChildStatus::Pending { .. } => {
                 self.add_waiter(child_index, id, WaitKind::OperatorStart);
                 self.put_group_on_trial(child_index, &self.restart_group_of(node_index, child_index));
@@ -479,6 +481,12 @@ impl Engine {
         }
 
         None
+    }
+
+    fn start_after_stop(&mut self, child_index: ChildIndex, id: ReqId) {
+        self.child[child_index].desired = DesiredState::Up;
+        self.mark_dirty(child_index);
+        self.add_operator_start(child_index, id);
     }
 
     /// Serves a request for a dropped child. An operator can start a declared temporary child again, at its

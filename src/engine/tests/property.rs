@@ -6,6 +6,7 @@
 //! * No child starts while its supervisor is not open or is stopping.
 //! * In listed order, children stop in reverse order. With OTP's semantics they start one at a time.
 //! * In dependency order, no child starts before its dependencies.
+//! * A child with `restart_with` stops before a planned stop of that dependency, does not outlive its run, and returns.
 //! * Restarts stay within the limit.
 //! * A failure is charged only to a dependency.
 //! * A job runs exactly when it is due and idle, and is never restarted.
@@ -48,8 +49,14 @@ fn check(name: &str, mix: WorldOptions) {
     }
 }
 
-const OTP_ONLY: WorldOptions =
-    WorldOptions { dependencies: 0, otp_only: true, invalid_events: 0, daemon_crashes: 0, applies: 0 };
+const OTP_ONLY: WorldOptions = WorldOptions {
+    dependencies: 0,
+    otp_only: true,
+    invalid_events: 0,
+    daemon_crashes: 0,
+    applies: 0,
+    followed: 0,
+};
 
 #[test]
 fn invariants_hold_with_otp_features_only() {
@@ -87,4 +94,21 @@ fn invariants_hold_when_plans_are_applied_and_the_daemon_dies() {
         "apply_and_adoption",
         WorldOptions { otp_only: false, dependencies: 30, applies: 5, daemon_crashes: 2, ..OTP_ONLY },
     );
+}
+
+const FOLLOWERS: WorldOptions = WorldOptions { otp_only: false, dependencies: 100, followed: 60, ..OTP_ONLY };
+
+#[test]
+fn invariants_hold_with_restart_with() {
+    check("followers", FOLLOWERS);
+}
+
+#[test]
+fn invariants_hold_with_restart_with_when_the_daemon_dies() {
+    check("followers_and_adoption", WorldOptions { daemon_crashes: 3, ..FOLLOWERS });
+}
+
+#[test]
+fn invariants_hold_with_restart_with_when_new_plans_are_applied() {
+    check("followers_and_apply", WorldOptions { applies: 5, daemon_crashes: 1, ..FOLLOWERS });
 }

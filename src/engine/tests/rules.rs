@@ -10,6 +10,8 @@ mod essential;
 mod extended;
 #[path = "rules/external.rs"]
 mod external;
+#[path = "rules/followers.rs"]
+mod followers;
 #[path = "rules/operator.rs"]
 mod operator;
 #[path = "common/play.rs"]

@@ -26,6 +26,7 @@ impl Display for Input {
             Input::CancelJobRun(path) => write!(f, "cancel_job_run {path}"),
             Input::ContinueRoll(generation) => write!(f, "continue_roll {}", generation.0),
             Input::CancelRoll(generation) => write!(f, "cancel_roll {}", generation.0),
+            Input::StopFollowers(generation) => write!(f, "stop_followers {}", generation.0),
             Input::ForgetTree(id) => write!(f, "forget_tree {id}"),
             Input::GuardRoll { generation, is_guarded } => {
                 write!(f, "guard_roll {} {}", generation.0, name_of(SWITCH, *is_guarded))
@@ -68,6 +69,7 @@ pub(super) fn read(words: &[&str]) -> Result<Option<Input>, String> {
         ["cancel_job_run", path] => Input::CancelJobRun(path.into()),
         ["continue_roll", number] => Input::ContinueRoll(generation(number)?),
         ["cancel_roll", number] => Input::CancelRoll(generation(number)?),
+        ["stop_followers", number] => Input::StopFollowers(generation(number)?),
         ["forget_tree", id] => Input::ForgetTree(id.into()),
         ["guard_roll", number, switch] => {
             Input::GuardRoll { generation: generation(number)?, is_guarded: value_of(SWITCH, switch)? }

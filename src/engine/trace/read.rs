@@ -264,6 +264,7 @@ fn read_supervisor(
         retry_after: keys.time("retry_after")?,
         manual: keys.flag("manual"),
         contains_failures: keys.flag("contains_failures"),
+        restart_with: keys.list("restart_with").into_iter().map(Into::into).collect(),
         children: match strategy {
             Strategy::SimpleOneForOne if children.len() == 1 => {
                 Children::Template(Box::new(children.remove(0)))
@@ -355,6 +356,7 @@ fn read_worker(keys: &Keys<'_>) -> Result<Worker, String> {
         shutdown_if_sick: read_shutdown(keys, "shutdown_if_sick")?,
         manual: keys.flag("manual"),
         pool: keys.parsed("pool")?.unwrap_or(0),
+        restart_with: keys.list("restart_with").into_iter().map(Into::into).collect(),
     })
 }
 

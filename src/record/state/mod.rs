@@ -57,9 +57,6 @@ pub(crate) struct ChildState {
     pub is_outdated: bool,
     /// Whether the service was parked while no apply had it on trial. Only its own daemon knows this.
     pub is_parked_without_trial: bool,
-    /// Whether it is a one-shot that an operator has stopped after its run, so that it will not run again. Only
-    /// its own daemon knows this.
-    pub is_stopped_after_run: bool,
 }
 
 /// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its [`RootCause`].
@@ -162,7 +159,6 @@ impl ChildState {
             is_temporary: false,
             is_outdated: false,
             is_parked_without_trial: false,
-            is_stopped_after_run: false,
         }
     }
 

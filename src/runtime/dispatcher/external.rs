@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use woodward_engine::Input as EngineInput;
 use woodward_engine::adopt::{Fate, Found, SavedPath, SavedState};
 use woodward_engine::spec::Strategy;
 use woodward_engine::view::State;
@@ -118,6 +119,8 @@ struct Follower {
     lost_since: Option<Time>,
     /// Whether an operator has asked for a start while etcd did not answer.
     is_vouched_for: bool,
+    /// The generation for which the engine knows that the provider is being stopped or stays down.
+    reported_stop: Gen,
     /// What made a generation ready or made it exit, for its events.
     link: Option<(Gen, Link)>,
 }
@@ -353,8 +356,24 @@ impl Dispatcher {
 
         let strategy = parent(path).and_then(|above| self.table.supervisor_budget(above)?.strategy);
         let used = self.live.get(&generation).and_then(|live| live.notified()?.provider.clone());
-        let uses = used.filter(|_| strategy != Some(Strategy::OneForOne)).map(|used| (used.node, used.life));
+        let restarts_siblings = strategy != Some(Strategy::OneForOne) || self.is_followed(path);
+        let uses = used.filter(|_| restarts_siblings).map(|used| (used.node, used.life));
         follower.claim = Claim { stopping: uses.is_some() && is_over(follower), uses, ..Claim::default() };
+    }
+
+    /// Returns whether a sibling names the external child at `path` in `restart_with`.
+    fn is_followed(&self, path: &str) -> bool {
+        self.engine.find(path).is_some_and(|id| self.engine.has_followers(id))
+    }
+
+    /// Tells the engine, once for each generation, that the provider is being stopped or stays down.
+    fn report_lasting_stop(&mut self, worker: &WorkerState, follower: &mut Follower) {
+        if follower.reported_stop != worker.generation && self.is_followed(&worker.child.path) {
+            follower.reported_stop = worker.generation;
+            self.feed_engine(EngineInput::StopFollowers(worker.generation));
+            // This turn has carried out its effects already.
+            self.directory.wake_at(clock::now());
+        }
     }
 
     /// Lets the external children that an operator's start or restart of `path` needs go ahead without etcd.
@@ -379,6 +398,11 @@ impl Dispatcher {
     fn await_provider(&mut self, worker: &Arc<WorkerState>, follower: &mut Follower) {
         follower.lost_since = None;
         self.follow_planned_stop(worker, follower);
+        if let Some(Offers::Known(offers)) = self.directory.providers.get(&follower.provider)
+            && newest(offers).is_some_and(|(_, offer)| offer.planned || offer.stays_down)
+        {
+            self.report_lasting_stop(worker, follower);
+        }
 
         let found = match self.directory.providers.get(&follower.provider) {
             Some(Offers::Lost(why)) if follower.is_vouched_for => {
@@ -397,6 +421,7 @@ impl Dispatcher {
         };
         match found {
             Ok((node, offer)) => {
+                follower.reported_stop = Gen(0);
                 follower.link = Some((worker.generation, link(follower, node, offer, None)));
                 let used =
                     ProviderLife { node: node.to_owned(), life: offer.life.clone(), epoch: offer.epoch };
@@ -482,6 +507,12 @@ impl Dispatcher {
                 .with("provider", &*follower.provider)
         };
 
+        // An unknown state ends the generation only after its `lost_timeout`.
+        let is_lasting = match assessment {
+            Assessment::Over(change, _, offer) => change == Change::Stopped && !offer.is_unhealthy,
+            Assessment::Alive(_) | Assessment::Unknown(_) => true,
+        };
+
         let link = match assessment {
             Assessment::Alive(offer) => {
                 if follower.lost_since.is_some() {
@@ -518,6 +549,9 @@ impl Dispatcher {
         }
         follower.link = Some((generation, link));
         follower.is_vouched_for = false;
+        if is_lasting {
+            self.report_lasting_stop(worker, follower);
+        }
         worker.end_external();
     }
 

@@ -489,6 +489,9 @@ impl Dispatcher {
                 let id = self.requests.register(ReplyChannel::Plain(answer));
                 self.feed_engine(Event::Request { id, path, verb });
             }
+            Input::Impact { path, verb, answer } => {
+                drop(answer.send(super::Impact::of(&self.engine, &path, &verb)))
+            }
             Input::AddChild(addition) => self.add_child(*addition),
             Input::WakeWorker { generation } => self.advance_worker(generation),
             Input::ServiceAction { path, action, who, answer } => self.act(&path, action, &who, answer),

@@ -167,14 +167,19 @@ impl Dispatcher {
                 Offer { state: OfferState::Ready, life, ..down }
             }
             (State::Stopping, Some(before)) => {
+                let child = id.and_then(|id| self.engine.saved(id)?.child);
                 if before.state == OfferState::Ready {
-                    let incident =
-                        id.and_then(|id| self.engine.saved(id)?.child).map_or(0, |child| child.incident.0);
-                    self.begin_wait(path, provided, incident);
+                    self.begin_wait(path, provided, child.as_ref().map_or(0, |child| child.incident.0));
                 }
-                Offer { state: OfferState::Stopping, ..before }
+                Offer {
+                    state: OfferState::Stopping,
+                    is_unhealthy: child.is_some_and(|child| child.sick),
+                    ..before
+                }
             }
-            _ => down,
+            // A failover group that is down here may be about to start on another node.
+            _ if self.is_inactive_group(root(path)) => down,
+            _ => Offer { stays_down: self.engine.is_down_for_good(row.path), ..down },
         });
     }
 

@@ -280,6 +280,10 @@ pub(in crate::runtime) struct SavedPath {
     trial: Option<SavedTrial>,
     #[serde(skip_serializing_if = "is_default")]
     trial_by_operator: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    is_outdated: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    stays_finished: bool,
 }
 
 /// The stored form of [`SavedChild`].
@@ -450,6 +454,8 @@ impl SavedPath {
             arguments,
             trial: None,
             trial_by_operator: saved.trial_by_operator,
+            is_outdated: saved.is_outdated,
+            stays_finished: saved.stays_finished,
         }
     }
 
@@ -485,6 +491,8 @@ impl SavedPath {
             reason: self.reason.map(Into::into),
             instances: self.instances,
             trial_by_operator: self.trial_by_operator,
+            is_outdated: self.is_outdated,
+            stays_finished: self.stays_finished,
             window: window(self.window),
             child: self.child.map(|child| SavedChild { key, ..child.into() }),
         }
@@ -687,6 +695,8 @@ mod tests {
             reason: Some(Reason::NotReady),
             instances: 2,
             trial_by_operator: true,
+            is_outdated: true,
+            stays_finished: true,
             window: SavedWindow { len: 1, runs: vec![(1, 2)] },
             child: Some(child),
         };

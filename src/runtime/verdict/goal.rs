@@ -8,9 +8,9 @@ use woodward_engine::Time;
 use woodward_engine::spec::{Children, Kind, Supervisor, Tree};
 use woodward_engine::trial::MIN_UPTIME;
 
-use crate::record::format::{is_within, parent};
+use crate::record::format::parent;
 use crate::record::state::ChildState;
-use crate::runtime::view::State;
+use crate::runtime::Impact;
 
 /// How long a dependency must be down before a command gives up its wait for the engine's reply.
 pub(crate) const GRACE_BEFORE_REPLY: Duration = Duration::from_millis(250);
@@ -55,25 +55,13 @@ impl Goal {
         Goal { target: Target::Down, ..Goal::start(path, before) }
     }
 
-    /// Returns the goal of restarting `path` together with `siblings`. A restart leaves stopped children
-    /// down, and also siblings that are parked or held.
-    pub(crate) fn restart(path: &str, siblings: &[String], before: &[ChildState]) -> Goal {
-        let mut goal = Goal::start(path, before);
-        goal.affected.subtrees.extend(siblings.iter().cloned());
+    /// Adds the siblings that the engine starts or stops too, and exempts the children that it leaves down.
+    pub(crate) fn with(mut self, impact: &Impact) -> Goal {
+        let siblings = if self.target == Target::Up { &impact.starts } else { &impact.stops };
 
-        let is_down = |child: &ChildState| matches!(child.state, State::Stopped | State::Parked);
-        let was_running = before.iter().any(|child| child.path == path && !is_down(child));
-        let stays_down = |child: &&ChildState| {
-            if is_within(&child.path, path) {
-                let is_stopped = child.state == State::Stopped && !child.has_exited_normally();
-                was_running && (is_stopped || child.is_stopped_after_run && child.path != path)
-            } else {
-                (is_down(child) || child.held.is_some()) && goal.affected.contains(&child.path)
-            }
-        };
-
-        goal.affected.exempt = before.iter().filter(stays_down).map(|child| child.path.clone()).collect();
-        goal
+        self.affected.subtrees.extend(siblings.iter().cloned());
+        self.affected.exempt.extend(impact.stays_down.iter().cloned());
+        self
     }
 }
 

@@ -3,5 +3,6 @@
 pub(super) mod advice;
 pub(super) mod hints;
 pub(super) mod paths;
+mod restart_with;
 pub(super) mod rules;
 pub(super) mod shorthand;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use woodward_engine::spec::{self, AutoShutdown, Kind, Order};
 
-use super::hints;
+use super::{hints, restart_with};
 use crate::tree::expansion::expand::{PlannedChild, Reader};
 use crate::tree::expansion::variables::{Context, Mode, Variables};
 use crate::tree::keys::{self, Keys};
@@ -206,6 +206,7 @@ const TASK_KEYS: &[&str] = &[
     "restart",
     "significant",
     "after",
+    "restart_with",
     "each",
     "only",
     "enabled",
@@ -250,8 +251,8 @@ pub fn conditions<'t>(table: &'t Table, prefix: &str) -> Vec<(String, Span, &'t 
     all
 }
 
-/// Checks the rules between siblings (`significant`, `after` and cycles), and fills in `after` in each
-/// child's specification. The first `before` entries of `reader.left_out` belong to other supervisors.
+/// Checks the rules between siblings (`significant`, `after`, `restart_with` and cycles), and fills in the
+/// dependencies of each child. The first `before` entries of `reader.left_out` belong to other supervisors.
 pub fn check_siblings(
     reader: &mut Reader,
     spec: &spec::Supervisor,
@@ -259,7 +260,7 @@ pub fn check_siblings(
     made: &mut [PlannedChild],
     before: usize,
 ) {
-    if made.iter().all(|made| made.after.is_empty() && !made.child.significant) {
+    if made.iter().all(|made| made.named.is_empty() && !made.child.significant) {
         return;
     }
 
@@ -287,7 +288,7 @@ pub fn check_siblings(
             reader.report().error(made.span, message);
         }
 
-        if let Some((_, span)) = made.after.first().filter(|_| spec.order == Order::Listed) {
+        if let Some((_, span)) = made.named.after.first().filter(|_| spec.order == Order::Listed) {
             reader
                 .report()
                 .error(*span, format!("`after` has no effect under order = \"listed\" in {parent}"))
@@ -295,7 +296,7 @@ pub fn check_siblings(
             continue;
         }
 
-        for (name, span) in made.after.clone() {
+        for (name, span) in made.named.after.clone() {
             if *name == *made.child.id {
                 reader.report().error(span, format!("{} lists itself in `after`", made.path));
             } else if jobs.contains(&*name) {
@@ -319,6 +320,7 @@ pub fn check_siblings(
     }
 
     report_cycles(reader, made);
+    restart_with::check(reader, made, &left_out);
 }
 
 /// Reports each cycle of `after` among siblings, and removes one edge to break it.
@@ -362,8 +364,12 @@ fn report_cycles(reader: &mut Reader, made: &mut [PlannedChild]) {
 
     for (at, to, chain) in broken {
         let to = made[to].child.id.clone();
-        let span =
-            made[at].after.iter().find(|(name, _)| **name == *to).map_or(made[at].span, |(_, span)| *span);
+        let span = made[at]
+            .named
+            .after
+            .iter()
+            .find(|(name, _)| **name == *to)
+            .map_or(made[at].span, |(_, span)| *span);
         reader.report().error(span, format!("dependency cycle: {chain} is after {to}"));
         made[at].child.after.retain(|id| *id != to);
     }

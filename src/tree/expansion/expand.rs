@@ -80,8 +80,19 @@ pub struct PlannedChild {
     pub path: String,
     /// The position of the child's `id`.
     pub span: Span,
-    /// The names in the child's `after`, with their positions.
+    pub named: NamedSiblings,
+}
+
+/// The siblings that a child names, with their positions.
+pub struct NamedSiblings {
     pub after: Vec<(String, Span)>,
+    pub restart_with: Vec<(String, Span)>,
+}
+
+impl NamedSiblings {
+    pub fn is_empty(&self) -> bool {
+        self.after.is_empty() && self.restart_with.is_empty()
+    }
 }
 
 /// One child that a table produces, with the `each` items that it is created for.
@@ -260,14 +271,14 @@ impl Reader {
     ) -> Option<PlannedChild> {
         let mut level = Level { items: occurrence.items, ..level.clone() };
         let id = occurrence.id;
-        let made = |child, after| PlannedChild { child, path: path.clone(), span: occurrence.id_span, after };
+        let made = |child, named| PlannedChild { child, path: path.clone(), span: occurrence.id_span, named };
 
         if rules::is_worker(&occurrence.table) {
-            let (mut child, after) = worker::worker(self, &occurrence.table, &id, &level, Mode::Replace);
+            let (mut child, named) = worker::worker(self, &occurrence.table, &id, &level, Mode::Replace);
             if let Kind::Worker(worker) = &mut child.kind {
                 worker.pool = occurrence.pool;
             }
-            return Some(made(child, after));
+            return Some(made(child, named));
         }
 
         level.path = path.clone();
@@ -278,12 +289,12 @@ impl Reader {
         self.record_keys(|| ChildKeys::new(&path, settings.clone(), keys::AT_INNER, level.otp));
 
         let mut child = supervisor::child(&id, &settings);
-        let after = worker::read_after(&mut self.vars, &table, &context);
+        let named = worker::read_siblings(&mut self.vars, &table, &context);
         child.kind = Kind::Supervisor(self.supervisor(&table, &settings, &level));
         if table.has("include") {
             self.including.pop();
         }
-        Some(made(child, after))
+        Some(made(child, named))
     }
 
     /// Loads the file that `include` names, and merges the keys of `written` over it. A table without

@@ -39,6 +39,17 @@ pub const CHILD: &[Key] = &[
     .means(Apply::Now, Unit::Allowed, Container::OnHost)
     .sample("['first']")
     .was("[]"),
+    key(
+        "restart_with",
+        Kind::Strings,
+        "",
+        "Siblings from `after` with which this child stops and restarts. It stops before a planned stop of \
+         such a sibling, and restarts when the sibling is back after a crash.",
+    )
+    .means(Apply::Now, Unit::Allowed, Container::OnHost)
+    .sample("['first']")
+    .was("[]")
+    .needs("after = ['first']"),
     key("each", Kind::Each, "", "Repeat this child: create one copy for each item in a list or range.")
         .means(Apply::Children, Unit::Allowed, Container::OnHost)
         .sample("{ n = 2 }")

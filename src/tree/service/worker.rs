@@ -24,7 +24,7 @@ use crate::plan::{
 use crate::tree::checks::advice;
 use crate::tree::checks::paths;
 use crate::tree::checks::rules;
-use crate::tree::expansion::expand::{Level, Reader};
+use crate::tree::expansion::expand::{Level, NamedSiblings, Reader};
 use crate::tree::expansion::variables::{Context, Mode, Variables};
 use crate::tree::keys;
 use crate::tree::supervisor;
@@ -43,7 +43,7 @@ pub fn worker(
     id: &str,
     level: &Level,
     mode: Mode,
-) -> (spec::Child, Vec<(String, Span)>) {
+) -> (spec::Child, NamedSiblings) {
     let path = format!("{}/{id}", level.path);
     let context = Context { items: &level.items, id_and_path: Some((id, &path)), mode };
     let own = &*rules::without_supervisor_keys(own);
@@ -136,12 +136,12 @@ pub fn worker(
     }
 
     plan.runbook = read_runbook(&mut reader.vars, own, &settings, &path);
-    let after = read_after(&mut reader.vars, own, &context);
+    let named = read_siblings(&mut reader.vars, own, &context);
     let key = reader.add_worker(plan);
 
     let child = specification(id, own, &settings, level.otp, key, &reader.workers[key.0 as usize]);
     reader.record_keys(|| ChildKeys::new(&path, settings, at.keys, level.otp).with_environment(&environment));
-    (if is_external { external::specification(child) } else { child }, after)
+    (if is_external { external::specification(child) } else { child }, named)
 }
 
 /// Returns the engine's specification of a service, without its `after`. `own` is its table without inherited
@@ -177,6 +177,7 @@ fn specification(
             None => (!otp).then(|| supervisor::backoff(&DecodedTable::default())),
         },
         kind: spec::Kind::Worker(spec::Worker {
+            restart_with: Vec::new(),
             key,
             oneshot,
             job,
@@ -211,19 +212,26 @@ fn read_runbook(vars: &mut Variables, own: &Table, settings: &DecodedTable, path
     Some(link)
 }
 
-/// Returns the names in a child's `after`, with their positions.
-pub fn read_after(vars: &mut Variables, table: &Table, context: &Context<'_>) -> Vec<(String, Span)> {
-    let Some(value) = table.get("after") else { return Vec::new() };
-    let mut after = Vec::new();
+/// Returns the names in a child's `after` and `restart_with`.
+pub fn read_siblings(vars: &mut Variables, table: &Table, context: &Context<'_>) -> NamedSiblings {
+    NamedSiblings {
+        after: read_names(vars, table, "after", context),
+        restart_with: read_names(vars, table, "restart_with", context),
+    }
+}
+
+fn read_names(vars: &mut Variables, table: &Table, key: &str, context: &Context<'_>) -> Vec<(String, Span)> {
+    let Some(value) = table.get(key) else { return Vec::new() };
+    let mut found = Vec::new();
     for element in value.list().unwrap_or_default() {
         let names = vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default();
-        after.extend(names.into_iter().map(|name| (name, element.span)));
+        found.extend(names.into_iter().map(|name| (name, element.span)));
     }
     if let Some(text) = value.text().filter(|text| decode::is_one_variable(text)) {
         let names = vars.expand(value.span, text, context).map(|datum| datum.elements());
-        after.extend(names.unwrap_or_default().into_iter().map(|name| (name, value.span)));
+        found.extend(names.unwrap_or_default().into_iter().map(|name| (name, value.span)));
     }
-    after
+    found
 }
 
 fn build_environment(

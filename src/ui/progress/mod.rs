@@ -57,11 +57,20 @@ impl ProgressPrinter {
             Step::Plan { path, goes_along, stays_up } => {
                 let names =
                     |paths: &[String]| paths.iter().map(|path| leaf(path)).collect::<Vec<_>>().join(", ");
-                match (goes_along.is_empty(), stays_up.is_empty()) {
-                    (false, _) => format!("restarting {path} also restarts: {}\n", names(goes_along)),
-                    (_, false) => format!("dependents of {path} that are not stopped: {}\n", names(stays_up)),
-                    (true, true) => String::new(),
+                let (doing, does) = match self.verb {
+                    "start" => ("starting", "starts"),
+                    "stop" => ("stopping", "stops"),
+                    _ => ("restarting", "restarts"),
+                };
+
+                let mut text = String::new();
+                if !goes_along.is_empty() {
+                    text += &format!("{doing} {path} also {does}: {}\n", names(goes_along));
                 }
+                if !stays_up.is_empty() {
+                    text += &format!("dependents of {path} that are not stopped: {}\n", names(stays_up));
+                }
+                text
             }
             Step::Forecast(_) => String::new(),
             Step::Fact(fact) if fact.flag("remote") => {

@@ -10,7 +10,7 @@ import { button, problemText } from "./widgets.js";
 
 /** @typedef {"start" | "stop" | "restart" | "reload" | "signal" | "hold" | "release"} Action */
 /** @typedef {{ stop: { stops: string[], stays_up: string[] },
- *   restart: { siblings: string[], restarts: string[], stops: string[] } }} Impact */
+ *   restart: { siblings: string[], with_only?: string[], restarts: string[], stops: string[] } }} Impact */
 /** @typedef {{ path: string, actions: Action[], undo: Partial<Record<Action, Action>>, job: boolean }} Offer */
 
 /** The commands, with their labels and keyboard shortcuts. @type {Record<Action, { label: string, done: string, key?: string }>} */
@@ -132,7 +132,8 @@ function describeEffects(action, targets, impacts, only) {
   }
   if (action === "restart") {
     const restarts = impacts.flatMap((impact) => impact.restart.restarts);
-    const others = only ? [] : restarts.filter((path) => !isTarget(path));
+    const followers = impacts.flatMap((impact) => impact.restart.with_only ?? []);
+    const others = restarts.filter((path) => !isTarget(path) && (!only || followers.some((follower) => isWithin(path, follower))));
     const stops = only ? [] : impacts.flatMap((impact) => impact.restart.stops);
     return [pathList("Restarts", restarts.filter(isTarget)), pathList("Also stops and restarts", others, "notable"),
       pathList("Also stops, and does not start again", stops, "severe"), others.length + stops.length === 0 && note("Nothing else stops.")];

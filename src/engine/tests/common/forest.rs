@@ -68,6 +68,7 @@ fn random_supervisor(random: &mut Random, flavour: TreeOptions, level: usize) ->
         auto_shutdown,
         order,
         manual: false,
+        restart_with: Vec::new(),
         contains_failures: beyond && random.chance(60),
         initial_start: if beyond && random.chance(50) { InitialStart::Retry } else { InitialStart::Fail },
         exhausted: if beyond && random.chance(20) { Exhausted::Park } else { Exhausted::Escalate },
@@ -141,6 +142,7 @@ pub fn random_child(
                 shutdown_if_sick: (beyond && random.chance(10)).then(|| Shutdown::Time(ms(random, 2000))),
                 manual: false,
                 pool: u32::from(beyond),
+                restart_with: Vec::new(),
             })
         },
     }

@@ -13,6 +13,7 @@
 //! | `a queued`, `a launched` | the child enters or leaves the embedder's launch queue |
 //! | `a waited 50` | its command was executed 50 ms after it left that queue |
 //! | `a due` | a run of the job is due |
+//! | `a stays down` | the provider of an external child is being stopped, or stays down |
 //! | `a exit 1`, `a signal 9` | the child exits |
 //! | `apply of NAME` | applies a named plan |
 //! | `at 500` | advances the clock to 500 ms and fires all timers on the way |
@@ -145,6 +146,7 @@ impl ScriptRunner {
             ["apply", "of", plan] => self.apply(plan),
             ["at", ms] => return self.advance_to(Time(ms.parse().expect("milliseconds"))),
             [who, "due"] => return self.feed_engine(Input::RunJob(full_path(who).into())),
+            [who, "stays", "down"] => return self.feed_engine(Input::StopFollowers(generation(who))),
             [who, "queued"] => {
                 return self.feed_engine(Input::EnterQueue { generation: generation(who), since: self.now });
             }

@@ -3,6 +3,8 @@
 //! The world tracks the expected state itself and checks the engine's invariants against it. All input is
 //! recorded, so that a violation can be saved as a replay file.
 
+#[path = "world/followers.rs"]
+mod followers;
 #[path = "world/inputs.rs"]
 mod inputs;
 #[path = "world/liveness.rs"]
@@ -36,6 +38,8 @@ pub struct WorldOptions {
     pub daemon_crashes: u64,
     /// The percentage of steps in which a new plan is applied.
     pub applies: u64,
+    /// The percentage of dependencies that a child names in `restart_with`.
+    pub followed: u64,
 }
 
 impl WorldOptions {
@@ -108,12 +112,15 @@ pub struct World {
     containing: HashSet<String>,
     /// The paths that have been planned as jobs.
     jobs: BTreeSet<String>,
+    /// An engine has adopted the tree without the saved state.
+    has_forgotten: bool,
 }
 
 impl World {
     pub fn new(seed: u64, mix: WorldOptions) -> World {
         let mut random = Random::new(seed);
-        let tree = random_tree(&mut random, mix.tree_options());
+        let mut tree = random_tree(&mut random, mix.tree_options());
+        followers::add_followers(&mut random, mix.followed, &mut tree.root);
         let mut world = World {
             random,
             mix,
@@ -145,6 +152,7 @@ impl World {
             guarded: BTreeSet::new(),
             containing: HashSet::new(),
             jobs: BTreeSet::new(),
+            has_forgotten: false,
         };
 
         let root = world.tree.root.clone();
@@ -383,6 +391,7 @@ impl World {
     fn apply(&mut self) {
         let mut tree = self.tree.clone();
         mutate(&mut self.random, self.mix.tree_options(), &mut tree);
+        followers::add_followers(&mut self.random, self.mix.followed / 4, &mut tree.root);
         let apply = Apply { tree: tree.clone(), instances: Vec::new() };
         let prospects = self.engine.foresee("t", &apply);
         assert!(prospects.is_ok_and(|prospects| !prospects.is_empty()), "a sound plan");
@@ -473,6 +482,7 @@ impl World {
         self.open.clear();
         self.ending.clear();
         if !remembers {
+            self.has_forgotten = true;
             self.windows.clear();
         }
 
@@ -532,7 +542,9 @@ impl World {
         let is_news = |path: &SavedPath| {
             let state = path.child.as_ref().map(|child| child.state);
             let ends = path.child.as_ref().and_then(|child| child.supervisor.as_ref()?.ending).is_some();
-            ends || matches!(state, Some(SavedState::Ended { .. } | SavedState::Pending { until: None }))
+            // The adoption can complete the start of a dependency, which restarts its outdated followers.
+            ends || path.is_outdated
+                || matches!(state, Some(SavedState::Ended { .. } | SavedState::Pending { until: None }))
         };
         if calm && remembers && !applied && !saved.paths.iter().any(is_news) {
             self.check_restored(&saved.paths);
@@ -662,7 +674,10 @@ impl World {
         self.requests += 1;
         let id = ReqId(self.requests);
         self.unanswered.insert(id);
+
+        let first = self.followers_that_stop_first(path, &verb);
         self.feed_engine(Event::Request { id, path: path.into(), verb });
+        self.check_that_followers_stop_first(path, &first);
     }
 
     fn feed_engine(&mut self, input: impl Into<Input>) {

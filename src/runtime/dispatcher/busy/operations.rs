@@ -15,6 +15,7 @@ use crate::record::format::{self, about, from_rfc3339, rfc3339, span, with_ances
 use crate::record::kinds::EventKind;
 use crate::record::state::Delayed;
 use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
+use crate::runtime::Impact;
 use crate::runtime::busy::wait::{Service, Step};
 use crate::runtime::busy::{Interruption, Operation, Proceeding, STOPPING, Update, cancelled};
 use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
@@ -166,18 +167,17 @@ impl Dispatcher {
 
     /// Returns the paths that an operation stops if they are running.
     pub(super) fn stopped_by(&self, interruption: &Interruption) -> Vec<String> {
-        let engine = &self.engine;
+        let verb = match &interruption.operation {
+            Operation::Start => return Vec::new(),
+            Operation::Apply { stops, .. } => return stops.clone(),
+            Operation::Roll(_) | Operation::Handover => return vec![interruption.path.clone()],
+            Operation::Stop { .. } | Operation::Remove => Verb::Stop { with_dependents: false },
+            &Operation::Restart { only } => Verb::Restart { only },
+            Operation::Recycle(_) | Operation::Provider { .. } => Verb::Restart { only: false },
+        };
 
-        match &interruption.operation {
-            Operation::Start => Vec::new(),
-            Operation::Restart { only: false } | Operation::Recycle(_) | Operation::Provider { .. } => {
-                let group =
-                    engine.find(&interruption.path).into_iter().flat_map(|id| engine.restarted_with(id));
-                group.map(|id| engine.path(id)).collect()
-            }
-            Operation::Apply { stops, .. } => stops.clone(),
-            _ => vec![interruption.path.clone()],
-        }
+        let Impact { starts, stops, .. } = Impact::of(&self.engine, &interruption.path, &verb);
+        [vec![interruption.path.clone()], starts, stops].concat()
     }
 
     /// Returns the generations with `busy` that an operation stops, or whose running dependencies it stops.

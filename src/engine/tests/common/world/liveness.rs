@@ -21,6 +21,7 @@ impl World {
         }
 
         assert!(!self.engine.is_applying(), "the apply does not finish");
+        self.check_followers("t", &self.tree.root);
         for row in self.engine.rows() {
             let path = self.engine.path(row.path);
             assert!(!matches!(row.state, State::Stopping | State::Backoff), "{path} stays {:?}", row.state);
