@@ -64,6 +64,20 @@ fn a_service_that_buffers_its_ready_line_gets_a_hint() {
 }
 
 #[test]
+fn output_that_arrives_only_during_the_stop_gets_the_hint_about_buffering() {
+    let bed = Bed::new();
+    let fail = |before: &str, at_stop: &str, texts: &[&str]| {
+        let script = format!("trap 'echo {at_stop}; exit' TERM; {before}; while sleep 0.1; do :; done");
+        let service = child("a", &script, "ready = { log = 'listening', within = '2s' }");
+        run(&bed, &format!("intensity = 0\n{service}"), 1, texts)
+    };
+
+    fail("echo loading", "listening", &["arrived only when the service was stopped", "PYTHONUNBUFFERED"]);
+    fail(":", "loading", &["printed nothing until it was stopped", "PYTHONUNBUFFERED"]);
+    assert!(!fail("echo loading", "bye", &["bye"]).contains("PYTHONUNBUFFERED"));
+}
+
+#[test]
 fn a_probed_port_of_another_process_is_named() {
     let other = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = other.local_addr().expect("it is bound");

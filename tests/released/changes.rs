@@ -9,8 +9,8 @@ use serde_json::Value;
 
 use super::stored::{end_and_pack, run_without_environment, unpack, unpack_killed};
 use super::{read, recording, releases_with};
-use crate::support::bed::{Bed, program, write_program};
 use crate::supervision::problems::list;
+use crate::support::bed::{Bed, program, write_program};
 use crate::support::console::Background;
 
 /// The identity of a revision includes the paths of its files, so these tests cannot patch them. Instead,

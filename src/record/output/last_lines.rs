@@ -11,7 +11,7 @@ use crate::record::fact::FactLine;
 use crate::util::sync::Locked;
 
 /// The number of lines that are stored with a crash.
-pub(in crate::record) const COUNT: usize = 5;
+pub(crate) const COUNT: usize = 5;
 /// Each stored line is cut to this many characters, because a crash loop must not flood the history.
 const MAX_CHARS: usize = 300;
 /// The name of the event field.

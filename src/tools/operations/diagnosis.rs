@@ -21,7 +21,7 @@ use crate::plan::{Address, Plan, Probe, WorkerPlan};
 use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, parent, printable};
 use crate::record::kinds::EventKind;
-use crate::record::{Line, history_tail};
+use crate::record::{LAST_LINES, Line, history_tail};
 use crate::runtime::readiness::probed_address;
 use crate::runtime::view::{Row, State};
 use crate::util::report::{Code, Failure, print_stderr};
@@ -120,7 +120,9 @@ impl Diagnosis {
             let path = &row.path;
             if let Some(port) = self.foreign_port(path, &rows).filter(|port| !port.may_be_forwarded) {
                 advice.push((path, format!("{}\nhint: {PORT_HINT}", port.describe(path))));
-            } else if self.waits_for_line(path) && output(target, row).is_some_and(|lines| lines.is_empty()) {
+            } else if self.awaited_line(path).is_some()
+                && output(target, row).is_some_and(|lines| lines.is_empty())
+            {
                 advice.push((path, format!("{path} has printed nothing yet, and `ready.log` waits for a line\nhint: {BUFFER_HINT}")));
             }
         }
@@ -145,6 +147,9 @@ impl Diagnosis {
 
             let of_run =
                 events.iter().filter(|fact| fact.path == *path && fact.generation == failure.generation);
+            let stop = of_run
+                .clone()
+                .find(|fact| fact.has_kind(EventKind::Asked) || fact.has_kind(EventKind::Killed));
             let lines = of_run.map(FactLine::last_lines).find(|lines| !lines.is_empty()).unwrap_or_default();
             let mut text = format!("{path} failed: {}", printable(failure.outcome()));
             if !lines.is_empty() {
@@ -156,10 +161,9 @@ impl Diagnosis {
                 failure.word("why") == Some("too_late") || failure.word("reason") == Some("not_ready");
             let advice = match self.foreign_port(path, &[]).filter(|port| !port.may_be_forwarded) {
                 Some(port) => Some(format!("{}\nhint: {PORT_HINT}", port.describe(path))),
-                None if is_late && lines.is_empty() && self.waits_for_line(path) => {
-                    Some(format!("it printed nothing, and `ready.log` waits for a line\nhint: {BUFFER_HINT}"))
-                }
-                None => None,
+                None => (self.awaited_line(path).filter(|_| is_late))
+                    .and_then(|awaited| sign_of_buffering(awaited, &lines, stop.map(|fact| fact.at)))
+                    .map(|sign| format!("{sign}\nhint: {BUFFER_HINT}")),
             };
             text.extend(
                 advice.filter(|_| self.advised.insert(path.clone())).map(|advice| format!("\n{advice}")),
@@ -283,8 +287,10 @@ impl Diagnosis {
         self.plans.iter().flat_map(|plan| &plan.workers).find(|worker| worker.path == template)
     }
 
-    fn waits_for_line(&self, path: &str) -> bool {
-        self.worker(path).is_some_and(|worker| matches!(worker.ready, Some(Probe::Log(_))))
+    /// Returns the text of a service's `ready.log`.
+    fn awaited_line(&self, path: &str) -> Option<&str> {
+        let Some(Probe::Log(text)) = &self.worker(path)?.ready else { return None };
+        Some(text)
     }
 
     /// Returns the events since the start began. They are read from files, because the daemon may have
@@ -305,6 +311,22 @@ impl ForeignPort {
             "the readiness probe of {path} reaches another process: {} belongs to {}",
             self.address, self.holder
         )
+    }
+}
+
+/// Returns what suggests buffering in the last `lines` of a service that has not printed `awaited` in time. Its
+/// stop, which began at `stopped`, can flush the buffer.
+fn sign_of_buffering(awaited: &str, lines: &[Line], stopped: Option<u64>) -> Option<&'static str> {
+    let is_whole_output = lines.len() < LAST_LINES;
+
+    if lines.is_empty() {
+        Some("it printed nothing, and `ready.log` waits for a line")
+    } else if lines.iter().any(|line| line.text.contains(awaited)) {
+        Some("the line that `ready.log` waits for arrived only when the service was stopped")
+    } else if is_whole_output && stopped.is_some_and(|at| lines.iter().all(|line| line.at >= at)) {
+        Some("it printed nothing until it was stopped, and `ready.log` waits for a line")
+    } else {
+        None
     }
 }
 
