@@ -40,6 +40,15 @@ const INDEPENDENCE: Duration = Duration::from_secs(60);
 /// SIGABRT and SIGPIPE, which are the signals that a lost connection can lead to.
 const OWN_SIGNALS: [i32; 2] = [6, 13];
 
+/// Returns the signal that has killed a program. A launcher script reports it as 128 plus its number.
+fn fatal_signal(exit: Exit) -> Option<i32> {
+    match exit {
+        Exit::Signal(signal) => Some(signal),
+        Exit::Code(code @ 129..=192) => Some(code - 128),
+        _ => None,
+    }
+}
+
 /// The failures that a dependency has caused, or may yet turn out to have caused.
 #[derive(Debug, Default)]
 pub(crate) struct Suspicions {
@@ -72,8 +81,8 @@ impl Engine {
     /// Returns a dependency that has restarted under the child, if the failure can be a result of that.
     fn restarted_dependency(&self, child_index: ChildIndex) -> Option<ChildIndex> {
         let child = &self.child[child_index];
-        let was_killed = !child.is_sick()
-            && matches!(child.history.exit, Some(Exit::Signal(signal)) if !OWN_SIGNALS.contains(&signal));
+        let signal = child.history.exit.and_then(fatal_signal);
+        let was_killed = !child.is_sick() && signal.is_some_and(|signal| !OWN_SIGNALS.contains(&signal));
 
         self.suspects(child_index).find(|&dependency| {
             let dependency = &self.child[dependency];

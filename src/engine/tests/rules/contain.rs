@@ -77,6 +77,22 @@ fn a_child_that_notices_a_restart_late_is_excused_once() {
 }
 
 #[test]
+fn a_program_that_is_killed_below_a_launcher_is_not_excused_by_an_earlier_restart() {
+    let killed = "restart a 2";
+    let excused = "a blames q";
+    for (status, verdict) in [(137, killed), (139, killed), (128, excused), (134, excused), (255, excused)] {
+        let script = format!(
+            "{BOOT}
+             q exit 1 => restart q 1, start q
+             q ready =>
+             at 5000 =>
+             a exit {status} => {verdict}, start a"
+        );
+        check(&queue("intensity=5", ""), &script);
+    }
+}
+
+#[test]
 fn exits_that_are_seen_just_before_that_of_the_dependency_are_taken_back() {
     let script = format!(
         "{BOOT}
