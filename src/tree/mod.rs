@@ -303,7 +303,9 @@ fn declare_root_variables(reader: &mut Reader, scope: usize, tree: &Table, optio
         &EnvironmentKeys::from_table(tree),
         &context,
     ) {
-        reader.vars.secrets.insert(name.clone());
+        if service::environment::may_be_secret(&name, &value) {
+            reader.vars.secrets.insert(name.clone());
+        }
         reader.vars.environment.insert(name, value);
     }
     declare_with_overrides(reader, scope, tree, options);

@@ -400,7 +400,11 @@ fn ready_command(options: &Options) -> Vec<String> {
 fn add_secret_flags(plan: &WorkerPlan, words: &mut Vec<String>) {
     let is_in = |value: &str| !value.is_empty() && words.iter().any(|word| word.contains(value));
     let secret = plan.environment.iter().filter(|(name, value)| {
-        plan.secret_names.contains(name) && !tree::is_secret_name(name) && is_in(value)
+        let is_named = tree::is_secret_name(name);
+        plan.secret_names.contains(name)
+            && !is_named
+            && !crate::util::secrets::is_path(name, value)
+            && is_in(value)
     });
     let secret: Vec<String> = secret.map(|(name, _)| format!("--secret={name}")).collect();
     words.splice(2..2, secret);

@@ -14,7 +14,9 @@
 //! Secrets of a recognised form are masked where they are, not wherever the same letters occur. Otherwise the
 //! mask of `postgres://postgres:postgres@db` would give the password away.
 
+use std::ffi::OsString;
 use std::ops::Range;
+use std::sync::LazyLock;
 
 use serde_json::Value;
 
@@ -175,6 +177,27 @@ pub(crate) fn names_a_secret(name: &str) -> bool {
         "token",
     ];
     ENDINGS.iter().any(|ending| ends_with(name, ending))
+}
+
+/// Returns whether the value of a variable is an absolute path, or a list of them as in `PATH`. A random key or
+/// the path of a URL can begin with a slash too, so the path must begin with a directory of this host, or the
+/// variable must be named like a directory.
+pub(crate) fn is_path(name: &str, value: &str) -> bool {
+    // Unlike a look at the directory itself, the listing cannot hang on a file server.
+    static TOP_LEVEL: LazyLock<Vec<OsString>> = LazyLock::new(|| {
+        std::fs::read_dir("/").into_iter().flatten().flatten().map(|entry| entry.file_name()).collect()
+    });
+
+    let names_directory =
+        ["data", "dir", "home", "prefix", "root"].iter().any(|ending| ends_with(name, ending));
+    let is_one_path = |path: &str| {
+        let top = path.strip_prefix('/').and_then(|rest| rest.split('/').next());
+        top.is_some_and(|top| names_directory || TOP_LEVEL.iter().any(|known| known == top))
+    };
+
+    value.starts_with('/')
+        && value.chars().all(|c| c.is_alphanumeric() || "/:._-+".contains(c))
+        && value.split(':').filter(|path| !["", "."].contains(path)).all(is_one_path)
 }
 
 /// Compares without regard to case, and takes `-` and `.` for `_`.

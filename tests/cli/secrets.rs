@@ -170,3 +170,35 @@ fn the_key_of_a_webhook_is_private_and_gone_after_a_shutdown() {
     let found = grep.args(["-rl", "hush"]).arg(bed.path().join("state")).output().expect("grep runs");
     assert_eq!(found.status.code(), Some(1), "{found:?}");
 }
+
+#[test]
+fn paths_from_an_environment_file_are_shown_and_secrets_that_look_like_paths_are_not() {
+    let mut bed = Bed::new();
+    let variables = [
+        "ACE_ROOT=/not-installed/ACE",
+        "SEARCH=/usr/lib/acs:/usr/share/acs:",
+        "SIGNING=/hush+Zk3/9aQ",
+        "HOOK_PATH=/services/hush",
+        "LOGIN=/usr/share/db:hush",
+        "DB_PASSWORD=/usr/hush",
+    ];
+    bed.write("env", &variables.join("\n"));
+    let tree = r#"id = "t"
+        environment_file = "${dir}/env"
+        defaults.restart = "temporary"
+        [[child]]
+        id = "app"
+        kind = "oneshot"
+        command = ["sh", "-c", 'echo "$SEARCH $SIGNING $HOOK_PATH $LOGIN $DB_PASSWORD"; exit 1']
+        [[child]]
+        id = "repository"
+        command = ["${env.ACE_ROOT}/bin/tao_ifr", "${env.SIGNING}"]"#;
+    let file = bed.write("tree.toml", tree);
+    bed.run(&[file]);
+
+    let events = |bed: &Bed| output_without_secrets(bed, &["events", "--json"]);
+    bed.wait("the failed start", |bed| events(bed).contains("/not-installed/ACE/bin/tao_ifr"));
+    assert!(events(&bed).contains("/usr/lib/acs:/usr/share/acs: (not shown)"), "{}", events(&bed));
+    assert_masked(&bed, &["status", "t/repository"], "/not-installed/ACE/bin/tao_ifr");
+    bed.stop();
+}

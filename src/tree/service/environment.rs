@@ -223,7 +223,9 @@ impl Environments {
     /// match unrelated text, so they are masked only if they have the name of a secret.
     pub fn secrets(&self) -> std::collections::BTreeSet<String> {
         let pairs = self.files.values().flat_map(|contents| &contents.pairs);
-        let secrets = pairs.filter(|(name, value)| value.len() >= if is_secret_name(name) { 4 } else { 8 });
+        let secrets = pairs.filter(|(name, value)| {
+            may_be_secret(name, value) && value.len() >= if is_secret_name(name) { 4 } else { 8 }
+        });
         secrets.map(|(_, value)| value.clone()).collect()
     }
 
@@ -375,6 +377,12 @@ pub fn is_secret_name(name: &str) -> bool {
         .iter()
         .any(|word| name.contains(word))
         || crate::util::secrets::names_a_secret(&name)
+}
+
+/// Returns whether a variable from an environment file is to be masked. Errors would be unreadable without
+/// their paths.
+pub(crate) fn may_be_secret(name: &str, value: &str) -> bool {
+    is_secret_name(name) || !crate::util::secrets::is_path(name, value)
 }
 
 fn warn_if_world_readable(
