@@ -41,6 +41,11 @@ pub(crate) const OUT_OF_MEMORY: &str = "woodward.OutOfMemory";
 /// container runtime.
 const RUNTIME_TASKS: u64 = 512;
 
+/// Returns whether a hook was added by woodward itself, to remove a container or stop a unit.
+pub(crate) fn is_internal_hook(command: &[String]) -> bool {
+    command.first().is_some_and(|program| program == OWN)
+}
+
 /// A container runtime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are those of the programs")]

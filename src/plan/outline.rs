@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use woodward_engine::spec::{Child, Children, Kind, Order, Shutdown, Supervisor, after};
 
-use super::Plan;
+use super::{Plan, WorkerPlan};
 
 /// Returns the children of a supervisor. A template counts as one child.
 pub fn children(supervisor: &Supervisor) -> &[Child] {
@@ -41,8 +41,16 @@ pub fn is_cyclic(children: &[Child]) -> bool {
 /// Returns the chain of children that takes longest to stop, in stop order. Each index comes with that
 /// child's stop time, which is `None` if it is unlimited.
 pub fn slowest_stop(supervisor: &Supervisor) -> Vec<(usize, Option<Duration>)> {
+    slowest_stop_with_hooks(supervisor, &[])
+}
+
+/// Like [`slowest_stop`], but includes the `after_stop` hooks of these workers.
+pub(crate) fn slowest_stop_with_hooks(
+    supervisor: &Supervisor,
+    workers: &[WorkerPlan],
+) -> Vec<(usize, Option<Duration>)> {
     let children = children(supervisor);
-    let times: Vec<Option<Duration>> = children.iter().map(stop_time).collect();
+    let times: Vec<Option<Duration>> = children.iter().map(|child| stop_time(child, workers)).collect();
     if supervisor.order == Order::Listed {
         return (0..children.len()).rev().map(|at| (at, times[at])).collect();
     }
@@ -60,19 +68,33 @@ pub fn slowest_stop(supervisor: &Supervisor) -> Vec<(usize, Option<Duration>)> {
 }
 
 /// Returns how long a child may take to stop, or `None` if there is no limit.
-fn stop_time(child: &Child) -> Option<Duration> {
+fn stop_time(child: &Child, workers: &[WorkerPlan]) -> Option<Duration> {
     let own = match child.shutdown {
-        Shutdown::BrutalKill => return Some(Duration::ZERO),
+        Shutdown::BrutalKill => Some(Duration::ZERO),
         Shutdown::Time(time) => Some(time),
         Shutdown::Infinity => None,
     };
     match &child.kind {
+        Kind::Worker(worker) if workers.get(worker.key.0 as usize).is_some_and(has_after_stop) => {
+            own.map(|time| time.saturating_add(after_stop_timeout(time)))
+        }
         Kind::Worker(_) => own,
-        Kind::Supervisor(supervisor) => match (own, total(&slowest_stop(supervisor))) {
+        Kind::Supervisor(supervisor) => match (own, total(&slowest_stop_with_hooks(supervisor, workers))) {
             (Some(own), Some(below)) => Some(own.min(below)),
             (own, below) => own.or(below),
         },
     }
+}
+
+/// Returns whether a service has `after_stop` hooks other than woodward's own.
+pub(crate) fn has_after_stop(plan: &WorkerPlan) -> bool {
+    plan.after_stop.iter().any(|command| !super::container::is_internal_hook(command))
+}
+
+/// Returns the timeout of the `after_stop` hooks of a service with this `shutdown`. Those of a service that is
+/// killed at once get the default `shutdown`.
+pub(crate) fn after_stop_timeout(shutdown: Duration) -> Duration {
+    if shutdown.is_zero() { Duration::from_secs(5) } else { shutdown }
 }
 
 /// Returns the total time of a chain from [`slowest_stop`], or `None` if there is no limit.
@@ -83,7 +105,7 @@ pub fn total(chain: &[(usize, Option<Duration>)]) -> Option<Duration> {
 /// Returns the longest time that the tree may take to stop, rounded up to seconds, or `None` if there is no
 /// limit.
 pub fn longest_stop(plan: &Plan) -> Option<Duration> {
-    let below = total(&slowest_stop(&plan.tree.root));
+    let below = total(&slowest_stop_with_hooks(&plan.tree.root, &plan.workers));
     let time = match (plan.tree.shutdown, below) {
         (Some(own), Some(below)) => own.min(below),
         (own, below) => own.or(below)?,

@@ -322,7 +322,7 @@ impl PlanFormatter<'_> {
 
     fn write_stop_time(&mut self) {
         let root = &self.plan.tree.root;
-        let chain = outline::slowest_stop(root);
+        let chain = outline::slowest_stop_with_hooks(root, &self.plan.workers);
         let most = longest_stop(self.plan);
         let most = most.map_or_else(|| "no time limit".to_owned(), |most| format!("at most {}", show(most)));
         let one = |(at, time): &(usize, Option<Duration>)| {
@@ -341,7 +341,8 @@ pub(crate) fn next_runs(schedule: &crate::plan::schedule::Schedule) -> impl Iter
 
 /// Returns the longest time that stopping the tree can take, or `None` if it has no limit.
 pub(crate) fn longest_stop(plan: &Plan) -> Option<Duration> {
-    match (plan.tree.shutdown, outline::total(&outline::slowest_stop(&plan.tree.root))) {
+    let chain = outline::slowest_stop_with_hooks(&plan.tree.root, &plan.workers);
+    match (plan.tree.shutdown, outline::total(&chain)) {
         (Some(deadline), Some(sum)) => Some(deadline.min(sum)),
         (deadline, sum) => deadline.or(sum),
     }

@@ -144,6 +144,44 @@ fn hooks_run_around_the_service_and_receive_its_exit_status() {
 }
 
 #[test]
+fn after_stop_has_its_own_timeout_when_the_service_had_to_be_killed() {
+    let service = |id: &str, shutdown: &str, seconds: u32| {
+        format!(
+            "[[child]]\nid = '{id}'\nshutdown = '{shutdown}'\nready.log = 'up'\n\
+             command = ['sh', '-c', 'trap \"\" TERM; echo up; exec sleep 1000']\n\
+             after_stop = ['sh', '-c', 'sleep {seconds}; echo {id} >>log']\n"
+        )
+    };
+    let services =
+        [service("slow", "5s", 2), service("brutal", "brutal_kill", 2), service("hung", "2s", 1000)];
+    let bed = Bed::up(&format!("id = 't'\norder = 'dependencies'\n{}", services.concat()));
+    assert!(bed.client_ok(&["plan", "tree.toml"]).contains("at most 10s"));
+
+    bed.client_ok(&["stop", "slow", "brutal", "hung"]);
+    let mut finished = lines(&bed);
+    finished.sort();
+    assert_eq!(finished, ["brutal", "slow"]);
+
+    let events = bed.client_ok(&["events"]);
+    assert_eq!(events.matches("killed because it timed out").count(), 1, "{events}");
+    assert!(!events.contains("has not exited"), "{events}");
+    bed.stop();
+}
+
+#[test]
+fn the_deadline_of_a_supervisor_limits_the_after_stop_hooks_below_it() {
+    let bed = Bed::up(
+        "id = 't'\n[[child]]\nid = 'outer'\nshutdown = '1s'\n[[child.child]]\nid = 'inner'\n\
+         [[child.child.child]]\nid = 's'\nshutdown = '1h'\nready.log = 'up'\nafter_stop = 'sleep 1000'\n\
+         command = ['sh', '-c', 'trap \"\" TERM; echo up; exec sleep 1000']\n",
+    );
+
+    bed.client_ok(&["stop", "outer"]);
+    assert!(bed.client_ok(&["events"]).contains("after_stop sleep: killed because it timed out"));
+    bed.stop();
+}
+
+#[test]
 fn a_failing_hook_is_a_failed_start_and_leaves_nothing_running() {
     fn check(hook: &str, reason: &str) {
         let text = format!(

@@ -142,6 +142,20 @@ impl Engine {
         })
     }
 
+    /// Returns how long the cleanup after the exit of a stopping generation may take under the deadlines of the
+    /// supervisors above it, or `None` if they have none.
+    #[doc(hidden)]
+    pub fn cleanup_limit(&self, generation: crate::Gen) -> Option<Duration> {
+        let child_index = *self.generations.get(&generation)?;
+        let has_share = self.node_of(child_index).deadline.is_some()
+            && self.child[child_index].shutdown() != Shutdown::BrutalKill;
+        let share = self.stop_timeout(child_index).filter(|_| has_share);
+
+        let upwards = std::iter::successors(Some(child_index), |&below| self.node_of(below).child);
+        let deadlines = upwards.filter_map(|below| self.node_of(below).deadline.as_ref());
+        deadlines.map(|deadline| deadline.end.since(self.now)).chain(share).min()
+    }
+
     /// Moves the stop timeout of a generation or, if it has been `killed`, the time at which it counts as
     /// stuck.
     pub(crate) fn move_stop_timer(&mut self, generation: crate::Gen, to: crate::Time, killed: bool) {

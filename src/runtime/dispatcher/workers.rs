@@ -3,6 +3,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use woodward_engine::Input as EngineInput;
 use woodward_engine::{Event, Exit, FailedStart, Gen, Incident, Key, PathId, Time};
@@ -20,6 +21,10 @@ use crate::runtime::worker::{Child, StartError, WorkerEvent, WorkerState};
 
 /// A generation is killed if its worker panics more often than this.
 const MAX_PANICS: u32 = 3;
+/// The least time that `after_stop` hooks get, and the time that they may take to exit when they are killed.
+const HOOK_MARGIN: Duration = Duration::from_secs(1);
+/// Stands in for an unlimited time, because a timer of the engine can only be moved.
+const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 /// A generation that has a worker and has not finished.
 pub(super) struct LiveGeneration {
@@ -185,6 +190,7 @@ impl Dispatcher {
                 self.finish_generation(generation, path);
                 self.feed_engine(Event::Ended { generation, exit });
             }
+            WorkerEvent::AfterStopBegan => self.allow_after_stop(generation),
             WorkerEvent::EvidenceHookStarted(within) => self.evidence_hook_started(generation, within),
             WorkerEvent::EvidenceCollected => self.evidence_collected(generation),
             WorkerEvent::Crashed { pid, signal } => live.details_mut().evidence.crash = Some((pid, signal)),
@@ -243,6 +249,21 @@ impl Dispatcher {
                     self.feed_engine(Event::Extended { generation, by });
                 }
             }
+        }
+    }
+
+    /// Gives the `after_stop` hooks of a stopped service their own time, however much the service has used.
+    fn allow_after_stop(&mut self, generation: Gen) {
+        let Some(live) = self.live.get(&generation).filter(|_| !self.stop_means_kill(generation)) else {
+            return;
+        };
+        let limit = self.engine.cleanup_limit(generation).map(|limit| limit.max(HOOK_MARGIN));
+        let time = live.worker.limit_after_stop(limit).unwrap_or(NO_TIMEOUT);
+
+        // Only one of the two timers is running. It expires if the worker cannot kill the hooks.
+        let to = clock::now() + time + HOOK_MARGIN;
+        for killed in [false, true] {
+            self.feed_engine(EngineInput::MoveStopDeadline { generation, to, killed });
         }
     }
 

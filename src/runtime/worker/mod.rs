@@ -75,6 +75,8 @@ pub(super) enum WorkerEvent {
     StopSignalDue,
     /// The service's `stop.input` has been typed.
     StopInputTyped,
+    /// The service has exited in a stop, and its `after_stop` hooks need a timeout.
+    AfterStopBegan,
     /// The `before_kill` hook has been executed, and has this timeout.
     EvidenceHookStarted(Duration),
     /// The `before_kill` hook is over.

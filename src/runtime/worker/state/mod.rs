@@ -42,7 +42,7 @@ use crate::os::credentials::CredentialStore;
 use crate::os::notify::NotifyServer;
 use crate::os::pressure::Pressure;
 use crate::os::{self, ExitStatus, Os, Program, SpawnError, clock};
-use crate::plan::container::OWN;
+use crate::plan::container::is_internal_hook;
 use crate::plan::{Probe, WorkerPlan};
 use crate::record::Stream;
 use crate::runtime::console::{Consoles, OpenTerminal};
@@ -120,11 +120,6 @@ impl Child {
     pub(in crate::runtime) fn can_repeat_readiness(&self) -> bool {
         self.plan.ready.as_ref().is_some_and(Probe::repeats) && self.plan.after_ready.is_empty()
     }
-}
-
-/// Returns whether a hook was added by woodward itself, to remove a container or stop a unit.
-pub(super) fn is_internal_hook(command: &[String]) -> bool {
-    command.first().is_some_and(|program| program == OWN)
 }
 
 /// Returns whether a child has no hooks, readiness probe or stop command, so that it needs no actor.

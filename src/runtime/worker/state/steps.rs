@@ -3,12 +3,14 @@
 //! A step function returns the next step, or `None` if it has to wait for an event.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use woodward_engine::{Exit, Reason};
 
-use super::{Goal, Helper, Leftovers, MainProcess, Outcome, Readiness, Step, WorkerState, is_internal_hook};
+use super::{Goal, Helper, Leftovers, MainProcess, Outcome, Readiness, Step, WorkerState};
 use crate::os::{ExitStatus, Hook, Role, Scope, SpawnError, clock};
-use crate::plan::container::TIDYING;
+use crate::plan::container::{TIDYING, is_internal_hook};
+use crate::plan::outline::{after_stop_timeout, has_after_stop};
 use crate::plan::{KillMode, Probe};
 use crate::record::format;
 use crate::runtime::command;
@@ -332,7 +334,7 @@ impl WorkerState {
         progress.leftovers = Leftovers::Unknown;
         progress.hooks_timed_out = false;
         if progress.goal == Goal::Kill {
-            // That kill was meant for the main process. The hooks may run until the kill is repeated.
+            // That kill was meant for the main process. The hooks have their own timeout.
             progress.killed = true;
             progress.goal = Goal::Stop;
         }
@@ -351,10 +353,28 @@ impl WorkerState {
             progress.rare().cleanup_deadline = own.then(|| clock::now() + TIDYING);
             progress.rare().queue_time = Default::default();
         }
-        if let (Goal::Run, true, Some(time)) = (progress.goal, hooks, self.child.shutdown) {
-            let time = if own { time.max(TIDYING) } else { time };
-            self.start_hook_timeout(time, progress.lazy.since);
+        let is_requested = progress.goal > Goal::Run;
+        drop(progress);
+
+        if is_requested && has_after_stop(&plan) {
+            self.report(WorkerEvent::AfterStopBegan);
+        } else if !is_requested && hooks {
+            self.limit_after_stop(None);
         }
+    }
+
+    /// Starts the timeout of the `after_stop` hooks, shortened to `limit`, and returns it.
+    pub(in crate::runtime) fn limit_after_stop(
+        self: &Arc<WorkerState>,
+        limit: Option<Duration>,
+    ) -> Option<Duration> {
+        let own = self.plan().after_stop.iter().any(|command| is_internal_hook(command));
+        let time = self.child.shutdown.map(after_stop_timeout).into_iter().chain(limit).min()?;
+        let time = if own { time.max(TIDYING) } else { time };
+
+        let began = self.lock().lazy.since;
+        self.start_hook_timeout(time, began);
+        Some(time)
     }
 
     fn step_after_stop(self: &Arc<WorkerState>, n: usize) -> Option<Step> {

@@ -53,8 +53,8 @@ pub(in crate::runtime) enum ProbeStart {
 }
 
 impl WorkerState {
-    /// Starts the timeout of the `after_stop` hooks after an unrequested exit. `began` identifies the run of
-    /// a lazy service, whose later hooks have their own timeout.
+    /// Starts the timeout of the `after_stop` hooks. `began` identifies the run of a lazy service, whose later
+    /// hooks have their own timeout.
     pub(super) fn start_hook_timeout(self: &Arc<WorkerState>, time: Duration, began: Time) {
         let worker = Arc::downgrade(self);
         let mut end = clock::now() + time;
