@@ -25,9 +25,13 @@ pub(crate) enum AnyDeviation {
     LeftoversKilled,
     /// No daemon looks for problems.
     FewerAlerts,
+    /// systemd ignores the stop of a unit that is inactive.
+    StopWhileWaiting,
 }
 
-use AnyDeviation::{DependentsCount, FewerAlerts, LeftoversKilled, ManualStartCounts, NoBusy, Rendered};
+use AnyDeviation::{
+    DependentsCount, FewerAlerts, LeftoversKilled, ManualStartCounts, NoBusy, Rendered, StopWhileWaiting,
+};
 
 impl AnyDeviation {
     /// Returns all deviations.
@@ -38,6 +42,7 @@ impl AnyDeviation {
             NoBusy,
             LeftoversKilled,
             FewerAlerts,
+            StopWhileWaiting,
         ])
     }
 
@@ -49,6 +54,7 @@ impl AnyDeviation {
             ManualStartCounts => "manual-start-counts",
             NoBusy => "no-busy",
             FewerAlerts => "fewer-alerts",
+            StopWhileWaiting => "stop-while-waiting",
             LeftoversKilled => "leftovers-killed",
         }
     }
@@ -64,6 +70,9 @@ impl AnyDeviation {
             }
             FewerAlerts => {
                 "alerts report only parked services and supervisors that stay down after giving up"
+            }
+            StopWhileWaiting => {
+                "a child that was stopped with a dependency in its `restart_with` returns with it, even after systemctl stop"
             }
             NoBusy => {
                 "systemd stops and restarts a service without waiting while it is busy, and never runs `busy.drain` or `busy.resume`"
@@ -84,7 +93,7 @@ impl AnyDeviation {
         match self {
             Rendered(deviation) => deviation.is_heavy(),
             NoBusy => true,
-            DependentsCount | ManualStartCounts | LeftoversKilled | FewerAlerts => false,
+            DependentsCount | ManualStartCounts | LeftoversKilled | FewerAlerts | StopWhileWaiting => false,
         }
     }
 }
@@ -128,7 +137,7 @@ pub(crate) fn find<'a>(
     is_native: impl Fn(&str) -> bool,
 ) -> Vec<Occurrence<'a>> {
     let mut planned = Vec::new();
-    find_uncontained(&plan.tree.root, &plan.tree.id, false, &mut planned);
+    find_in_supervisor(&plan.tree.root, &plan.tree.id, false, &mut planned);
     planned.extend(
         supervisors_of(plan, |worker| worker.busy.is_some()).map(|path| Occurrence::at(path, NoBusy)),
     );
@@ -153,9 +162,14 @@ fn supervisors_of(plan: &Plan, matches: fn(&WorkerPlan) -> bool) -> impl Iterato
     paths.into_iter()
 }
 
-/// Adds the deviations of supervisors that contain failures. `is_inherited` is whether the supervisor above
-/// does so too.
-fn find_uncontained(supervisor: &Supervisor, path: &str, is_inherited: bool, into: &mut Vec<Occurrence<'_>>) {
+/// Adds the deviations that follow from the settings of supervisors. `is_inherited` is whether the supervisor
+/// above contains failures.
+fn find_in_supervisor(
+    supervisor: &Supervisor,
+    path: &str,
+    is_inherited: bool,
+    into: &mut Vec<Occurrence<'_>>,
+) {
     if supervisor.contains_failures && !is_inherited {
         into.push(Occurrence::at(path, ManualStartCounts));
     }
@@ -163,9 +177,13 @@ fn find_uncontained(supervisor: &Supervisor, path: &str, is_inherited: bool, int
         into.push(Occurrence::at(path, DependentsCount));
     }
 
+    if supervisor.list().iter().any(|child| !child.restart_with().is_empty()) {
+        into.push(Occurrence::at(path, StopWhileWaiting));
+    }
+
     for child in supervisor.list() {
         if let Kind::Supervisor(below) = &child.kind {
-            find_uncontained(below, &format!("{path}/{}", child.id), supervisor.contains_failures, into);
+            find_in_supervisor(below, &format!("{path}/{}", child.id), supervisor.contains_failures, into);
         }
     }
 }

@@ -7,6 +7,8 @@
 //! | stopped | these, or `StopPropagatedFrom=` | stopped in the same transaction |
 //! | started | `After=` | delayed until it is up, if they are also starting |
 //!
+//! The units of `restart_with` propagate both, which a follower declares with `X-RestartWith=`.
+//!
 //! Nothing propagates through an inactive unit. `After=` orders the jobs of a transaction, and stops run in
 //! reverse order.
 //!
@@ -18,6 +20,7 @@ use std::sync::Arc;
 
 use woodward_engine::spec::{Kind, Strategy, Tree};
 
+use super::native::followers::RESTART_WITH;
 use super::read::{Entry, Loaded, SearchPath};
 use super::readiness::RELIES_ON;
 use super::supervised::RunCommand;
@@ -60,8 +63,10 @@ const WITHOUT_RESTART: &[&str] = &[
 ];
 
 /// The dependencies that propagate a restart, and those that propagate a stop.
-const PROPAGATES_RESTART: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo"];
-const PROPAGATES_STOP: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo", "StopPropagatedFrom"];
+const PROPAGATES_RESTART: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo", RESTART_WITH];
+const SYSTEMD_PROPAGATES_RESTART: &[&str] = &["PartOf", "Requires", "Requisite", "BindsTo"];
+const PROPAGATES_STOP: &[&str] =
+    &["PartOf", "Requires", "Requisite", "BindsTo", "StopPropagatedFrom", RESTART_WITH];
 
 /// A set of unit files and the dependencies between them.
 #[derive(Debug)]
@@ -394,14 +399,25 @@ pub(crate) fn forecast_with_pending(
     }
 
     let stays: BTreeSet<String> = up.difference(&gone).cloned().collect();
+    let restarted = new.restarted(&changed.keys().cloned().collect(), &stays);
+
+    // A follower whose link is new has to be restarted directly.
+    for (name, unit) in new.units.iter().filter(|(name, _)| restarted.contains_key(*name)) {
+        let had_link = old.unit(name).is_some_and(|old| !old.units(RESTART_WITH).is_empty());
+        if !had_link && unit.units(RESTART_WITH).iter().any(|(other, ..)| restarted.contains_key(other)) {
+            changed.entry(name.clone()).or_insert_with(|| Because::Keys(vec![RESTART_WITH.to_owned()]));
+        }
+    }
+    let by_systemd = new.propagate(&changed.keys().cloned().collect(), &stays, SYSTEMD_PROPAGATES_RESTART);
+
     let mut begins: BTreeMap<String, (What, Because)> = BTreeMap::new();
-    for (name, follows) in new.restarted(&changed.keys().cloned().collect(), &stays) {
+    for (name, follows) in restarted {
         let because = changed.get(&name).cloned().or(follows).unwrap_or(Because::Wanted);
         begins.insert(name, (What::Restart, because));
     }
 
-    // A restart pulls units in, as a start does.
-    let pulled = begins.keys().flat_map(|name| new.pulls(name));
+    // A restart pulls units in, as a start does. That of a follower leaves its stopped children down.
+    let pulled = by_systemd.keys().flat_map(|name| new.pulls(name));
     let pulled = pulled.filter(|name| new.unit(name).is_some_and(|unit| !is_job(unit)));
     let wanted = pulled.chain(wanted.iter().cloned()).collect();
     for (name, because) in units_to_start(old, new, &stays, &wanted) {

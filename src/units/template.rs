@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::native::followers;
 use super::{Deviates, Deviation, Line, Rendering, Unit};
 use crate::plan::{WorkerPlan, argument_names, instantiate};
 use crate::tree::keys::{self, Kind};
@@ -67,6 +68,7 @@ const KEYS_WITH_SPECIFIERS: &[&str] = &[
     "User",
     "Wants",
     "WorkingDirectory",
+    followers::RESTART_WITH,
 ];
 
 /// The result of merging a tree's renderings for all values of a variable.
@@ -247,7 +249,7 @@ fn instance_units(value: &str, rendering: &Rendering) -> BTreeMap<String, Unit> 
 /// the service's command even if another key made it a shell script.
 fn is_user_text(line: &Line) -> bool {
     let kind = keys::find_of_service(line.why.key).map(|found| found.key.kind);
-    line.key == "ExecStart"
+    line.key == "ExecStart" && line.why.key != followers::KEY
         || line.why.key == "description"
         || kind.is_some_and(|kind| kind.is_command() || matches!(kind, Kind::Environment))
 }

@@ -14,6 +14,10 @@ pub struct Manager {
     root: Option<PathBuf>,
 }
 
+/// The properties that show how the last run of a unit has ended.
+pub(crate) const RUN_PROPERTIES: &str = "ActiveState,Result,RemainAfterExit,ExecMainExitTimestampMonotonic,\
+    InactiveExitTimestampMonotonic,ActiveEnterTimestampMonotonic,ActiveExitTimestampMonotonic";
+
 /// The output of `systemctl show` for one unit.
 pub(crate) struct UnitProperties(pub(super) String);
 
@@ -31,6 +35,32 @@ impl UnitProperties {
     /// Returns whether systemd has queued or begun a start, stop or reload of the unit.
     pub(crate) fn has_job(&self) -> bool {
         !["", "0"].contains(&self.get("Job"))
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        ["active", "reloading", "refreshing"].contains(&self.get("ActiveState"))
+    }
+
+    /// Returns whether a unit that is down was stopped while it was up. It needs [`RUN_PROPERTIES`].
+    pub(crate) fn was_stopped(&self) -> bool {
+        self.was_up() && !self.has_exited() && self.get("Result") != "watchdog"
+    }
+
+    /// Returns whether a unit that is down has exited normally by itself. It needs [`RUN_PROPERTIES`].
+    pub(crate) fn has_finished(&self) -> bool {
+        self.was_up() && self.has_exited() && self.get("Result") == "success"
+    }
+
+    fn was_up(&self) -> bool {
+        let began = self.number("InactiveExitTimestampMonotonic");
+        began > 0 && self.number("ActiveEnterTimestampMonotonic") >= began
+    }
+
+    /// A stopped unit leaves the active state before its process exits. A process that exits by itself is
+    /// first.
+    fn has_exited(&self) -> bool {
+        self.get("RemainAfterExit") != "yes"
+            && self.number("ExecMainExitTimestampMonotonic") <= self.number("ActiveExitTimestampMonotonic")
     }
 
     /// Returns the values of a property that has one line for each.

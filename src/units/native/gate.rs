@@ -18,8 +18,8 @@ use woodward_engine::spec::{
 };
 
 use super::layout::{Layout, Node, NodeIndex, NodeKind};
-use super::restart_options;
 use super::waits::{self, Wait};
+use super::{followers, restart_options};
 use crate::units::{Options, Scope, Section, Unit, escape};
 
 /// The signal that kills an anchor when its supervisor gives up. No other exit uses it.
@@ -42,7 +42,7 @@ impl Admission {
         let mut terms = Vec::new();
         let mut waits = Vec::new();
         let mut skip = SKIP;
-        for word in words {
+        for word in words.filter(|word| *word != followers::FLAG) {
             let status = word.strip_prefix("--skip-status=").or_else(|| word.strip_prefix("skip="));
             match (Wait::parse(word), status.and_then(|status| status.parse().ok())) {
                 (Some(wait), _) => waits.push(wait),
@@ -63,6 +63,7 @@ pub fn of_child(layout: &Layout<'_>, at: NodeIndex, options: &Options, unit: &mu
     let mut words = vec!["%n".to_owned()];
     words.extend(restart_options::format(&terms(layout, at, supervisor)));
     words.extend(waits::of_child(layout, at).iter().map(|wait| escape::word(&wait.to_string())));
+    words.extend((!followers::followed(layout, at).is_empty()).then(|| followers::FLAG.to_owned()));
     if let NodeKind::Worker(worker) | NodeKind::Template(worker) = layout.nodes[at].kind {
         words.extend(skip_option(worker));
     }

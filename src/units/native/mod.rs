@@ -6,6 +6,7 @@
 //! order       After=, ….target   start and stop order
 //! waits       ExecCondition=     siblings that have failed to start
 //! strategy    PartOf=            which units restart together
+//! followers   ….link.service     restart_with
 //! gate        ExecCondition=     intensity, period, exhausted, backoff, limit, retry_after
 //! exits       ExecStopPost=      auto_shutdown, essential
 //! first_start ExecStopPost=      initial_start
@@ -27,6 +28,7 @@ mod deviations;
 mod exits;
 mod external;
 mod first_start;
+pub(crate) mod followers;
 pub mod gate;
 mod layout;
 mod log_files;
@@ -54,6 +56,7 @@ use layout::{Layout, NodeIndex, NodeKind};
 pub fn render(plan: &Plan, options: &Options) -> Result<Rendering, Error> {
     let layout = Layout::new(plan, options);
     external::refuse_providers(plan)?;
+    followers::refuse_lazy(&layout)?;
     let has_min_uptime = |kind: &NodeKind<'_>| match kind {
         NodeKind::Worker(worker) | NodeKind::Template(worker) => {
             worker.limit.as_ref().is_some_and(|limit| limit.min_uptime.is_some())
@@ -138,6 +141,7 @@ fn render_node(
     order::add_lines(layout, at, &mut unit);
     gate::of_child(layout, at, options, &mut unit);
     strategy::add_lines(layout, at, &mut unit);
+    let for_following = followers::units(layout, at, options, &mut unit);
     first_start::add_lines(layout, at, options, &mut unit);
     exits::add_alert(layout, at, options, &mut unit);
     // These come last, because the commands above would take the stop of the tree for an operator's.
@@ -145,4 +149,5 @@ fn render_node(
 
     rendering.units.push(unit);
     rendering.units.extend(beside);
+    rendering.units.extend(for_following);
 }

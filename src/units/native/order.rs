@@ -150,7 +150,7 @@ fn has_target(layout: &Layout<'_>, at: NodeIndex) -> bool {
 
 /// Returns the units that represent a node and its descendants. Templates are left out, because they cannot
 /// be named in a dependency.
-fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
+pub fn subtree_units(layout: &Layout<'_>, at: NodeIndex) -> Vec<String> {
     let place = &layout.nodes[at];
     match place.kind {
         NodeKind::Supervisor(_) if has_target(layout, at) => {

@@ -75,7 +75,7 @@ pub fn out(name: &str, text: &str) -> Vec<(String, String)> {
                 let literal = if line.starts_with("ExecStopPost=-:") { ":" } else { "" };
                 format!("ExecStopPost=-{literal}{}", words.trim_start_matches("-- "))
             }
-            "needs" | "retry" => line.to_owned(),
+            "needs" | "retry" | "unlink" | "follow" => line.to_owned(),
             "up" => format!("ExecStartPost=/bin/true {UP}"),
             "ended" => {
                 helper(&above, "abort", above_path, helper_service(""));

@@ -20,6 +20,9 @@ pub(crate) enum Rule {
     Behind,
     /// The sibling is an earlier supervisor, which must finish starting before the child's first start.
     First,
+    /// Like `After`, but the sibling is passed over if it stays down. This applies while the child returns
+    /// with a dependency in its `restart_with`.
+    UnlessDown,
 }
 
 /// A sibling's unit and the condition that it must meet.
@@ -32,7 +35,7 @@ pub(crate) struct Wait {
 impl Rule {
     fn name(self) -> &'static str {
         match self {
-            Rule::After => "after",
+            Rule::After | Rule::UnlessDown => "after",
             Rule::Behind => "behind",
             Rule::First => "first",
         }

@@ -18,6 +18,7 @@ mod escaping;
 mod external;
 mod failures;
 mod field;
+mod followers;
 mod incident;
 mod output;
 mod process;
@@ -131,6 +132,12 @@ fn realistic_random_trees_behave_the_same_as_units() {
     let (failures, log_files) = (total(|verdict| verdict.failed_starts), total(|verdict| verdict.log_files));
     println!("{failures} incidents had a failed start, and {log_files} log files were compared");
     assert!(failures > 0 && log_files > 0);
+}
+
+#[test]
+fn random_trees_with_followers_behave_the_same_as_units() {
+    let (seed, count) = (env_number("UNITS_SEED", 1), env_number("UNITS_TREES", 24));
+    check(&random_trees(random_tree::tree_with_followers, seed, count, Against::Units(|_, text| text)));
 }
 
 /// Runs each tree in `supervisors/` several times, with different incidents each time.

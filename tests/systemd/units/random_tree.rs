@@ -22,13 +22,19 @@ pub fn tree(id: &str, random: &mut Random) -> String {
 /// Like [`tree`], but the tree also has a one-shot that fails, scheduled jobs, users, log files in new
 /// directories, services that open `/dev/stdout` or `/dev/stderr`, and error statuses after a stop.
 pub fn realistic_tree(id: &str, random: &mut Random) -> String {
-    tree_with(id, random, &mut Extras { is_realistic: true, may_fail: true, log_files: 0 })
+    tree_with(id, random, &mut Extras { is_realistic: true, may_fail: true, ..Extras::default() })
+}
+
+/// Like [`tree`], but the root starts its children in dependency order, and some of them have `restart_with`.
+pub fn tree_with_followers(id: &str, random: &mut Random) -> String {
+    tree_with(id, random, &mut Extras { has_followers: true, ..Extras::default() })
 }
 
 /// The state of the additions that [`realistic_tree`] makes.
 #[derive(Default)]
 struct Extras {
     is_realistic: bool,
+    has_followers: bool,
     /// Whether a failing one-shot may still be added. Two of them would race for the restart limit.
     may_fail: bool,
     log_files: usize,
@@ -50,6 +56,10 @@ fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Rand
     };
     let strategy = random.pick(&["one_for_one", "one_for_all", "rest_for_one"]);
     let order = word(random, "listed", &["dependencies"], if extras.is_realistic { 50 } else { 20 });
+    let (strategy, order) = match table {
+        "" if extras.has_followers => ("one_for_one", "dependencies".to_owned()),
+        _ => (strategy, order),
+    };
     let auto_shutdown = word(random, "never", &["any_significant", "all_significant"], 25);
     let initial_start = word(random, "retry", &["fail"], if extras.is_realistic { 15 } else { 50 });
     writeln!(
@@ -63,6 +73,7 @@ fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Rand
     let below = if table.is_empty() { "child".to_owned() } else { format!("{table}.child") };
     let mut left = services;
     let mut elders: Vec<String> = Vec::new();
+    let mut temporary: Vec<String> = Vec::new();
     while left > 0 {
         if extras.is_realistic && random.chance(10) {
             let job = format!("[[{below}]]\nid = \"j{}\"\nkind = \"oneshot\"\n", elders.len());
@@ -81,8 +92,9 @@ fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Rand
         left -= part;
         let id = format!("{}{}", if nested { "s" } else { "w" }, elders.len());
         writeln!(text, "[[{below}]]\nid = {id:?}").expect("a string takes everything");
+        let mut after: Vec<&String> = Vec::new();
         if order == "dependencies" {
-            let after: Vec<&String> = elders.iter().filter(|_| random.chance(50)).collect();
+            after.extend(elders.iter().filter(|_| random.chance(50)));
             writeln!(text, "after = {after:?}").expect("a string takes everything");
         }
         let restart = match random.below(100) {
@@ -90,6 +102,12 @@ fn supervisor(text: &mut String, table: &str, services: usize, random: &mut Rand
             n if n < (if nested { 93 } else { 85 }) => "transient",
             _ => "temporary",
         };
+        if restart == "temporary" {
+            temporary.push(id.clone());
+        } else if extras.has_followers && !after.is_empty() {
+            after.retain(|elder| !temporary.contains(*elder) && random.chance(70));
+            writeln!(text, "restart_with = {after:?}").expect("a string takes everything");
+        }
         let oneshot = !nested && restart != "permanent" && random.chance(20);
         writeln!(text, "restart = {restart:?}").expect("a string takes everything");
         if auto_shutdown != "never" && restart != "permanent" && !oneshot && random.chance(60) {

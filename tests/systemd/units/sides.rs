@@ -170,7 +170,8 @@ impl Side for Native {
             let (Some(name), Some(active), Some(sub)) = (words.next(), words.nth(1), words.next()) else {
                 continue;
             };
-            if ["activating", "deactivating", "reloading"].contains(&active) {
+            let is_following = name.ends_with(".follow.service") && active == "active";
+            if is_following || ["activating", "deactivating", "reloading"].contains(&active) {
                 look.busy.extend(self.tree_of(name));
             }
             if let Some(stem) = name.strip_suffix(".timer").filter(|_| active == "active") {

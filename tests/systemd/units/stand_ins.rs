@@ -61,6 +61,9 @@ fn child(text: &mut String, of: &Child, table: &str) {
     if !of.after.is_empty() {
         key(text, "after", format!("{:?}", of.after));
     }
+    if !of.restart_with().is_empty() {
+        key(text, "restart_with", format!("{:?}", of.restart_with()));
+    }
     if of.significant {
         key(text, "significant", "true");
     }

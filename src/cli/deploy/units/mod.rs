@@ -90,6 +90,12 @@ enum UnitsCommand {
     /// Skip the run of a job while another unit is down
     #[command(hide = true)]
     Needs(admission::Args),
+    /// Stop a unit before a planned stop of a dependency in its `restart_with`
+    #[command(hide = true)]
+    Unlink(admission::Args),
+    /// Restart or stop a unit that has lost a dependency in its `restart_with`
+    #[command(hide = true)]
+    Follow(admission::Args),
     /// Retry a service whose process systemd cannot set up
     #[command(hide = true)]
     Retry(admission::Args),
@@ -155,6 +161,8 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Ended(args) => return admission::ended(&args),
         UnitsCommand::Close(args) => return admission::close(&args),
         UnitsCommand::Needs(args) => return admission::needs(&args),
+        UnitsCommand::Unlink(args) => return admission::following::unlink(&args),
+        UnitsCommand::Follow(args) => return admission::following::follow(&args),
         UnitsCommand::Retry(args) => return admission::launch::retry(&args),
         UnitsCommand::Parked(args) => return admission::alerts::parked(&args),
         UnitsCommand::Alert(args) => admission::alerts::run(&args),

@@ -9,6 +9,8 @@
 //! | `ExecStartPost=` | `up` | Records that the unit became ready. |
 //! | `ExecStopPost=` | `failed` | Makes the supervisor give up if a first start failed. |
 //! | `ExecStopPost=` | `ended` | Stops the supervisor or the tree after a final exit. |
+//! | `ExecStop=` of a link | `unlink` | Stops a follower before a planned stop of its dependency ([`following`]). |
+//! | `ExecStart=` of a watcher | `follow` | Restarts or stops a follower that has lost a dependency. |
 //! | `ExecStopPost=` of an anchor | `close` | Stops the units left below a supervisor that gave up. |
 //!
 //! The decisions are made by [`Account`], the supervisor's restart budget, which is stored in the anchor's
@@ -20,6 +22,8 @@
 
 pub(crate) mod alerts;
 mod essential;
+pub(crate) mod following;
+pub(crate) mod kept_down;
 pub(crate) mod launch;
 pub(crate) mod trial;
 mod waiting;
@@ -77,6 +81,17 @@ pub struct Args {
 /// Runs `units admit`: decides whether a unit may start, and waits for its backoff.
 pub fn admit(args: &Args) -> ExitCode {
     let Some((unit, words)) = args.words.split_first() else { return ExitCode::from(FAILED) };
+    let supervisor = Supervisor::from_state_dir(&args.state);
+
+    let status = decide(&supervisor, unit, words);
+    if status == ExitCode::SUCCESS {
+        supervisor.hand_down_notes(unit);
+        supervisor.resume_following(unit, words);
+    }
+    status
+}
+
+fn decide(supervisor: &Supervisor, unit: &str, words: &[String]) -> ExitCode {
     let signals = block_signals();
     let Admission { terms, mut waits, skip } = match Admission::parse(words.iter().map(String::as_str)) {
         Ok(admission) => admission,
@@ -86,8 +101,11 @@ pub fn admit(args: &Args) -> ExitCode {
         }
     };
 
-    let supervisor = Supervisor::from_state_dir(&args.state);
     let skipped = ExitCode::from(skip);
+    if supervisor.take_kept_down(unit) {
+        return skipped;
+    }
+    supervisor.relax_waits(unit, &mut waits);
     supervisor.forget_waiting(unit);
     supervisor.forget_failed_launch(unit);
     supervisor.start_waiters(unit);
@@ -212,7 +230,7 @@ pub fn up(args: &Args) -> ExitCode {
         book.account.is_up(&unit);
         book.save();
         let wanted = supervisor.property_of(&supervisor.unit, "Wants");
-        let mut children = wanted.split_whitespace().filter(|name| name.ends_with(".service"));
+        let mut children = kept_down::children(&supervisor.unit, &wanted);
         // The list is empty if systemd did not respond.
         if wanted.is_empty() || !book.account.were_all_up(&mut children) {
             break;

@@ -17,14 +17,14 @@ use std::time::Duration;
 use nix::sys::signalfd::SignalFd;
 use woodward_engine::Time;
 
-use super::{Supervisor, TIMEOUT_MARGIN, extend_start_timeout, sleep_until_signal};
+use super::{Supervisor, TIMEOUT_MARGIN, extend_start_timeout, kept_down, sleep_until_signal};
 use crate::os::clock;
 use crate::units::native::waits::{Rule, Wait};
 use crate::util::report::print_stderr;
 
 /// The shortest and the longest interval between two queries of systemd.
-const FIRST_INTERVAL: Duration = Duration::from_millis(20);
-const LONGEST_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const FIRST_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const LONGEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest wait for a skipped start to finish. It normally takes milliseconds.
 const SKIP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -44,7 +44,7 @@ pub(super) enum Outcome {
 
 /// A sibling's effect on the unit that waits for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Sibling {
+pub(super) enum Sibling {
     Ready,
     Starting,
     Down,
@@ -142,7 +142,7 @@ impl Supervisor {
         let _ = fs::remove_file(self.waiting_file(unit));
     }
 
-    fn note_waiting(&self, unit: &str, sibling: &str) {
+    pub(super) fn note_waiting(&self, unit: &str, sibling: &str) {
         let waiters = self.waiters_dir(sibling);
         // This fails if the directory exists. Any other failure shows in the write below.
         let _ = fs::create_dir(&waiters);
@@ -151,7 +151,7 @@ impl Supervisor {
         }
     }
 
-    fn is_waiting(&self, unit: &str) -> bool {
+    pub(super) fn is_waiting(&self, unit: &str) -> bool {
         self.waiting_file(unit).exists()
     }
 
@@ -164,13 +164,14 @@ impl Supervisor {
     }
 
     /// Returns the first sibling that is not ready, with its state.
-    fn first_unready<'w>(&self, waits: &'w [Wait]) -> Option<(&'w str, Sibling)> {
+    pub(super) fn first_unready<'w>(&self, waits: &'w [Wait]) -> Option<(&'w str, Sibling)> {
         let states = self.unit_states(&waits.iter().map(|wait| wait.unit.as_str()).collect::<Vec<_>>());
         let unknown = UnitState::default();
-        let judged = waits
-            .iter()
-            .map(|wait| (wait.unit.as_str(), self.judge(wait, states.get(&wait.unit).unwrap_or(&unknown))));
-        judged.into_iter().find(|(_, sibling)| *sibling != Sibling::Ready)
+        waits.iter().find_map(|wait| match self.judge(wait, states.get(&wait.unit).unwrap_or(&unknown)) {
+            Sibling::Ready => None,
+            Sibling::Down if wait.rule == Rule::UnlessDown => None,
+            sibling => Some((wait.unit.as_str(), sibling)),
+        })
     }
 
     fn judge(&self, wait: &Wait, state: &UnitState) -> Sibling {
@@ -180,7 +181,7 @@ impl Supervisor {
         match wait.rule {
             // If systemd does not respond, the sibling may be in any state.
             _ if state.0.is_empty() => Sibling::Starting,
-            Rule::After | Rule::Behind if state.is_changing() => Sibling::Starting,
+            rule if rule != Rule::First && state.is_changing() => Sibling::Starting,
             _ if state.is("active") || state.is("reloading") => {
                 if self.is_starting_below(&wait.unit, state) {
                     Sibling::Starting
@@ -195,7 +196,7 @@ impl Supervisor {
             Rule::Behind => Sibling::Ready,
             // A temporary child leaves its supervisor when it exits, and no sibling waits for it any more.
             Rule::After if state.get("Restart") == "no" && last_start().is_some() => Sibling::Ready,
-            Rule::After => Sibling::Down,
+            Rule::After | Rule::UnlessDown => Sibling::Down,
         }
     }
 
@@ -206,8 +207,7 @@ impl Supervisor {
         let Some(book) = below.lock_budget() else { return false };
         let is_over = book.account.over;
         drop(book);
-        let children: Vec<&str> =
-            state.get("Wants").split_whitespace().filter(|name| name.ends_with(".service")).collect();
+        let children: Vec<&str> = kept_down::children(unit, state.get("Wants")).collect();
         is_over
             || self.unit_states(&children).iter().any(|(name, child)| {
                 if child.is("active") {

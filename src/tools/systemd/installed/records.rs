@@ -8,7 +8,7 @@ use super::{Installed, Node, Role, daemon_of, runtime_directory};
 use crate::record::format::{is_within, parent, rfc3339};
 use crate::record::state::{Cause, ChildState, JobState, LastRun, Moment, Wanted};
 use crate::record::view::{Kind, State, blank};
-use crate::tools::systemd::admission::launch;
+use crate::tools::systemd::admission::{kept_down, launch};
 use crate::tools::systemd::systemctl::UnitProperties;
 use crate::util::report::{Code, Failure};
 
@@ -46,18 +46,28 @@ impl Installed {
 
         let mut records = Vec::new();
         let mut down: HashMap<&str, Wanted> = HashMap::new();
+        let mut awaited: HashMap<&str, &str> = HashMap::new();
         for node in &self.nodes {
             let Some(unit) = states.get(node.unit.as_str()) else { continue };
             let mut child = record(node, unit, now);
             self.add_failed_launch(node, unit, &mut child)?;
             self.add_auxiliaries(node, &states, &mut child);
 
-            if let Some(path) = self.awaited_sibling(node, &states).and_then(|name| paths.get(&*name)) {
+            let directory = runtime_directory(self.scope).join(&node.state_directory);
+            if child.state == State::Stopped && kept_down::has_finished(&directory, &node.unit) {
+                child.wanted = Wanted::Completed;
+                child.set_cause(Some(Cause::Ended { detail: "it has exited normally".to_owned() }));
+            }
+
+            let above = parent(&node.path).filter(|_| child.state == State::Stopped);
+            let own = self.awaited_sibling(node, &states).and_then(|name| paths.get(&*name).copied());
+            if let Some(path) = own.or_else(|| awaited.get(above?).copied()) {
+                awaited.insert(&node.path, path);
                 child.row.state = State::Waiting;
-                child.row.waits_for = Some((*path).to_owned());
+                child.row.waits_for = Some(path.to_owned());
                 child.row.manual = false;
                 child.wanted = Wanted::usual(child.kind, child.state);
-                child.set_cause(Some(Cause::WaitingFor { path: (*path).to_owned() }));
+                child.set_cause(Some(Cause::WaitingFor { path: path.to_owned() }));
             }
 
             if let Some((above, wanted)) = parent(&node.path).and_then(|above| down.get_key_value(above))
@@ -255,14 +265,7 @@ fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Optio
     let has_crashed = unit.number("NRestarts") > 0 && node.role != Role::External;
     let crash = has_crashed.then(|| failure(unit));
     let phase = unit.get("SubState");
-
-    // A stopped unit leaves the active state before its process exits. A process that exits by itself is
-    // first.
-    let began = unit.number("InactiveExitTimestampMonotonic");
-    let was_up = began > 0 && unit.number("ActiveEnterTimestampMonotonic") >= began;
-    let has_exited = unit.get("RemainAfterExit") != "yes"
-        && unit.number("ExecMainExitTimestampMonotonic") <= unit.number("ActiveExitTimestampMonotonic");
-    let was_stopped = was_up && !has_exited && unit.get("Result") != "watchdog";
+    let was_stopped = unit.was_stopped();
 
     match unit.get("ActiveState") {
         "active" if unit.has_job() => (State::Stopping, None, None),
@@ -281,7 +284,7 @@ fn standing(node: &Node, unit: &UnitProperties) -> (State, Option<Wanted>, Optio
             (State::Parked, None, Some(Cause::GaveUp { path: None, essential: false, last }))
         }
         "failed" if !was_stopped => (State::Parked, None, Some(failure(unit))),
-        _ if was_up && has_exited && !node.is_supervisor() && unit.get("Result") == "success" => {
+        _ if unit.has_finished() && !node.is_supervisor() => {
             (State::Stopped, Some(Wanted::Completed), Some(failure(unit)))
         }
         _ if node.started_through.is_none() && !node.is_root() => {

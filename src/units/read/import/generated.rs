@@ -15,6 +15,7 @@ use super::worker::ServiceImporter;
 use super::{Found, Imported};
 use crate::tree::write::{Node, string, table};
 use crate::units::native::UP;
+use crate::units::native::followers::RESTART_WITH;
 use crate::units::readiness::{DEVICE, EXTERNAL};
 use crate::util::values::durations::show;
 
@@ -90,7 +91,8 @@ impl Tree<'_> {
             members.iter().copied().filter(|at| !super::timer::is_job(graph, *at)).collect();
         let has_needs =
             |at: &usize| !services.contains(at) && services.iter().any(|to| self.job_needs(*at, *to));
-        let listed = is_listed(&services, &after) && !members.iter().any(has_needs);
+        let follows = |at: &usize| !graph.units[*at].loaded.units(RESTART_WITH).is_empty();
+        let listed = is_listed(&services, &after) && !members.iter().any(|at| has_needs(at) || follows(at));
 
         let strategy = self.strategy(&services);
         node.set("strategy", string(strategy));
@@ -120,6 +122,15 @@ impl Tree<'_> {
                 let before = children.iter().filter(|(_, other)| after[child_at].contains(other));
                 below.after =
                     before.map(|(path, _)| path.rsplit('/').next().unwrap_or(path).to_owned()).collect();
+            }
+
+            let followed = graph.units[*child_at].loaded.units(RESTART_WITH);
+            let is_followed = |at: usize| followed.iter().any(|(name, ..)| name == graph.name(at));
+            let followed = children.iter().filter(|(_, other)| is_followed(*other));
+            let ids: Vec<String> =
+                followed.map(|(path, _)| string(path.rsplit('/').next().unwrap_or(path))).collect();
+            if !ids.is_empty() {
+                below.set("restart_with", format!("[{}]", ids.join(", ")));
             }
 
             if let Some(all) = self.exit_stops_supervisor(*child_at, at) {
