@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ use woodward_engine::cluster::{Epoch, Name, Saved, Term, Timing, Value, failsafe
 
 use crate::cluster::store::codec::{self, Prefix};
 use crate::os::{clock, lease};
-use crate::util::atomic_file;
+use crate::runtime::durable::{Data, Durable};
 
 /// The file, and what was last written to it.
 pub(super) struct SavedFile {
@@ -26,8 +25,6 @@ pub(super) struct SavedFile {
     written: Option<SavedJson>,
     /// The state of failsafe mode for the next write.
     failsafe: FailsafeJson,
-    /// Whether the last write failed, in which case the file has been removed.
-    write_failed: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -69,7 +66,7 @@ struct HeldGroupJson {
 
 impl SavedFile {
     pub(super) fn new(path: PathBuf) -> SavedFile {
-        SavedFile { path, written: None, failsafe: FailsafeJson::default(), write_failed: false }
+        SavedFile { path, written: None, failsafe: FailsafeJson::default() }
     }
 
     /// Reads the state that an earlier daemon wrote under this keeper. The caller must get the deadline from
@@ -129,9 +126,8 @@ impl SavedFile {
         serde_json::from_slice(&fs::read(&self.path).ok()?).ok()
     }
 
-    /// Writes the state if it has changed. Returns true if this write succeeded after a failed one. Only the
-    /// first of consecutive errors is returned.
-    pub(super) fn write(&mut self, keeper: i32, saved: Option<Saved>, timing: Timing) -> io::Result<bool> {
+    /// Writes the state if it has changed.
+    pub(super) fn write(&mut self, durable: &Durable, keeper: i32, saved: Option<Saved>, timing: Timing) {
         let words = saved.map(|saved| SavedJson {
             keeper: process_identity(keeper),
             boot: boot(),
@@ -142,37 +138,12 @@ impl SavedFile {
             timing: Some([timing.beat, timing.hold, timing.wait]),
             failsafe: self.failsafe.clone(),
         });
-        if words == self.written && !self.write_failed {
-            return Ok(false);
+
+        if words != self.written {
+            let json = words.as_ref().and_then(|words| serde_json::to_vec(words).ok());
+            durable.copy(Data::ClusterState, self.path.clone(), json.map(Into::into));
+            self.written = words;
         }
-
-        let put = self.replace_file(words.as_ref()).or_else(|_| {
-            // With a stale file, the next daemon would run groups that other nodes own by now; without a
-            // file, it rejoins. On a full disk, removing the file also frees the space for the second
-            // attempt.
-            let _ = fs::remove_file(&self.path);
-            self.replace_file(words.as_ref())
-        });
-
-        let was_lost = std::mem::replace(&mut self.write_failed, put.is_err());
-        match put {
-            Ok(()) => {
-                self.written = words;
-                Ok(was_lost)
-            }
-            Err(_) if was_lost => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    fn replace_file(&self, words: Option<&SavedJson>) -> io::Result<()> {
-        let Some(words) = words else {
-            return match fs::remove_file(&self.path) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-                _ => Ok(()),
-            };
-        };
-        atomic_file::replace_unsynced(&self.path, serde_json::to_vec(words)?, atomic_file::ORDINARY)
     }
 }
 
@@ -230,25 +201,27 @@ fn process_identity(pid: i32) -> (i32, u64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::durable::tests::Fixture;
 
-    #[test]
-    fn a_failed_write_is_reported_once_and_leaves_no_stale_file() {
-        let dir = tempfile::tempdir().expect("a directory");
+    #[tokio::test]
+    async fn a_failed_write_is_reported_once_and_leaves_no_stale_file() {
+        let bed = Fixture::new();
         let keeper = i32::try_from(std::process::id()).expect("a process id");
-        let mut file = SavedFile::new(dir.path().join("cluster.json"));
+        let mut file = SavedFile::new(bed.path("cluster.json"));
         let of = |groups| Saved { term: Term(3), revision: 5, deadline: Time::default(), seen: 7, groups };
         let held = Held { group: "acs".into(), epoch: Epoch(7), up: true, stopping: None };
         let (before, after) = (of(vec![held]), of(Vec::new()));
-        assert!(matches!(file.write(keeper, Some(before.clone()), Timing::CALM), Ok(false)));
+        file.write(&bed.durable, keeper, Some(before.clone()), Timing::CALM);
         assert_eq!((file.read(keeper), file.timing()), (Some(before), Some(Timing::CALM)));
+
         // This makes the write fail, like a full disk.
-        let new = dir.path().join("cluster.new");
+        let new = bed.path("cluster.new");
         fs::create_dir(&new).expect("it is in the way");
-        assert!(file.write(keeper, Some(after.clone()), Timing::CALM).is_err());
+        file.write(&bed.durable, keeper, Some(after.clone()), Timing::CALM);
         assert_eq!(file.read(keeper), None, "the group has been given away");
-        assert!(matches!(file.write(keeper, Some(after.clone()), Timing::CALM), Ok(false)), "it was told");
+
         fs::remove_dir(&new).expect("there is room again");
-        assert!(matches!(file.write(keeper, Some(after.clone()), Timing::CALM), Ok(true)));
+        bed.wait_until(|| bed.reports() == ["not_kept", "kept_again"]).await;
         assert_eq!(file.read(keeper), Some(after));
     }
 }

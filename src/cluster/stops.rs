@@ -1,110 +1,68 @@
 //! Keeps the stops that etcd does not have yet in the state directory, so that they survive a reboot.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use tokio::sync::watch;
-use tokio::task::JoinSet;
 use woodward_engine::cluster::{Epoch, Name};
 
 use super::runner::RunnerContext;
-use crate::os::clock;
-use crate::record::Record;
-use crate::record::fact::FactLine;
-use crate::util::atomic_file;
-use crate::util::input::{self, hang};
+use crate::runtime::durable::{Data, Durable};
 
 type Stops = BTreeMap<Name, Epoch>;
 
-/// The file of the stops. A disk must not delay a heartbeat, so the file is written in the background, and a
-/// daemon that continues a lease reads a copy in the run state.
+/// The file of the stops. A disk must not delay a heartbeat, so a daemon that continues a lease reads a copy
+/// in the run state.
 pub(super) struct StopsFile {
-    stops: watch::Sender<Stops>,
+    durable: Durable,
+    stops: Stops,
+    file: Option<PathBuf>,
     copy: PathBuf,
 }
 
 impl StopsFile {
-    /// Reads the stops, and starts the writer.
-    pub(super) fn open(context: &RunnerContext, has_lease: bool, jobs: &mut JoinSet<()>) -> StopsFile {
+    pub(super) fn open(context: &RunnerContext, has_lease: bool) -> StopsFile {
         let RunnerContext { dispatcher, node, run, .. } = context;
-        let copy = run.join("cluster-stops.json");
         let file = dispatcher.durable_directory().map(|it| it.join(format!("{node}.cluster-stops.json")));
 
-        let known = load(file.as_ref().filter(|_| !has_lease).unwrap_or(&copy), &copy);
+        StopsFile::load(dispatcher.durable().clone(), file, run.join("cluster-stops.json"), has_lease)
+    }
 
-        let (stops, changes) = watch::channel(known);
-        if let Some(file) = file {
-            jobs.spawn(write_changes(file, changes, dispatcher.record().clone()));
+    fn load(durable: Durable, file: Option<PathBuf>, copy: PathBuf, has_lease: bool) -> StopsFile {
+        let epochs: Option<BTreeMap<String, u64>> = match file.as_ref().filter(|_| !has_lease) {
+            Some(file) => durable.read(&Data::ClusterStops, file),
+            None => durable.read_copy(&Data::ClusterStops, &copy),
+        };
+        let stops =
+            epochs.iter().flatten().map(|(group, epoch)| (group.as_str().into(), Epoch(*epoch))).collect();
+
+        // A reboot has removed the copy, and the previous daemon may not have reached the disk.
+        let loaded = StopsFile { durable, stops, file, copy };
+        if epochs.is_some() || !has_lease {
+            loaded.store();
         }
-        StopsFile { stops, copy }
+        loaded
     }
 
     pub(super) fn get(&self) -> Stops {
-        self.stops.borrow().clone()
+        self.stops.clone()
     }
 
-    pub(super) fn set(&self, stops: &Stops) {
-        if *self.stops.borrow() == *stops {
-            return;
+    pub(super) fn set(&mut self, stops: &Stops) {
+        if self.stops != *stops {
+            self.stops.clone_from(stops);
+            self.store();
         }
-
-        self.stops.send_replace(stops.clone());
-        write_copy(&self.copy, stops);
-    }
-}
-
-/// Reads the stops from `source`. A reboot has removed their copy, which the next daemon may need.
-fn load(source: &Path, copy: &Path) -> Stops {
-    let stops = read(source).unwrap_or_else(|error| {
-        tracing::warn!(%error, "cannot read the stopped failover groups from {}", source.display());
-        Stops::new()
-    });
-
-    if source != copy && !stops.is_empty() {
-        write_copy(copy, &stops);
-    }
-    stops
-}
-
-fn write_copy(copy: &Path, stops: &Stops) {
-    if let Err(error) = atomic_file::replace_unsynced(copy, encode(stops), atomic_file::ORDINARY) {
-        tracing::warn!(%error, "cannot copy the stopped failover groups to the run state");
-    }
-}
-
-fn read(file: &Path) -> io::Result<Stops> {
-    let epochs: BTreeMap<String, u64> = match input::read(file) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
-        json => serde_json::from_slice(&json?)?,
-    };
-
-    Ok(epochs.into_iter().map(|(group, epoch)| (group.into(), Epoch(epoch))).collect())
-}
-
-fn write(file: &Path, stops: &Stops) -> io::Result<()> {
-    if stops.is_empty() {
-        return atomic_file::remove(file);
     }
 
-    atomic_file::replace(file, encode(stops), atomic_file::ORDINARY)
-}
+    fn store(&self) {
+        let epochs: BTreeMap<&str, u64> =
+            self.stops.iter().map(|(group, epoch)| (&**group, epoch.0)).collect();
+        let json: Arc<[u8]> = serde_json::json!(epochs).to_string().into_bytes().into();
 
-fn encode(stops: &Stops) -> String {
-    let epochs: BTreeMap<&str, u64> = stops.iter().map(|(group, epoch)| (&**group, epoch.0)).collect();
-    serde_json::json!(epochs).to_string()
-}
-
-async fn write_changes(file: PathBuf, mut changes: watch::Receiver<Stops>, record: Record) {
-    while changes.changed().await.is_ok() {
-        let stops = changes.borrow_and_update().clone();
-        let target = file.clone();
-        let written = hang::in_background("stops", &[file.as_path()], move || write(&target, &stops)).await;
-
-        if let Err(error) = written {
-            let text = format!("cannot save the stopped failover groups in {}: {error}", file.display());
-            record.fact(FactLine::note(clock::wall(), 0, "", 0, "not_kept", text));
-            record.keep();
+        self.durable.copy(Data::ClusterStops, self.copy.clone(), Some(json.clone()));
+        if let Some(file) = &self.file {
+            self.durable.put(Data::ClusterStops, file.clone(), (!epochs.is_empty()).then_some(json).into());
         }
     }
 }
@@ -112,16 +70,22 @@ async fn write_changes(file: PathBuf, mut changes: watch::Receiver<Stops>, recor
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::durable::tests::Fixture;
 
-    #[test]
-    fn a_stop_from_before_a_reboot_reaches_the_next_daemon() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("durable.json");
-        let copy = dir.path().join("copy.json");
+    #[tokio::test]
+    async fn a_stop_from_before_a_reboot_reaches_the_next_daemon() {
+        let bed = Fixture::new();
+        let copy = bed.path("copy.json");
+        let load = |has_lease| {
+            StopsFile::load(bed.durable.clone(), Some(bed.path("durable.json")), copy.clone(), has_lease)
+        };
         let stops = Stops::from([(Name::from("core"), Epoch(7))]);
-        write(&file, &stops).unwrap();
 
-        assert_eq!(load(&file, &copy), stops);
-        assert_eq!(load(&copy, &copy), stops);
+        load(false).set(&stops);
+        bed.durable.synced(Data::ClusterStops).await.unwrap();
+        std::fs::remove_file(&copy).unwrap();
+
+        assert_eq!(load(false).get(), stops);
+        assert_eq!(load(true).get(), stops);
     }
 }

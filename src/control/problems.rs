@@ -114,8 +114,9 @@ async fn change<H>(
     let change = monitor(server)?.silence(path, lasts, who).await.ok_or_else(exiting)?;
 
     change.stored.map(|()| change.silences).map_err(|why| {
-        let error = format!("cannot store the silences: {why}; the change is in effect only until a reboot");
-        Problem::with_code(Code::Failed, error).hint("fix the disk, and repeat the command")
+        let error = format!("{why}; the change is in effect, but may not survive a reboot");
+        Problem::with_code(Code::Failed, error)
+            .hint("fix that error; woodward then stores the change by itself")
     })
 }
 

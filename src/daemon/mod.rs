@@ -295,6 +295,7 @@ async fn supervise(
         directory.finish().await;
     }
     if let DaemonExit::Code(_) = end {
+        handle.durable().close().await;
         runtime::applied::erase_secrets(&args.run);
     }
 
@@ -418,6 +419,7 @@ async fn finish(end: DaemonExit, handle: &runtime::Handle, os: &Os) -> u8 {
             code
         }
         DaemonExit::Replaced(successor) => {
+            handle.durable().flush().await;
             handle.record().close().await;
             background::flush();
             handle.record().save_line_times();

@@ -413,6 +413,7 @@ impl Hosted {
 
             handle.refuse_requests();
             // Flush first, because the program may exit as soon as it gets the result.
+            handle.durable().flush().await;
             handle.record().flush().await;
             // If no result is sent, the receiver reports `Lost`. The receiver may already be gone.
             let _ = last.map(|(_, how)| ending.end.send(how));

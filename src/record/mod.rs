@@ -22,6 +22,7 @@ pub mod format;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
 pub(crate) mod log_search;
+mod losses;
 mod output;
 pub(crate) use analysis::condition;
 #[cfg(feature = "full")]
@@ -172,6 +173,8 @@ struct Inner {
     observer: OnceLock<Arc<dyn Observer>>,
     places: Places,
     os: Option<Os>,
+    /// The runtime for timers, which other threads may need to start.
+    runtime: Option<tokio::runtime::Handle>,
     store: Mutex<EventStore>,
     #[cfg(feature = "full")]
     tally: Mutex<Tally>,
@@ -264,6 +267,7 @@ impl Record {
             streams: Mutex::new(Streams { saved: LineTimes::take(&places.run), ..Streams::default() }),
             places,
             os,
+            runtime: tokio::runtime::Handle::try_current().ok(),
             facts: broadcast::Sender::new(FOLLOWER_QUEUE),
             lines: broadcast::Sender::new(FOLLOWER_QUEUE),
         });

@@ -27,6 +27,7 @@
 //! | `boot` | Decides which trees a cold start can run. |
 //! | `console`, `operator` | Connect an operator to a service's terminal, or to a command in its environment. |
 //! | `saved` | Keeps the stops and variables that survive a reboot and a failover. |
+//! | `durable` | Writes what must survive a reboot, and reports what it cannot read or write. |
 //! | `running_values` | Checks and reports the limits, variables and commands that are really in effect. |
 //! | `programs`, `supervisord` | Change the groups of a `supervisord.conf`, and serve its event listeners. |
 //! | `command` | Runs helper commands for woodward itself. |
@@ -49,6 +50,7 @@ mod compat;
 mod console;
 pub(crate) mod directory;
 mod dispatcher;
+pub(crate) mod durable;
 pub(crate) mod dynamic;
 pub mod faults;
 mod generations;
@@ -133,6 +135,7 @@ pub struct Handle {
     revisions: Arc<changes::Revisions>,
     change_progress: Arc<changes::Progress>,
     saved: Arc<saved::Saved>,
+    durable: durable::Durable,
     /// The number of stop signals that [`Handle::end`] has sent.
     own_stop_signals: Arc<std::sync::atomic::AtomicUsize>,
     faults: Faults,
@@ -255,6 +258,7 @@ pub(crate) async fn start_with_saved(
     handle.changes().resume(snapshots);
     tokio::spawn(handle.clone().resume_deferred());
     tokio::spawn(handle.clone().tidy_saved());
+    tokio::spawn(handle.record.clone().check_history());
     (handle, ended)
 }
 
@@ -444,6 +448,11 @@ impl Handle {
     /// Returns the store of events and service output.
     pub fn record(&self) -> &Record {
         &self.record
+    }
+
+    /// Returns the writer of everything that must survive a reboot.
+    pub(crate) fn durable(&self) -> &durable::Durable {
+        &self.durable
     }
 
     /// Returns the running plans. Each call rebuilds them from their compact form.

@@ -60,7 +60,25 @@ pub(crate) fn create_directory(directory: &Path, mode: u32) -> io::Result<()> {
     missing.into_iter().try_for_each(sync_parent)
 }
 
-fn sync_parent(path: &Path) -> io::Result<()> {
+/// Returns an unused name for a damaged file: `NAME.damaged`, with a number if that is taken.
+pub(crate) fn name_for_damaged(file: &Path) -> PathBuf {
+    let mut names = (1..).map(|number| {
+        let mut name = file.as_os_str().to_owned();
+        name.push(if number == 1 { ".damaged".to_owned() } else { format!(".damaged.{number}") });
+        PathBuf::from(name)
+    });
+
+    names.find(|name| !name.exists()).unwrap_or_default()
+}
+
+/// Renames a damaged file, and returns its new path.
+pub(crate) fn set_aside(file: &Path) -> io::Result<PathBuf> {
+    let aside = name_for_damaged(file);
+    fs::rename(file, &aside).map(|()| aside)
+}
+
+/// Makes the creation, renaming or removal of `path` durable.
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     match File::open(parent.unwrap_or(Path::new(".")))?.sync_all() {
         // Some network file systems cannot sync a directory, because their server makes each change itself.
@@ -119,7 +137,6 @@ pub(crate) struct Staged {
 
 impl Staged {
     /// Writes and syncs `temporary`, which is to replace `file`.
-    #[cfg(feature = "full")]
     pub(crate) fn write(
         temporary: &Path,
         file: &Path,

@@ -57,6 +57,17 @@ impl Disk {
         assert!(self.succeeds(script), "this test needs mkfs.ext4 and a loop device: {script}");
     }
 
+    /// Uses up the free space, and returns the file that holds it.
+    fn fill(&self) -> File {
+        let mut filler = File::create(self.join("filler")).unwrap();
+        // Writing out the data frees blocks that were reserved for it.
+        for _ in 0..2 {
+            while filler.write_all(&[1; 1024]).is_ok() {}
+            filler.sync_all().unwrap();
+        }
+        filler
+    }
+
     /// Discards everything that has not reached the device, and fails all further writes.
     fn cut_power(&self) {
         const EXT4_IOC_SHUTDOWN: u32 = 0x8004_587d;
@@ -148,12 +159,7 @@ fn a_read_only_disk_is_read_and_reported() {
 #[test]
 fn a_full_disk_is_reported_until_it_has_space_again() {
     let disk = Disk::new();
-    let mut filler = File::create(disk.join("filler")).unwrap();
-    // Writing out the data frees blocks that were reserved for it.
-    for _ in 0..2 {
-        while filler.write_all(&[1; 1024]).is_ok() {}
-        filler.sync_all().unwrap();
-    }
+    let filler = disk.fill();
     let mut bed = Bed::new();
     disk.boot(&mut bed);
     let is_reported = |bed: &Bed| bed.client_ok(&["status"]).contains("No space left");
@@ -167,5 +173,131 @@ fn a_full_disk_is_reported_until_it_has_space_again() {
     bed.client_ok(&["stop", "--save", "motor"]);
     assert!(!bed.client(&["start", "job"]).status.success());
     bed.wait("the warning to go", |bed| !is_reported(bed));
+    bed.stop();
+}
+
+fn status(bed: &Bed) -> String {
+    String::from_utf8_lossy(&bed.client(&["status"]).stdout).into_owned()
+}
+
+fn has_event(bed: &Bed, kind: &str, text: &str) -> bool {
+    let events = bed.client_ok(&["events", "--json"]);
+    events.lines().any(|line| line.contains(&format!("\"{kind}\"")) && line.contains(text))
+}
+
+#[test]
+fn what_was_changed_on_a_full_disk_is_stored_later_even_by_the_next_daemon() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    disk.boot(&mut bed);
+    let filler = disk.fill();
+    bed.client_ok(&["apply", "--var", "speed=2"]);
+    assert!(!bed.client(&["silence", "t/web", "--for", "1h"]).status.success());
+
+    let risks = ["a rollback to them is impossible", "silences may end early"];
+    kill_the_daemon(&bed);
+    bed.wait("a problem with both risks", |bed| {
+        risks.iter().all(|risk| status(bed).contains(risk)) && has_event(bed, "problem_opened", "not_kept")
+    });
+
+    filler.set_len(0).and_then(|()| filler.sync_all()).unwrap();
+    drop(filler);
+    bed.wait("the warnings to go", |bed| !status(bed).contains("warning:"));
+    disk.cut_power();
+    disk.power_off(&mut bed, "rw");
+    disk.boot(&mut bed);
+
+    assert!(status(&bed).contains("silenced"), "{}", status(&bed));
+    bed.client_ok(&["rollback", "t", "--to", "2"]);
+    assert!(bed.client_ok(&["status", "web"]).contains("sleep 1002"));
+    bed.stop();
+}
+
+#[test]
+fn a_deleted_state_directory_is_written_again() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    disk.boot(&mut bed);
+    bed.client_ok(&["apply", "--var", "speed=2"]);
+    bed.client_ok(&["stop", "--save", "motor"]);
+    bed.client_ok(&["silence", "t/web", "--for", "1h"]);
+    kill_the_daemon(&bed);
+
+    let list = "find disk/state -name '*.json' | sort";
+    disk.must(&format!("{list} >before && test $(wc -l <before) = 6 && rm -r disk/state"));
+    bed.wait("the files to be back", |_| disk.succeeds(&format!("{list} | cmp -s - before")));
+    disk.power_off(&mut bed, "rw");
+    disk.boot(&mut bed);
+
+    assert_eq!(bed.state("t/motor"), "stopped");
+    bed.client_ok(&["rollback", "t", "--to", "2"]);
+    bed.stop();
+}
+
+/// Gives the run state a small file system of its own.
+fn mount_run_state(disk: &Disk, bed: &Bed) -> String {
+    let run = bed.path().join("run").display().to_string();
+    disk.must(&format!("mkdir {run} && mount -t tmpfs -o size=4m,mode=755 run {run}"));
+    run
+}
+
+#[test]
+fn output_that_a_full_runtime_directory_drops_is_a_problem() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    let run = mount_run_state(&disk, &bed);
+    let talker = r#"["sh", "-c", "while :; do printf '%05000d\\n' 1; sleep 0.1; done"]"#;
+    fs::write(
+        disk.join("t.toml"),
+        TREE.replace("\"sleep 1000\"", &format!("{talker}\noutput.file = \"/dev/null\"")),
+    )
+    .unwrap();
+    disk.boot(&mut bed);
+
+    bed.wait("the problem", |bed| {
+        disk.succeeds(&format!("cat /dev/zero >>{run}/filler 2>/dev/null"));
+        has_event(bed, "problem_opened", "t/motor loses lines of its output: no space left")
+    });
+    disk.must(&format!("rm {run}/filler"));
+    bed.wait("the end of the losses", |bed| has_event(bed, "output_back", "t/motor"));
+    bed.client_ok(&["shutdown"]);
+    bed.wait_for_exit();
+    disk.must(&format!("umount -l {run}"));
+}
+
+#[test]
+fn a_daemon_does_not_trust_copies_that_its_predecessor_could_not_update() {
+    let disk = Disk::new();
+    let mut bed = Bed::new();
+    let job = TREE.replace("{ at = \"2199-01-01\", zone = \"UTC\" }", "{ every = \"2s\" }");
+    let runs = bed.path().join("runs");
+    fs::write(disk.join("t.toml"), job.replace("exit 3", &format!("echo >>{}", runs.display()))).unwrap();
+    disk.boot(&mut bed);
+
+    // A file system with open files cannot become read-only, but these mounts of the copies can.
+    let run = bed.path().join("run/t").display().to_string();
+    bed.wait("the first run", |bed| !bed.read("runs").is_empty());
+    disk.must(&format!("mount --bind -o ro {run}/jobs {run}/jobs && mkdir {run}/saved.new"));
+    bed.client_ok(&["stop", "--save", "motor"]);
+    let before = bed.read("runs").len();
+    bed.wait("three more runs", |bed| bed.read("runs").len() >= before + 3);
+    assert!(status(&bed).contains("cannot save the progress of scheduled jobs for the next daemon"));
+    let events = bed.client_ok(&["events", "--json"]);
+    let due = |line: &str| {
+        Some(serde_json::from_str::<serde_json::Value>(line).ok()?["fields"]["due"].as_str()?.to_owned())
+    };
+    let done = events.lines().filter_map(due).nth_back(1).unwrap();
+
+    kill_the_daemon(&bed);
+    let before = bed.read("runs").len();
+    bed.wait("the next runs", |bed| bed.read("runs").len() >= before + 2);
+    let missed = bed.client_ok(&["events", "--json"]);
+    let is_false =
+        |line: &&str| line.contains("job_missed") && (line.contains("runs due from") || line.contains(&done));
+    assert_eq!(missed.lines().find(is_false), None);
+    bed.wait("the saved stop", |bed| bed.client_ok(&["status", "motor"]).contains("(saved)"));
+
+    disk.must(&format!("umount {run}/jobs && rmdir {run}/saved.new"));
+    bed.wait("the warnings to go", |bed| !status(bed).contains("warning:"));
     bed.stop();
 }

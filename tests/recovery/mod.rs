@@ -2,6 +2,7 @@
 
 mod bad_day;
 mod console;
+mod damage;
 pub mod keeper_death;
 mod kills;
 mod survival;

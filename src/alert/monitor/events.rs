@@ -281,8 +281,11 @@ impl EventReader {
             survey.faults.extend(notes.failure.iter().filter(|_| is_waiting).map(|how| crashed(path, how)));
         }
 
+        // One problem stands for all subjects of a kind, so it must name the risk of each.
+        let mut by_kind = BTreeMap::<_, Vec<&str>>::new();
+        self.unwritable.iter().for_each(|((kind, _), text)| by_kind.entry(kind).or_default().push(text));
         let unwritable =
-            self.unwritable.iter().map(|((kind, _), text)| Fault::new("", kind.clone(), false, text.clone()));
+            by_kind.into_iter().map(|(kind, texts)| Fault::new("", kind.clone(), false, join_causes(&texts)));
         survey.faults.extend(unwritable.map(Finding::from));
     }
 }
@@ -311,6 +314,16 @@ impl Notes {
             ),
             None => is_soon.then(|| restarts_often(path, "it exits without an error soon after each start")),
         }
+    }
+}
+
+fn join_causes(texts: &[&str]) -> String {
+    const MAX_NAMED: usize = 8;
+    let named = texts[..texts.len().min(MAX_NAMED)].join(". Also: ");
+
+    match texts.len().saturating_sub(MAX_NAMED) {
+        0 => named,
+        more => format!("{named}. There are {more} more."),
     }
 }
 

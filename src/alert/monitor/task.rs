@@ -113,9 +113,7 @@ async fn next_event(subscription: &mut Option<Events>) -> Option<Arc<FactLine>> 
 impl Task {
     async fn new(post: Alerter, options: &Options) -> Task {
         let opened = match &options.host {
-            Some((runtime, run)) => {
-                Some(Store::open(run.clone(), runtime.record().history_directory()).await)
-            }
+            Some((runtime, run)) => Some(Store::open(runtime, run).await),
             None => None,
         };
         let (store, state) = opened.unzip();
@@ -414,10 +412,6 @@ impl Task {
             if self.state.tracker.next_expiry().is_some() {
                 self.save();
             }
-        }
-
-        if let Some(store) = self.store {
-            store.close().await;
         }
     }
 

@@ -184,17 +184,7 @@ impl Task {
         self.propagate_timing();
         self.saved.set_failsafe(self.cluster.saved_failsafe());
         self.stops.set(self.cluster.unstored_stops());
-        match self.saved.write(self.keeper, self.cluster.saved(), self.cluster.timing()) {
-            Ok(false) => {}
-            Ok(true) => {
-                let text = "saving the cluster state for the next daemon works again";
-                self.record_note("kept_again", text.to_owned());
-            }
-            Err(error) => {
-                let text = format!("cannot save the cluster state for the next daemon: {error}");
-                self.record_note("not_kept", text);
-            }
-        }
+        self.saved.write(self.dispatcher.durable(), self.keeper, self.cluster.saved(), self.cluster.timing());
         let has_events = effects.iter().any(|effect| matches!(effect, Effect::Fact(_)));
         effects.drain(..).for_each(|effect| self.carry_out(effect));
         self.effects = effects;

@@ -92,7 +92,7 @@ impl Task {
         cluster.resume_failsafe(file.failsafe());
         failsafe.configure(&mut cluster, &prepared.plans);
 
-        let stops = StopsFile::open(&runner_context, cluster.saved().is_some(), &mut jobs);
+        let stops = StopsFile::open(&runner_context, cluster.saved().is_some());
         cluster.resume_stops(stops.get());
 
         let mut runners = HashMap::new();

@@ -52,7 +52,7 @@ pub(in crate::record) struct Sinks {
     logs: Mutex<BTreeMap<PathBuf, (Weak<LogFile>, FileThread)>>,
     queue_capacity: usize,
     logger: Weak<Logger>,
-    callback: EventCallback,
+    pub(in crate::record) callback: EventCallback,
     /// The number of events and diagnostics that the journal's queue refused.
     unsent: Arc<AtomicU64>,
     /// The subscriber for woodward's own diagnostics.
@@ -276,7 +276,7 @@ impl Sinks {
         }
 
         if let Some(program) = batch.source.program.as_ref().filter(|_| bytes > 0) {
-            self.send_copies(program, &batch);
+            lost += self.send_copies(program, &batch);
         }
         lost
     }

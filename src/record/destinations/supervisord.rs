@@ -169,8 +169,9 @@ impl Sinks {
         }
     }
 
-    /// Passes a program's output to the destinations that it has besides its log file.
-    pub(super) fn send_copies(&self, program: &Program, batch: &Arc<Batch>) {
+    /// Passes a program's output to the destinations that it has besides its log file. Returns the number of
+    /// lines that were dropped.
+    pub(super) fn send_copies(&self, program: &Program, batch: &Arc<Batch>) -> u64 {
         let own = &self.supervisord;
         let stream = batch.source.name.unwrap_or(StreamName::Stdout);
         let copies = if stream == StreamName::Stdout { program.stdout } else { program.stderr };
@@ -179,12 +180,8 @@ impl Sinks {
         self.log_activity(Level::Debug, &format!("'{}' {channel} output:\n", program.name), Some(batch));
 
         let start_syslog = || SinkThread::start("syslog", own.queue_capacity, Syslog, || ()).ok();
-        if copies.to_syslog {
-            let thread = own.syslog.get_or_init(start_syslog).as_ref();
-            if !thread.is_some_and(|thread| thread.send_output(batch.clone(), batch)) {
-                batch.source.count_dropped(batch.lines);
-            }
-        }
+        let syslog = || own.syslog.get_or_init(start_syslog).as_ref();
+        let is_dropped = copies.to_syslog && !syslog().is_some_and(|it| it.send_output(batch.clone(), batch));
 
         if let Some(observer) = own.observer.get().filter(|_| copies.to_listeners) {
             let path = batch.source.path.clone();
@@ -195,6 +192,8 @@ impl Sinks {
                 bytes: batch.bytes.clone(),
             });
         }
+
+        if is_dropped { batch.lines } else { 0 }
     }
 }
 

@@ -276,7 +276,7 @@ kinds! {
         "Services are not affected. Records are dropped and counted until the journal accepts them again. Check: systemctl status systemd-journald.";
     KeptAgain "kept_again" Notice
         "The daemon can save its state again"
-        "The data that a new daemon needs to take over the services is up to date again.";
+        "The data that the message names is stored again, or no further damage to it was found.";
     KeeperFallback "keeper_fallback" Warning
         "An embedded tree runs without the keeper executable"
         "The message says which guarantee is weakened. Install woodward-keeper with the library, or set WOODWARD_KEEPER to its path.";
@@ -332,17 +332,17 @@ kinds! {
         "A cluster node was fenced"
         "woodward ran a fence agent (the `fencing` key) to power the node off, so that its failover groups can start safely elsewhere. If that failed, the message gives the reason.";
     NotKept "not_kept" Error
-        "The daemon cannot save its state"
-        "Services keep running, but if the daemon dies, the next daemon may have outdated information about them. Check whether the run directory is full.";
+        "The daemon cannot save or read its state"
+        "Services keep running, but data may be lost at a reboot or when the daemon exits. The message says what is at risk. Free up space or fix the error in the message, and woodward will write the data again.";
     OutputBack "output_back" Notice
-        "A log file can be written again"
-        "The message gives the number of lines that are missing from the file.";
+        "Service output is no longer dropped"
+        "The message gives the number of lines that are missing.";
     OutOfMemory "out_of_memory" Warning
         "A service exceeded its memory limit and was killed"
         "The service used more than its `memory_max`. If it needs more, run: woodward set @WOODWARD_PATH@ memory_max=SIZE. If it has a memory leak, it will be killed again.";
     OutputLost "output_lost" Error
-        "A log file cannot be written"
-        "The service keeps running, but its output is dropped until the file can be written again. Free up disk space or fix the error in the message.";
+        "Service output is dropped"
+        "The service keeps running, but its output is dropped until its destination accepts it again. Free up space or fix the error in the message.";
     Parked "parked" Error
         "A service is parked and no longer restarted"
         "woodward has stopped restarting the service, usually because it crashed too often. It stays down until you start it, or until the next retry if one is scheduled.\nTo find the cause, run: woodward why @WOODWARD_PATH@\nTo start it now, run: woodward start @WOODWARD_PATH@";

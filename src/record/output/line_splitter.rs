@@ -12,7 +12,8 @@
 //!
 //! A service with `log_overflow = "wait"` waits for a slow sink and for the next daemon instead.
 //!
-//! Each loss is counted immediately, and reported in the stream itself at most once a second.
+//! Each loss is counted immediately, and reported in the stream itself at most once a second. Only the
+//! rate limit drops lines on purpose, so the other losses are a problem too, until they have stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,6 +32,7 @@ use crate::record::Line;
 use crate::record::destinations::sinks::Sinks;
 use crate::record::destinations::supervisord::strip_ansi;
 use crate::record::files::log_file;
+use crate::record::kinds::EventKind;
 use crate::util::sync::Locked;
 
 /// How long lines wait for a full sink before they are dropped. The child itself blocks only if its segment
@@ -40,6 +42,8 @@ const FULL_SINK_TIMEOUT: Duration = Duration::from_millis(100);
 const MAX_UNFINISHED: u64 = 1 << 20;
 /// How long losses are accumulated before they are reported.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long no line must be lost before the problem is over.
+const QUIET_TIME: Duration = Duration::from_secs(10);
 
 /// The logger's state for one pipe of a child.
 pub(in crate::record) struct LineSplitter {
@@ -61,6 +65,8 @@ pub(in crate::record) struct LineSplitter {
     losses: Losses,
     /// When the losses must be reported.
     report_at: Option<Time>,
+    /// When the open problem about lost lines is over, unless more are lost.
+    quiet_at: Option<Time>,
     flow: Flow,
 }
 
@@ -93,6 +99,11 @@ struct Losses {
     /// The number of bytes that the keeper discarded while no daemon was running.
     keeper_bytes: u64,
 }
+
+/// Why lines are lost that should have been kept.
+const SLOW_SINK: &str = "the log destination is too slow";
+const NO_SPACE: &str = "no space left in the run directory";
+const DAEMON_WAS_DOWN: &str = "the log buffer was full while the daemon was down";
 
 /// The result of [`LineSplitter::poll`].
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +139,7 @@ impl LineSplitter {
             position: 0,
             losses: Losses::default(),
             report_at: None,
+            quiet_at: None,
             flow: Flow::Free,
         }
     }
@@ -203,6 +215,10 @@ impl LineSplitter {
             backpressure.lift();
         }
         while let PollResult::Progress(_) = self.poll() {}
+
+        if self.quiet_at.take().is_some() {
+            self.record(EventKind::OutputBack, "was removed, so no more of its output is dropped");
+        }
     }
 
     /// Accounts for the output that the keeper had to discard.
@@ -212,16 +228,16 @@ impl LineSplitter {
             // The number of lines is unknown, so count one.
             self.losses.keeper_bytes += bytes;
             self.source.count_dropped(1);
+            self.open_problem(DAEMON_WAS_DOWN);
             self.schedule_report();
         }
     }
 
     /// Returns the time by which this splitter must be polled again.
     pub(in crate::record) fn next_deadline(&self) -> Option<Time> {
-        match self.flow {
-            Flow::Waiting(until) => Some(self.report_at.map_or(until, |say| say.min(until))),
-            Flow::Free | Flow::Dropping => self.report_at,
-        }
+        let until = if let Flow::Waiting(until) = self.flow { Some(until) } else { None };
+
+        [until, self.report_at, self.quiet_at].into_iter().flatten().min()
     }
 
     /// Returns whether lines are waiting for a full sink, as opposed to another service's long line.
@@ -240,6 +256,28 @@ impl LineSplitter {
             self.report_at = Some(now + REPORT_INTERVAL);
             self.report_losses();
         }
+
+        if self.quiet_at.take_if(|at| *at <= now).is_some() {
+            let dropped = self.source.dropped.load(Ordering::Relaxed);
+            self.record(
+                EventKind::OutputBack,
+                &format!("loses no more output; dropped lines so far: {dropped}"),
+            );
+        }
+    }
+
+    /// Notes a loss that was not intended, and records the first one of a series.
+    fn open_problem(&mut self, why: &str) {
+        if self.quiet_at.replace(clock::now() + QUIET_TIME).is_none() {
+            self.record(EventKind::OutputLost, &format!("loses lines of its output: {why}"));
+        }
+    }
+
+    fn record(&self, kind: EventKind, what: &str) {
+        let Source { path, name, .. } = &*self.source;
+        let subject = format!("{} of {path}", name.map_or("output", |name| name.as_str()));
+
+        self.sinks.callback.note_about(subject, path, kind.name(), format!("{path} {what}"));
     }
 
     fn has_to_wait(&mut self) -> bool {
@@ -267,16 +305,12 @@ impl LineSplitter {
         self.report_at = None;
         let missed = std::mem::take(&mut self.losses);
         if missed.keeper_bytes > 0 {
-            let text = format!(
-                "woodward: {} bytes dropped: the log buffer was full while the daemon was down\n",
-                missed.keeper_bytes
-            );
-            self.emit_notice(text);
+            self.emit_notice(format!("woodward: {} bytes dropped: {DAEMON_WAS_DOWN}\n", missed.keeper_bytes));
         }
         for (lines, why) in [
-            (missed.rate_limited, " by log_rate_limit"),
-            (missed.slow_sink, ": the log destination is too slow"),
-            (missed.no_space, ": no space left in the run directory"),
+            (missed.rate_limited, " by log_rate_limit".to_owned()),
+            (missed.slow_sink, format!(": {SLOW_SINK}")),
+            (missed.no_space, format!(": {NO_SPACE}")),
         ] {
             if lines > 0 {
                 let some = if lines == 1 { "line" } else { "lines" };
@@ -309,6 +343,7 @@ impl LineSplitter {
             pipe.discard_with(|bytes| self.source.notify_waiters(generation, bytes)).unwrap_or_default();
         if thrown.bytes > 0 {
             self.count_loss(|missed| &mut missed.no_space, thrown.lines.max(1));
+            self.open_problem(NO_SPACE);
         }
         usize::try_from(thrown.bytes).unwrap_or(usize::MAX)
     }
@@ -465,6 +500,7 @@ impl LineSplitter {
         let lost = self.sinks.send_lines(batch);
         if lost > 0 {
             self.count_loss(|missed| &mut missed.slow_sink, lost);
+            self.open_problem(SLOW_SINK);
         }
     }
 

@@ -134,7 +134,7 @@ fn compare(
 /// Reads the revisions of one tree, or of all trees, from a state directory. No revision is in effect,
 /// because no daemon runs these trees.
 pub(crate) fn stored_revisions(state: &Path, only: Option<&str>, number: Option<u64>) -> Vec<Listed> {
-    let store = Store::new(None, Some(state.to_owned()), None);
+    let store = Store::for_reading(None, Some(state.to_owned()));
     let applied = Applied::new(None, &tree::Options::of_this_process(), Vec::new());
     let mut directories = input::list(&revisions_directory(state, "")).unwrap_or_default();
     directories.sort();

@@ -332,6 +332,7 @@ impl Changes {
         report::events(&before, &machine).into_iter().for_each(|event| self.runtime.record.fact(event));
         self.runtime.record.keep();
         self.revisions.publish(&machine);
+        self.runtime.review_saved();
         self.progress.waits_for.locked().retain(|tree, _| machine.ledgers.contains_key(tree));
         self.watch_for_recovery(&before, &machine);
         effects.into_iter().for_each(|effect| self.perform(effect));

@@ -12,6 +12,7 @@ use super::machine::Cause;
 use super::machine::{Ledger, Machine};
 use super::store::{Snapshot, Store};
 use crate::runtime::applied::Applied;
+use crate::runtime::durable::Durable;
 use crate::runtime::saved::Saved;
 
 /// The machine with the ledger of each tree, and the files in which they are stored.
@@ -31,6 +32,7 @@ impl Revisions {
     pub(in crate::runtime) fn open(
         applied: Arc<ArcSwap<Applied>>,
         saved: Arc<Saved>,
+        durable: &Durable,
         run: Option<PathBuf>,
         snapshots: &[Snapshot],
     ) -> Revisions {
@@ -38,8 +40,9 @@ impl Revisions {
         let mut machine = Machine::default();
         if !snapshots.is_empty() {
             let applied = applied.load();
-            store = Store::new(run, saved.state_directory(), applied.options().at);
+            store = Store::new(durable.clone(), run, saved.state_directory(), applied.options().at);
             machine = read_machine(&store, snapshots, applied.is_continued());
+            store.take_over(&machine);
         }
 
         let stored = ArcSwap::from_pointee(machine.clone());

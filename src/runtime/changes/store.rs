@@ -8,15 +8,15 @@
 //! | `STATE/.revisions/TREE/IDENTITY.json` | As in the run state, but without secrets |
 //!
 //! No tree's ID begins with a dot, so the directory cannot collide with a history. When the machine drops the
-//! revisions of a removed tree, both of its directories are deleted.
+//! revisions of a removed tree, their files are deleted. A file that no known revision names is never deleted
+//! from the state directory, so the files of revisions outlast a damaged index.
 
 #[cfg(any(test, fuzzing))]
 pub(super) mod fuzz;
 mod snapshot;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use super::machine::{Ledger, Machine};
 #[cfg(feature = "full")]
 use crate::runtime::applied::Source;
+use crate::runtime::durable::{self, Content, Data, Durable};
 use crate::util::atomic_file::{self, PRIVATE};
 #[cfg(feature = "full")]
 use crate::util::diagnostic::source::is_toml;
@@ -48,9 +49,11 @@ pub(in crate::runtime) struct Store {
     state: Option<PathBuf>,
     /// The path of the subtree that runs on its own, which must not share the revisions of its siblings.
     at: Option<String>,
-    /// For each tree whose revisions cannot be read or stored, the reason.
-    errors: Arc<Mutex<BTreeMap<String, String>>>,
-    /// The files of the revisions by identity, if there is no run state.
+    /// The writer, which only a daemon has.
+    durable: Option<Durable>,
+    /// For each tree, the identities whose files are known to be in the state directory or on their way there.
+    on_disk: Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>,
+    /// The files of the revisions by identity, if they could not be written to a run state.
     in_memory: Arc<Mutex<BTreeMap<String, Snapshot>>>,
 }
 
@@ -77,7 +80,7 @@ pub(crate) fn stored_files(run: &Path, tree: &str) -> BTreeMap<u64, StoredFiles>
     let Ok(RunFile { machine, state }) = read_json::<RunFile<Machine>>(&run.join(MACHINE)) else {
         return BTreeMap::new();
     };
-    let store = Store::new(Some(run.to_owned()), state.as_deref().map(to_path), None);
+    let store = Store::for_reading(Some(run.to_owned()), state.as_deref().map(to_path));
     let mut all = BTreeMap::new();
     for revision in machine.ledgers.get(tree).into_iter().flat_map(|ledger| &ledger.revisions) {
         let Ok(snapshot) = store.read_snapshot(tree, &revision.configuration.identity) else { continue };
@@ -119,33 +122,35 @@ fn snapshot_file(directory: &Path, identity: &str) -> PathBuf {
     directory.join(format!("{identity}.json"))
 }
 
-/// Writes the snapshots that `ledger` names into `directory`, and removes those that it does not name.
-fn write_snapshots(
-    directory: &Path,
-    ledger: &Ledger,
-    snapshots: &[(String, Snapshot)],
-    replace: &dyn Fn(&Path, Vec<u8>) -> io::Result<()>,
-) -> io::Result<()> {
-    let named =
-        ledger.revisions.iter().map(|revision| snapshot_file(directory, &revision.configuration.identity));
-    let needed: Vec<PathBuf> = named.chain([directory.join(INDEX)]).collect();
-    for file in std::fs::read_dir(directory)?.flatten().map(|entry| entry.path()) {
-        if !needed.contains(&file) {
-            std::fs::remove_file(file)?;
-        }
+fn identities(ledger: &Ledger) -> BTreeSet<String> {
+    ledger.revisions.iter().map(|revision| revision.configuration.identity.clone()).collect()
+}
+
+fn encode(value: &impl Serialize) -> Option<Arc<[u8]>> {
+    serde_json::to_vec(value).ok().map(Arc::from)
+}
+
+/// Deletes the entries of a directory in the run state that are not `needed`. A failure puts no revision at
+/// risk, and the next step tries again.
+fn prune(directory: &Path, needed: &[PathBuf]) {
+    let present = std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    for path in present.filter(|path| !needed.contains(path)) {
+        let _ = std::fs::remove_file(&path).or_else(|_| std::fs::remove_dir_all(&path));
     }
-    for (identity, snapshot) in snapshots {
-        let file = snapshot_file(directory, identity);
-        if needed.contains(&file) {
-            replace(&file, serde_json::to_vec(snapshot)?)?;
-        }
-    }
-    Ok(())
 }
 
 impl Store {
-    pub(super) fn new(run: Option<PathBuf>, state: Option<PathBuf>, at: Option<String>) -> Store {
-        Store { run, state, at, ..Store::default() }
+    pub(super) fn new(
+        durable: Durable,
+        run: Option<PathBuf>,
+        state: Option<PathBuf>,
+        at: Option<String>,
+    ) -> Store {
+        Store { durable: Some(durable), at, ..Store::for_reading(run, state) }
+    }
+
+    pub(super) fn for_reading(run: Option<PathBuf>, state: Option<PathBuf>) -> Store {
+        Store { run, state, ..Store::default() }
     }
 
     fn name<'n>(&'n self, tree: &'n str) -> &'n str {
@@ -162,7 +167,8 @@ impl Store {
 
     /// Returns why the revisions of a tree may be lost, if they may.
     pub(super) fn error(&self, tree: &str) -> Option<String> {
-        self.errors.locked().get(tree).cloned()
+        let durable = self.durable.as_ref()?;
+        durable.failure(&Data::Revisions(tree.to_owned())).or_else(|| durable.failure(&Data::Changes))
     }
 
     pub(super) fn has_state_directory(&self) -> bool {
@@ -170,21 +176,25 @@ impl Store {
     }
 
     pub(super) fn read_machine(&self) -> Machine {
-        let json = self.run.as_ref().and_then(|run| std::fs::read(run.join(MACHINE)).ok());
-        json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()
+        let read =
+            |(durable, run): (&Durable, &PathBuf)| durable.read_copy(&Data::Changes, &run.join(MACHINE));
+        self.durable.as_ref().zip(self.run.as_ref()).and_then(read).unwrap_or_default()
     }
 
     /// Reads the revisions of a tree from the state directory. It blocks on the file system.
     pub(super) fn read_ledger(&self, tree: &str) -> Option<Ledger> {
         let file = self.in_state(tree)?.join(INDEX);
-        let read = read_json(&file);
-        if let Some(error) = read.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-            let file = file.display();
-            print_stderr(format_args!(
-                "warning: cannot read the earlier revisions of {tree}: {file}: {error}"
-            ));
-        }
-        read.ok()
+        let ledger = match &self.durable {
+            Some(durable) => durable.read(&Data::Revisions(tree.to_owned()), &file)?,
+            None => durable::read_json(&file, READ_TIMEOUT).unwrap_or_else(|error| {
+                let file = file.display();
+                print_stderr(format_args!("warning: cannot read the revisions of {tree}: {file}: {error}"));
+                None
+            })?,
+        };
+
+        self.on_disk.locked().entry(tree.to_owned()).or_default().extend(identities(&ledger));
+        Some(ledger)
     }
 
     /// Like [`Store::read_ledger`], but on another thread.
@@ -205,107 +215,147 @@ impl Store {
         read(self.in_run(tree)).or_else(|_| read(self.in_state(tree)))
     }
 
-    /// Stores a step of the machine. Returns a message for each tree whose revisions have begun to be at
-    /// risk.
+    /// Stores a step of the machine. Returns a message for each tree whose revisions have begun to be at risk,
+    /// or that has a new revision which is at risk.
     pub(super) async fn write(
         &self,
         before: &Machine,
         machine: &Machine,
         snapshots: Vec<Snapshot>,
     ) -> Vec<(String, String)> {
-        let in_run =
-            self.write_run_state(machine, &snapshots).map_err(|error| format!("the run state: {error}"));
+        let Some(durable) = &self.durable else { return Vec::new() };
+        let is_news = |tree: &str, ledger: &Ledger| {
+            self.error(tree).is_none()
+                || before.ledgers.get(tree).map(Ledger::last_number) != Some(ledger.last_number())
+        };
+        let changed = machine.ledgers.iter().filter(|(tree, new)| before.ledgers.get(*tree) != Some(*new));
+        let changed: Vec<_> = changed.map(|(tree, ledger)| (tree, ledger, is_news(tree, ledger))).collect();
+
+        self.write_run_state(durable, machine, &snapshots);
+        changed.iter().for_each(|(tree, ledger, _)| self.put_tree(durable, tree, ledger, &snapshots));
+        drop(snapshots);
 
         let mut news = Vec::new();
-        for (tree, ledger) in
-            machine.ledgers.iter().filter(|(tree, new)| before.ledgers.get(*tree) != Some(*new))
-        {
-            let own = snapshots.iter().filter(|snapshot| snapshot.source.id == *tree);
-            let own = own.map(|snapshot| (snapshot.identity(), snapshot.without_secrets())).collect();
-            match self.write_durably(tree, ledger, own).await.and(in_run.clone()) {
-                Ok(()) => drop(self.errors.locked().remove(tree)),
-                Err(why) => {
-                    let text = format!("cannot store the revisions of {tree} in {why}");
-                    if self.errors.locked().insert(tree.clone(), text.clone()).is_none() {
-                        news.push((tree.clone(), text));
-                    }
-                }
-            }
+        for (tree, _, is_news) in changed {
+            let unsynced = durable.synced(Data::Revisions(tree.clone())).await.err();
+            let error = unsynced.or_else(|| self.error(tree)).filter(|_| is_news);
+            news.extend(error.map(|text| (tree.clone(), text)));
         }
 
         for (tree, ledger) in before.ledgers.iter().filter(|(tree, _)| !machine.ledgers.contains_key(*tree)) {
-            self.errors.locked().remove(tree);
-            if let Err(error) = self.delete_durable(tree, ledger).await {
-                print_stderr(format_args!("warning: cannot delete the revisions of {tree}: {error}"));
-            }
+            self.delete_tree(durable, tree, ledger).await;
         }
         news
     }
 
+    /// Hands the revisions of the running trees to the writer, because the previous daemon may not have
+    /// reached the disk.
+    pub(super) fn take_over(&self, machine: &Machine) {
+        let Some(durable) = &self.durable else { return };
+        for (tree, ledger) in machine.ledgers.iter().filter(|(_, ledger)| ledger.in_effect.is_some()) {
+            self.put_tree(durable, tree, ledger, &[]);
+        }
+    }
+
+    /// Has the revisions of a tree written to the state directory. `new` has the files of new revisions.
+    fn put_tree(&self, durable: &Durable, tree: &str, ledger: &Ledger, new: &[Snapshot]) {
+        let Some(directory) = self.in_state(tree) else { return };
+        let data = Data::Revisions(tree.to_owned());
+        let named = identities(ledger);
+        let own = new.iter().filter(|snapshot| snapshot.source.id == tree);
+        let new: BTreeMap<String, &Snapshot> = own.map(|snapshot| (snapshot.identity(), snapshot)).collect();
+
+        let earlier = self.on_disk.locked().insert(tree.to_owned(), named.clone()).unwrap_or_default();
+        for identity in earlier.difference(&named) {
+            durable.put(data.clone(), snapshot_file(&directory, identity), Content::Absent);
+        }
+
+        for identity in &named {
+            let file = snapshot_file(&directory, identity);
+            let bytes = new.get(identity).and_then(|snapshot| encode(&snapshot.without_secrets()));
+            let submit = if bytes.is_some() { Durable::put } else { Durable::adopt };
+            submit(durable, data.clone(), file, self.recoverable(tree, identity, bytes));
+        }
+
+        // The index comes last, so that a power cut never leaves it naming files that are not there yet.
+        durable.put(data.clone(), directory.join(INDEX), encode(ledger).into());
+        if ledger.in_effect.is_none() {
+            durable.release(&data);
+        }
+    }
+
+    /// Returns the file of a revision, which the writer can restore from the run state.
+    fn recoverable(&self, tree: &str, identity: &str, bytes: Option<Arc<[u8]>>) -> Content {
+        let source = Store { durable: None, state: None, ..self.clone() };
+        let tree = tree.to_owned();
+        let identity = identity.to_owned();
+        let recover =
+            move || Ok(serde_json::to_vec(&source.read_snapshot(&tree, &identity)?.without_secrets())?);
+
+        Content::Recoverable { bytes, recover: Arc::new(recover) }
+    }
+
     /// Deletes the revisions of a removed tree from the state directory, unless another daemon has run the
     /// tree since.
-    async fn delete_durable(&self, tree: &str, ledger: &Ledger) -> io::Result<()> {
-        let Some(directory) = self.in_state(tree) else { return Ok(()) };
-        let work = Arc::new((directory.clone(), ledger.clone()));
-        let delete = move || {
-            let (directory, ledger) = &*work;
-            let is_ours = read_json::<Ledger>(&directory.join(INDEX)).is_ok_and(|stored| stored == *ledger);
-            if is_ours { std::fs::remove_dir_all(directory) } else { Ok(()) }
+    async fn delete_tree(&self, durable: &Durable, tree: &str, ledger: &Ledger) {
+        self.on_disk.locked().remove(tree);
+        let Some(directory) = self.in_state(tree) else { return };
+        let index = directory.join(INDEX);
+        let read = {
+            let index = index.clone();
+            move || read_json::<Ledger>(&index).ok()
         };
-        let deleted =
-            tokio::time::timeout(READ_TIMEOUT, hang::in_background("save", &[&directory], delete)).await;
-        deleted.unwrap_or_else(|_| Err(hang::timed_out()))
+        let stored = tokio::time::timeout(READ_TIMEOUT, hang::in_background("recall", &[], read)).await;
+        if stored.ok().flatten().as_ref() != Some(ledger) {
+            return;
+        }
+
+        let data = Data::Revisions(tree.to_owned());
+        let snapshots = identities(ledger).into_iter().map(|identity| snapshot_file(&directory, &identity));
+        for file in [index].into_iter().chain(snapshots) {
+            durable.put(data.clone(), file, Content::Absent);
+        }
+        durable.put(data.clone(), directory, Content::NoEmptyDirectory);
+
+        // The writer reports a failure.
+        let _ = durable.synced(data).await;
     }
 
-    fn write_run_state(&self, machine: &Machine, snapshots: &[Snapshot]) -> io::Result<()> {
-        let Some(run) = &self.run else {
-            let revisions = || machine.ledgers.values().flat_map(|ledger| &ledger.revisions);
-            let mut in_memory = self.in_memory.locked();
-            in_memory.extend(snapshots.iter().map(|snapshot| (snapshot.identity(), snapshot.clone())));
-            in_memory.retain(|identity, _| revisions().any(|it| it.configuration.identity == *identity));
-            return Ok(());
-        };
+    fn write_run_state(&self, durable: &Durable, machine: &Machine, snapshots: &[Snapshot]) {
+        if let Some(run) = &self.run {
+            let state = self.state.as_deref().map(from_path);
+            durable.copy(Data::Changes, run.join(MACHINE), encode(&RunFile { machine, state }));
 
-        let replace = |file: &Path, json: Vec<u8>| atomic_file::replace_unsynced(file, json, PRIVATE);
-        let state = self.state.as_deref().map(from_path);
-        replace(&run.join(MACHINE), serde_json::to_vec(&RunFile { machine, state })?)?;
+            let needed: Vec<PathBuf> = machine.ledgers.keys().filter_map(|tree| self.in_run(tree)).collect();
+            prune(&run.join(IN_RUN), &needed);
+        }
+
         for snapshot in snapshots {
             let tree = &snapshot.source.id;
-            if let Some((directory, ledger)) = self.in_run(tree).zip(machine.ledgers.get(tree)) {
-                std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory)?;
-                write_snapshots(&directory, ledger, &[(snapshot.identity(), snapshot.clone())], &replace)?;
+            let identity = snapshot.identity();
+            let named = machine.ledgers.get(tree).map(identities).unwrap_or_default();
+            if !named.contains(&identity) {
+                continue;
+            }
+
+            let is_copied = self.in_run(tree).is_some_and(|directory| {
+                prune(&directory, &Vec::from_iter(named.iter().map(|it| snapshot_file(&directory, it))));
+                durable.copy(
+                    Data::Revisions(tree.clone()),
+                    snapshot_file(&directory, &identity),
+                    encode(snapshot),
+                )
+            });
+            if is_copied {
+                self.in_memory.locked().remove(&identity);
+            } else {
+                self.in_memory.locked().insert(identity, snapshot.clone());
             }
         }
-        let needed: Vec<PathBuf> = machine.ledgers.keys().filter_map(|tree| self.in_run(tree)).collect();
-        let present = std::fs::read_dir(run.join(IN_RUN)).into_iter().flatten().flatten();
-        for directory in present.map(|entry| entry.path()).filter(|directory| !needed.contains(directory)) {
-            // A failure puts no revision at risk, and the next step tries again.
-            let _ = std::fs::remove_dir_all(directory);
-        }
-        Ok(())
-    }
 
-    async fn write_durably(
-        &self,
-        tree: &str,
-        ledger: &Ledger,
-        snapshots: Vec<(String, Snapshot)>,
-    ) -> Result<(), String> {
-        let Some(directory) = self.in_state(tree) else { return Ok(()) };
-        let work = Arc::new((directory.clone(), ledger.clone(), snapshots));
-        let write = move || -> io::Result<()> {
-            let (directory, ledger, snapshots) = &*work;
-            let replace = |file: &Path, json: Vec<u8>| atomic_file::replace(file, json, PRIVATE);
-            atomic_file::create_directory(directory, 0o700)?;
-            // The index comes last, so that it never names files that are not there yet.
-            write_snapshots(directory, ledger, snapshots, &replace)?;
-            replace(&directory.join(INDEX), serde_json::to_vec(ledger)?)
-        };
-        // A disk that hangs must not hold up every step of every change for long.
-        let timeout = if self.error(tree).is_some() { READ_TIMEOUT / 10 } else { READ_TIMEOUT };
-        let written = tokio::time::timeout(timeout, hang::in_background("save", &[&directory], write)).await;
-        written
-            .unwrap_or_else(|_| Err(hang::timed_out()))
-            .map_err(|error| format!("{}: {error}", directory.display()))
+        let revisions = || machine.ledgers.values().flat_map(|ledger| &ledger.revisions);
+        self.in_memory
+            .locked()
+            .retain(|identity, _| revisions().any(|it| it.configuration.identity == *identity));
     }
 }

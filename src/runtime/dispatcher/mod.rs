@@ -59,6 +59,7 @@ use super::applied::Applied;
 use super::changes::store::Snapshot;
 use super::changes::{Progress, Revisions};
 use super::compact_view::CompactView;
+use super::durable::Durable;
 use super::groups::Groups;
 use super::health::HealthMonitor;
 use super::inbox::{Inbox, Input, Turn};
@@ -104,7 +105,8 @@ pub(super) async fn start(
 ) -> (Handle, oneshot::Receiver<Ends>) {
     let plans: Vec<_> = plans.into_iter().map(|plan| Arc::new(RunningPlan::new(plan))).collect();
     let applied = Arc::new(ArcSwap::from_pointee(config.applied.clone()));
-    let revisions = Revisions::open(applied.clone(), saved.clone(), config.run.clone(), snapshots);
+    let durable = Durable::start(config.record.clone());
+    let revisions = Revisions::open(applied.clone(), saved.clone(), &durable, config.run.clone(), snapshots);
 
     let handle = Handle {
         os: config.os.clone(),
@@ -117,6 +119,7 @@ pub(super) async fn start(
         revisions: Arc::new(revisions),
         change_progress: Arc::new(Progress::new(&config.os)),
         saved,
+        durable,
         own_stop_signals: Arc::default(),
         faults: config.faults.clone(),
         groups: config.groups.clone(),
@@ -282,7 +285,9 @@ impl Dispatcher {
         });
 
         let (state_log, remembered) = StateLog::open(run.as_deref(), os.keeper(), os.has_earlier_run());
-        let mut jobs = Jobs::new(run.clone(), record.history_directory(), os.has_earlier_run());
+        state_log.report_damage(&record);
+        let mut jobs =
+            Jobs::new(handle.durable.clone(), run.clone(), record.history_directory(), os.has_earlier_run());
         jobs.follow(&handle.plans.load(), clock::wall);
 
         let credentials = crate::os::credentials::CredentialStore::new(run.as_deref());
@@ -290,7 +295,7 @@ impl Dispatcher {
         credentials
             .retain(|| os.found().iter().chain(os.found_hooks()).map(|found| found.path.clone()).collect());
 
-        let persistence = Persistence::new(state_log, run);
+        let persistence = Persistence::new(state_log, handle.durable, run);
         let mut dispatcher = Dispatcher {
             engine,
             queues: TurnQueues::default(),

@@ -17,6 +17,7 @@ use crate::os::clock;
 use crate::os::notify::NotifyServer;
 use crate::record::fact::FactLine;
 use crate::runtime::busy::{SavedOperations, SavedWait};
+use crate::runtime::durable::Durable;
 use crate::runtime::generations::GenerationBound;
 use crate::runtime::state_log::{
     LogRecord, NotifiedState, RETRY_DELAY, SavedEnd, SavedPath, StateLog, StopSent,
@@ -25,6 +26,7 @@ use crate::runtime::state_log::{
 /// The files that the next daemon continues from, and the changes that are not in them yet.
 pub(super) struct Persistence {
     pub(super) state_log: StateLog,
+    durable: Durable,
     pub(super) generation_bound: GenerationBound,
     /// The unsaved changes from the inputs of this turn that have been fully handled.
     committed: Unsaved,
@@ -39,9 +41,10 @@ pub(super) struct Persistence {
 }
 
 impl Persistence {
-    pub(super) fn new(state_log: StateLog, run: Option<PathBuf>) -> Persistence {
+    pub(super) fn new(state_log: StateLog, durable: Durable, run: Option<PathBuf>) -> Persistence {
         Persistence {
             state_log,
+            durable,
             generation_bound: GenerationBound::open(run.map(|run| run.join("generations"))),
             committed: Unsaved::default(),
             uncommitted: Unsaved::default(),
@@ -216,6 +219,7 @@ impl Dispatcher {
             // The applied configuration may be gone too, and the next daemon would then read the current tree
             // files.
             let _ = self.configuration.applied.load().keep();
+            self.persistence.durable.restore_copies();
             self.save_everything();
         } else if self.persistence.state_log.needs_rewrite() {
             self.save_everything();

@@ -19,6 +19,7 @@ use woodward_engine::job::JobStatus;
 use woodward_engine::{Engine, PathId, Reason, What};
 
 use super::compact_view::CompactRow;
+use super::durable::Durable;
 use super::groups::{Groups, root};
 use super::inbox::Inbox;
 use super::running_plan::RunningPlan;
@@ -88,9 +89,14 @@ struct Job {
 }
 
 impl Jobs {
-    pub(super) fn new(run: Option<PathBuf>, history: Option<PathBuf>, is_successor: bool) -> Jobs {
+    pub(super) fn new(
+        durable: Durable,
+        run: Option<PathBuf>,
+        history: Option<PathBuf>,
+        is_successor: bool,
+    ) -> Jobs {
         let by_path = BTreeMap::new();
-        let files = JobFiles::new(run, history);
+        let files = JobFiles::new(durable, run, history);
         Jobs { by_path, files, plans: Weak::new(), is_successor, quiet: 0..0, is_waiting: false }
     }
 
@@ -120,8 +126,9 @@ impl Jobs {
                 let Some(schedule) = &worker.schedule else { continue };
                 planned.insert(worker.path.clone());
                 let job = self.by_path.entry(worker.path.clone()).or_insert_with(|| {
-                    let mut job =
-                        Job::new(schedule, self.files.read(&worker.path, self.is_successor, others), now);
+                    let is_current = |job: &SavedJob| job.ledger.next(schedule).is_none_or(|next| next > now);
+                    let saved = self.files.read(&worker.path, self.is_successor, is_current, others);
+                    let mut job = Job::new(schedule, saved, now);
                     if plan.pacemaker.is_some() && !self.is_successor {
                         // Another node may have run the earlier due times, and there is no store to ask.
                         job.skip_to(now);
@@ -186,7 +193,7 @@ impl Jobs {
             }
             if job.is_unsaved && job.shared.as_ref().is_none_or(SharedProgress::is_loaded) {
                 job.is_unsaved = false;
-                self.files.write(path, &job.saved, context.record);
+                self.files.write(path, &job.saved);
             }
 
             for decision in decisions {
@@ -304,7 +311,6 @@ fn is_down_on_purpose(engine: &Engine, id: PathId) -> bool {
 
 impl Job {
     fn new(schedule: &Arc<Schedule>, saved: Option<SavedJob>, now: i64) -> Job {
-        let is_unsaved = saved.is_none();
         let saved = saved.unwrap_or_else(|| SavedJob {
             schedule: schedule.to_string(),
             ledger: Ledger::starting_at(now),
@@ -314,7 +320,8 @@ impl Job {
         Job {
             schedule: schedule.clone(),
             saved,
-            is_unsaved,
+            // The previous daemon may not have reached the disk. A file that is up to date is only read.
+            is_unsaved: true,
             next: None,
             absence: DAEMON_WAS_DOWN,
             is_blocked_on_purpose: false,

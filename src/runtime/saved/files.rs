@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 
@@ -46,27 +47,21 @@ pub(super) fn trees(directory: &Path) -> io::Result<Vec<String>> {
     }
 }
 
-/// Replaces the decisions of a tree. When this returns, they survive a power failure.
-pub(super) async fn write(directory: &Path, tree: &str, decisions: &Decisions) -> Result<(), Failure> {
-    let tree = tree.to_owned();
-    let decisions = decisions.clone();
-    in_directory(directory, move |directory| write_blocking(directory, &tree, &decisions)).await
-}
-
-/// Like [`write()`], but waits for the disk in the calling thread.
-pub(super) fn write_blocking(directory: &Path, tree: &str, decisions: &Decisions) -> io::Result<()> {
-    if decisions.is_empty() {
-        return atomic_file::remove(&file(directory, tree));
-    }
-    require_disk(directory)?;
-    let json = format!("{:#}\n", serde_json::json!(decisions));
-    atomic_file::replace(&file(directory, tree), json, atomic_file::PRIVATE)
+/// Returns what the file of a tree contains, or `None` if the tree needs no file.
+pub(super) fn encode(decisions: &Decisions) -> Option<Arc<[u8]>> {
+    (!decisions.is_empty()).then(|| format!("{:#}\n", serde_json::json!(decisions)).into_bytes().into())
 }
 
 /// Fails if the directory would not keep a file over a reboot.
-#[cfg(feature = "full")]
 pub(super) async fn check(directory: &Path) -> Result<(), Failure> {
-    in_directory(directory, require_disk).await
+    let owned = directory.to_owned();
+    let paths = [directory];
+    let work = hang::in_background("save", &paths, move || require_disk(&owned));
+    let result = tokio::time::timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| Err(hang::timed_out()));
+
+    result.map_err(|error| {
+        Failure::new(Code::Failed, format!("{} cannot be used: {error}", directory.display())).hint(HINT)
+    })
 }
 
 fn require_disk(directory: &Path) -> io::Result<()> {
@@ -77,17 +72,4 @@ fn require_disk(directory: &Path) -> io::Result<()> {
     } else {
         Ok(())
     }
-}
-
-async fn in_directory(
-    directory: &Path,
-    call: impl Fn(&Path) -> io::Result<()> + Clone + Send + 'static,
-) -> Result<(), Failure> {
-    let owned = directory.to_owned();
-    let paths = [directory];
-    let work = hang::in_background("save", &paths, move || call(&owned));
-    let result = tokio::time::timeout(READ_TIMEOUT, work).await.unwrap_or_else(|_| Err(hang::timed_out()));
-    result.map_err(|error| {
-        Failure::new(Code::Failed, format!("{} cannot be used: {error}", directory.display())).hint(HINT)
-    })
 }

@@ -5,6 +5,7 @@
 //! of both, so a new daemon takes over without waiting for a disk or for etcd.
 
 mod files;
+mod guard;
 mod repair;
 mod restore;
 #[cfg(feature = "full")]
@@ -23,6 +24,7 @@ use woodward_engine::{Reply, Verb};
 
 use super::applied::Source;
 use super::compact_view::CompactRow;
+use super::durable::Data;
 use super::groups::root;
 use super::inbox::Input;
 use super::view::State;
@@ -44,7 +46,7 @@ pub(crate) const SUFFIX: &str = ".saved.json";
 const COPY: &str = "saved.json";
 
 /// One saved stop or variable.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Decision {
     /// The value of a variable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -145,10 +147,12 @@ pub(crate) struct Saved {
     directory: Option<PathBuf>,
     copy: Option<PathBuf>,
     known: ArcSwap<Known>,
-    /// Serializes the changes of `known` and of its copy.
+    /// Serializes the changes of `known`.
     updating: Mutex<()>,
     /// The paths whose saved stop an older release has ended, and that are still in their file or in etcd.
     ended: Vec<String>,
+    /// Whether `known` comes from the copy alone, which is outdated if the run state could not be written.
+    is_resumed: bool,
     store: OnceLock<Box<dyn SharedStore>>,
     /// Keeps the stored decisions in the same order as the requests to the engine.
     turn: tokio::sync::Mutex<()>,
@@ -173,12 +177,18 @@ impl Saved {
         known.local.extend(kept);
         saved.update(|all| *all = known);
         saved.drop_ended_stops(history, run);
+
+        // This daemon may die before its writer runs. The writer repeats the copy, and reports a failure.
+        let _ = match saved.encode_copy() {
+            Some(json) => atomic_file::replace_unsynced(&run.join(COPY), json, atomic_file::PRIVATE),
+            None => std::fs::remove_file(run.join(COPY)),
+        };
         saved
     }
 
     /// Continues with the decisions that the previous daemon of this run knew.
     pub(crate) fn resume(history: Option<&Path>, run: &Path) -> Saved {
-        let mut saved = Saved::from_copy(history, run);
+        let mut saved = Saved { is_resumed: true, ..Saved::from_copy(history, run) };
         saved.drop_ended_stops(history, run);
         saved
     }
@@ -252,22 +262,22 @@ impl Saved {
         }
     }
 
-    /// Changes what this daemon knows, and the copy for the next daemon.
+    /// Returns the contents of the copy, which exists only if there is something to pass on.
+    fn encode_copy(&self) -> Option<Arc<[u8]>> {
+        let known = self.known.load();
+        let is_needed = self.is_used() || !known.unreadable.is_empty();
+
+        is_needed.then(|| serde_json::to_vec(&**known).unwrap_or_default().into())
+    }
+
+    /// Changes what this daemon knows. [`Handle::guard_saved`] updates the copy for the next daemon.
     fn update(&self, change: impl FnOnce(&mut Known)) {
         let _updating = self.updating.locked();
         let mut known = Known::clone(&self.known.load());
         change(&mut known);
         known.local.retain(|_, decisions| !decisions.is_empty());
         known.shared.retain(|_, decisions| !decisions.is_empty());
-        let json = serde_json::to_vec(&known).unwrap_or_default();
         self.known.store(Arc::new(known));
-        let Some(copy) = &self.copy else { return };
-        if !self.is_used() && self.known.load().unreadable.is_empty() {
-            // The copy does not exist unless something was saved before.
-            let _ = std::fs::remove_file(copy);
-        } else if let Err(error) = atomic_file::replace_unsynced(copy, json, atomic_file::PRIVATE) {
-            tracing::warn!(%error, "cannot copy the saved stops and variables to the run state");
-        }
     }
 }
 
@@ -435,6 +445,7 @@ impl Handle {
                 })?;
                 self.saved
                     .update(|known| apply_changes(known.shared.entry(tree.into()).or_default(), changes));
+                self.guard_saved();
                 (self.saved.directory.as_deref(), removals)
             }
             Err(failure) if removals.is_empty() => return Err(failure),
@@ -448,11 +459,32 @@ impl Handle {
                 return Err(Failure::new(Code::Failed, message).hint(files::HINT));
             }
             apply_changes(&mut local, local_changes);
-            files::write(directory, tree, &local).await?;
+            self.write_decisions(directory, tree, &local).await?;
             self.saved.update(|known| known.store(tree, Ok(local)));
+            self.guard_saved();
         }
 
         self.inbox.post(Input::SavedChanged);
         Ok(())
+    }
+
+    /// Replaces the file of a tree. After a failure, the file keeps or gets back the decisions in effect.
+    async fn write_decisions(&self, directory: &Path, tree: &str, new: &Decisions) -> Result<(), Failure> {
+        if !new.is_empty() {
+            files::check(directory).await?;
+        }
+
+        let known = self.saved.known.load_full();
+        let file = files::file(directory, tree);
+        if known.unreadable.contains_key(tree) {
+            self.durable.preserve(&file);
+        }
+
+        let data = Data::Decisions(tree.to_owned());
+        self.durable.put(data.clone(), file.clone(), files::encode(new).into());
+        let Err(why) = self.durable.synced(data.clone()).await else { return Ok(()) };
+
+        self.durable.put(data, file, known.local.get(tree).and_then(files::encode).into());
+        Err(Failure::new(Code::Failed, why).hint("fix that error, and repeat the command"))
     }
 }

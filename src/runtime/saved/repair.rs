@@ -5,14 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Saved, files, overlay};
-use crate::os::clock;
-use crate::record::fact::FactLine;
 use crate::record::format::from_rfc3339;
 use crate::record::history_tail;
 use crate::record::kinds::EventKind;
 use crate::runtime::groups::root;
 use crate::runtime::{Handle, Who};
 use crate::tree::{self, Options};
+#[cfg(feature = "full")]
+use crate::util::atomic_file;
 use crate::util::input::hang;
 use crate::util::report::{Code, Failure};
 use crate::util::values::shell_quote;
@@ -106,31 +106,14 @@ impl Saved {
 impl Handle {
     /// Returns a message for everything that woodward was asked to keep and cannot read or write now.
     pub(crate) fn storage_warnings(&self) -> Vec<String> {
-        let mut warnings = self.record.storage_problems();
-        warnings.extend(self.unreadable_decisions());
-        warnings
+        self.record.storage_problems()
     }
 
-    fn unreadable_decisions(&self) -> Vec<String> {
-        let damaged = self.plan_headers().into_iter().filter_map(|plan| {
-            let failure = self.saved.check_readable(&plan.tree.id).err()?;
-            Some(format!("{}; {}", failure.message, failure.hint.unwrap_or_default()))
-        });
-        let known = self.saved.known.load();
-        let whole = known.unreadable.get("").zip(self.saved.directory.as_deref()).map(|(why, directory)| {
-            format!("cannot read the stops and variables saved with --save: {}: {why}", directory.display())
-        });
-        whole.into_iter().chain(damaged).collect()
-    }
-
-    /// Reports the decisions that could not be read when this daemon started, and removes the ended stops for
+    /// Hands the decisions that this daemon has started with to the writer, and removes the ended stops for
     /// good.
     pub(in crate::runtime) async fn tidy_saved(self) {
-        for text in self.unreadable_decisions() {
-            let tree = self.plan_headers().first().map(|plan| plan.name().to_owned()).unwrap_or_default();
-            self.record.fact(FactLine::note(clock::wall(), 0, &tree, 0, "not_kept", text));
-        }
-        self.record.keep();
+        self.review_saved();
+        tokio::spawn(self.clone().catch_up_with_files());
 
         for path in &self.saved.ended {
             let subject = format!("stop/{path}");
@@ -178,5 +161,9 @@ pub(crate) fn forget_variables(directory: &Path, tree: &str, names: &[String]) -
         return Err(Failure::usage(message).hint("if the tree was run with --state DIR, add that option"));
     }
     decisions.retain(|key, _| names.iter().all(|name| key.strip_prefix("var/") != Some(name)));
-    files::write_blocking(directory, tree, &decisions).map_err(cannot)
+
+    match files::encode(&decisions) {
+        Some(json) => atomic_file::replace(&file, json, atomic_file::PRIVATE).map_err(cannot),
+        None => atomic_file::remove(&file).map_err(cannot),
+    }
 }

@@ -84,6 +84,7 @@ impl Handle {
         }
 
         self.saved.update(|known| drop(known.shared.insert(group.to_owned(), decisions)));
+        self.guard_saved();
         self.inbox.post(Input::SavedChanged);
         Ok(())
     }

@@ -40,6 +40,7 @@ use tokio::task::{AbortHandle, spawn};
 use woodward_engine::Time;
 
 use crate::os::{clock, run_state};
+use crate::record::Record;
 use crate::util::atomic_file;
 pub(super) use records::{
     LogRecord, NotifiedState, ProviderLife, SavedAnnotation, SavedEnd, SavedPath, StopSent,
@@ -76,6 +77,8 @@ pub(super) struct StateLog {
     /// The task that watches the run directory.
     watcher: Option<AbortHandle>,
     buffer: Vec<u8>,
+    /// Whether records of this run could not be read.
+    was_damaged: bool,
 }
 
 /// The header of a log. It identifies the boot, the PID namespace and the keeper that the log belongs to.
@@ -139,8 +142,9 @@ impl StateLog {
     pub(super) fn open(directory: Option<&Path>, keeper: i32, found: bool) -> (StateLog, RestoredState) {
         let path = directory.map(|directory| directory.join("journal"));
         let writer = LogOwner::current(keeper);
-        let bytes = path.as_ref().and_then(|path| fs::read(path).ok()).unwrap_or_default();
-        let remembered = replay(&bytes, &writer, found);
+        let read = path.as_ref().map_or(Err(io::ErrorKind::NotFound.into()), fs::read);
+        let exists = !read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let (remembered, is_whole) = replay_checked(&read.unwrap_or_default(), &writer, found);
         let buffer = Vec::new();
         let journal = StateLog {
             path,
@@ -153,8 +157,24 @@ impl StateLog {
             maybe_removed: Arc::default(),
             watcher: None,
             buffer,
+            was_damaged: exists && !is_whole,
         };
         (journal, remembered)
+    }
+
+    /// Sets a damaged log aside and reports it. Call this before the first rewrite.
+    pub(super) fn report_damage(&self, record: &Record) {
+        let Some(path) = self.path.as_ref().filter(|_| self.was_damaged) else { return };
+        // The intact records stay in place, in case this daemon dies before its first rewrite.
+        let aside = atomic_file::name_for_damaged(path);
+        let kept = fs::copy(path, &aside).map(|_| format!("; a copy is kept as {}", aside.display()));
+
+        let text = format!(
+            "cannot read all of the state log {}: it is damaged; manual stops, holds and restart counts may be lost{}",
+            path.display(),
+            kept.unwrap_or_default()
+        );
+        record.report_loss("the state log", text);
     }
 
     /// Returns whether there is a run directory to write to.
@@ -327,13 +347,27 @@ fn intact_records(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 fn replay(bytes: &[u8], us: &LogOwner, found: bool) -> RestoredState {
+    replay_checked(bytes, us, found).0
+}
+
+/// Also returns whether nothing of value was left unread. The log of another run has no value.
+fn replay_checked(bytes: &[u8], us: &LogOwner, found: bool) -> (RestoredState, bool) {
     let mut remembered = RestoredState::default();
     let mut bodies = intact_records(bytes);
-    let writer: Option<LogOwner> = bodies.next().and_then(|body| serde_json::from_slice(body).ok());
-    if writer.is_some_and(|writer| writer.is_valid_for(us, found)) {
-        bodies.map_while(|body| serde_json::from_slice(body).ok()).for_each(|entry| remembered.apply(entry));
+    let header = bodies.next().unwrap_or_default();
+    match serde_json::from_slice::<LogOwner>(header) {
+        Ok(writer) if writer.is_valid_for(us, found) => {}
+        writer => return (remembered, writer.is_ok() || !found),
     }
-    remembered
+
+    let mut length = HEADER_SIZE + header.len();
+    for body in bodies {
+        let Ok(entry) = serde_json::from_slice(body) else { break };
+        remembered.apply(entry);
+        length += HEADER_SIZE + body.len();
+    }
+
+    (remembered, length == bytes.len())
 }
 
 impl RestoredState {

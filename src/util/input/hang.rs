@@ -108,6 +108,11 @@ fn blocker(path: &Path) -> Blocker {
     }
 }
 
+/// Returns the file system that `path` leads to, as far as that is known without blocking.
+pub(crate) fn cached_device(path: &Path) -> Option<libc::dev_t> {
+    last_cached(path).map(|(stat, _)| stat.st_dev)
+}
+
 /// Returns the attributes of a file if that is possible without blocking, and otherwise
 /// [`ErrorKind::WouldBlock`].
 pub(crate) fn cached_stat(path: &Path) -> io::Result<FileStat> {

@@ -1,0 +1,103 @@
+//! Reports stored data that is lost for good, and looks for such losses in the history.
+
+use std::collections::HashSet;
+use std::fs;
+use std::io::{self, BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+
+use super::fact::FactLine;
+use super::kinds::EventKind;
+use super::{Record, SUBJECT, history};
+use crate::os::clock;
+use crate::util::atomic_file::{self, ORDINARY};
+use crate::util::sync::Locked;
+
+/// How long a loss stays a problem. No repair ends it, and monitoring that polls must still see it.
+const LOSS_IS_OPEN_FOR: Duration = Duration::from_secs(600);
+/// The file in the history directory that collects the damaged lines.
+const DAMAGED_LINES: &str = "history.damaged";
+
+impl Record {
+    /// Opens a problem about damaged or lost `data`, which closes by itself.
+    pub(crate) fn report_loss(&self, data: &str, text: String) {
+        let subject = format!("loss of {data}");
+        let note = |kind: EventKind, subject: &str, text| {
+            FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with(SUBJECT, subject)
+        };
+        self.fact(note(EventKind::NotKept, &subject, text));
+        self.keep();
+
+        let reported = self.0.storage_problems.locked().get(&subject).cloned();
+        let record = Arc::downgrade(&self.0);
+        let Some(runtime) = &self.0.runtime else { return };
+        runtime.spawn(async move {
+            tokio::time::sleep(LOSS_IS_OPEN_FOR).await;
+            let Some(record) = record.upgrade().map(Record) else { return };
+
+            // A later loss has a timer of its own.
+            if record.0.storage_problems.locked().get(&subject) == reported.as_ref() {
+                record.fact(note(EventKind::KeptAgain, &subject, format!("no further {subject} was found")));
+                record.keep();
+            }
+        });
+    }
+
+    /// Reports the lines of the history that are damaged, unless an earlier daemon has reported them.
+    pub(crate) async fn check_history(self) {
+        let Some(directory) = self.history_directory() else { return };
+        // The first event of this daemon completes a last line that was cut off.
+        self.0.sinks.flushed().await;
+
+        let file = history::history_file(&directory);
+        let Ok(Ok((count, kept))) = spawn_blocking(move || collect_damaged_lines(&directory)).await else {
+            return;
+        };
+        if count > 0 {
+            let lines = if count == 1 { "line is" } else { "lines are" };
+            let kept = kept.map(|it| format!("; a copy is kept in {}", it.display())).unwrap_or_default();
+            let text = format!(
+                "cannot read all of the history {}: {count} {lines} damaged, so events are missing from incidents and availability{kept}",
+                file.display()
+            );
+            self.report_loss("the history", text);
+        }
+    }
+}
+
+/// Adds the damaged lines of a history to [`DAMAGED_LINES`]. Returns how many of them were new, and that file
+/// if it has them now. The history itself is not changed, because its readers skip such lines.
+fn collect_damaged_lines(directory: &Path) -> io::Result<(usize, Option<PathBuf>)> {
+    let aside = directory.join(DAMAGED_LINES);
+    let earlier = fs::read(&aside).unwrap_or_default();
+    let known: HashSet<&[u8]> = earlier.split(|byte| *byte == b'\n').collect();
+
+    let mut count = 0;
+    let mut found = Vec::new();
+    let mut line = Vec::new();
+    for file in history::open_all(&history::history_file(directory))? {
+        // A device or a pipe in the history's place may never end.
+        if !file.metadata()?.is_file() {
+            continue;
+        }
+
+        let mut reader = BufReader::new(file);
+        while reader.read_until(b'\n', &mut line)? > 0 {
+            // A line without an end is being written.
+            let is_new =
+                |text: &[u8]| !text.is_empty() && history::verified(text).is_none() && !known.contains(text);
+            if line.strip_suffix(b"\n").is_some_and(is_new) {
+                count += 1;
+                found.extend_from_slice(&line);
+            }
+            line.clear();
+        }
+    }
+
+    let is_kept =
+        count > 0 && atomic_file::replace(&aside, [&earlier[..], &found].concat(), ORDINARY).is_ok();
+    Ok((count, is_kept.then_some(aside)))
+}

@@ -1,0 +1,80 @@
+//! Notices through inotify when another program deletes, moves or edits a stored file.
+
+use std::collections::HashMap;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify, WatchDescriptor};
+use tokio::io::unix::AsyncFd;
+
+use crate::os::run_state::watch_readable;
+use crate::util::sync::Locked;
+
+/// Adds to the events that are watched already. See inotify(7).
+const ADD: AddWatchFlags = AddWatchFlags::from_bits_retain(libc::IN_MASK_ADD);
+
+pub(super) enum Change {
+    Removed(PathBuf),
+    Edited(PathBuf),
+    /// A whole directory was moved, deleted or unmounted, or events were lost.
+    Unknown,
+}
+
+pub(super) struct Watcher {
+    inotify: Inotify,
+    readiness: AsyncFd<OwnedFd>,
+    directories: Mutex<HashMap<WatchDescriptor, PathBuf>>,
+}
+
+impl Watcher {
+    pub(super) fn new() -> io::Result<Watcher> {
+        let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
+        let readiness = watch_readable(inotify.as_fd().try_clone_to_owned()?)?;
+
+        Ok(Watcher { inotify, readiness, directories: Mutex::default() })
+    }
+
+    /// Watches the files in a directory. It blocks on the file system.
+    ///
+    /// A file that is replaced by a rename causes no change, because woodward writes in that way. Two daemons
+    /// that share a file would otherwise overwrite it in turns for ever.
+    pub(super) fn add(&self, directory: &Path) -> io::Result<()> {
+        let of_files =
+            AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVED_FROM | AddWatchFlags::IN_CLOSE_WRITE;
+        let watch = self.inotify.add_watch(directory, of_files | AddWatchFlags::IN_MOVE_SELF)?;
+        self.directories.locked().insert(watch, directory.to_owned());
+
+        for above in directory.ancestors().skip(1) {
+            // A user may not be allowed to read the directories above the state directory.
+            let _ = self.inotify.add_watch(above, AddWatchFlags::IN_MOVE_SELF | ADD);
+        }
+        Ok(())
+    }
+
+    /// Waits for the next changes. It is safe to cancel.
+    pub(super) async fn changes(&self) -> Vec<Change> {
+        let events = loop {
+            let Ok(mut ready) = self.readiness.readable().await else { return std::future::pending().await };
+            match self.inotify.read_events() {
+                Ok(events) => break events,
+                Err(_) => ready.clear_ready(),
+            }
+        };
+
+        let mut directories = self.directories.locked();
+        let mut changes = Vec::new();
+        for event in events {
+            if event.mask.contains(AddWatchFlags::IN_IGNORED) {
+                directories.remove(&event.wd);
+            }
+            changes.push(match directories.get(&event.wd).zip(event.name).map(|(at, name)| at.join(name)) {
+                Some(file) if event.mask.contains(AddWatchFlags::IN_CLOSE_WRITE) => Change::Edited(file),
+                Some(file) => Change::Removed(file),
+                None => Change::Unknown,
+            });
+        }
+        changes
+    }
+}

@@ -1,0 +1,98 @@
+//! A damaged file is reported with what is at risk and is set aside, and the intact files beside it stay. Storing
+//! needs no new thread.
+
+use std::fs;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+use crate::support::bed::{Bed, kill};
+use crate::support::daemon::{daemon_pid, kill_the_daemon};
+
+const TREE: &str = r#"id = "t"
+vars = { speed = "1" }
+[[child]]
+id = "motor"
+command = ["sleep", "100${speed}"]
+"#;
+
+fn status(bed: &Bed) -> String {
+    String::from_utf8_lossy(&bed.client(&["status"]).stdout).into_owned()
+}
+
+/// Stops woodward, drops its run state, calls `meanwhile`, and starts woodward again.
+fn reboot(bed: &mut Bed, meanwhile: impl FnOnce(&Bed)) {
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
+    fs::remove_dir_all(bed.path().join("state/t/run")).unwrap();
+    meanwhile(bed);
+
+    bed.run(&["tree.toml"]);
+    bed.wait_until_up();
+}
+
+#[test]
+fn damaged_revisions_alerts_and_events_are_reported_once_and_kept() {
+    let mut bed = Bed::up(TREE);
+    bed.client_ok(&["apply", "--var", "speed=2"]);
+    bed.client_ok(&["silence", "t/motor", "--for", "1h"]);
+    let revisions = fs::read_dir(bed.path().join("state/.revisions/t")).unwrap();
+    let revisions: Vec<_> = revisions.map(|entry| entry.unwrap().path()).collect();
+    assert_eq!(revisions.len(), 3);
+
+    let damaged = ["state/.revisions/t/index.json", "state/t/history/alerts.json"];
+    reboot(&mut bed, |bed| {
+        damaged.iter().for_each(|file| drop(bed.write(file, "{ torn")));
+        let history = "state/t/history/history.jsonl";
+        bed.write(history, &bed.read(history).replacen("daemon started", "daemon stirted", 1));
+    });
+    let risks = ["a rollback to them is impossible", "silences may end early", "1 line is damaged"];
+    bed.wait("a problem that names every risk", |bed| {
+        let events = bed.client_ok(&["events", "--json"]);
+        let mut problems = events.lines().filter(|line| line.contains("problem_opened"));
+        problems.any(|line| risks.iter().all(|risk| line.contains(risk)))
+    });
+    bed.wait("the files to be set aside", |bed| {
+        damaged.iter().all(|file| bed.read(&format!("{file}.damaged")) == "{ torn")
+    });
+    assert!(bed.read("state/t/history/history.damaged").contains("daemon stirted"));
+
+    reboot(&mut bed, |_| {});
+    bed.client_ok(&["apply", "--var", "speed=3"]);
+    assert!(revisions.iter().all(|file| file.exists()));
+    assert!(!status(&bed).contains("warning:"), "{}", status(&bed));
+    bed.stop();
+}
+
+#[test]
+fn a_damaged_state_log_is_reported_and_kept() {
+    let bed = Bed::up(TREE);
+    bed.client_ok(&["stop", "t/motor"]);
+    let log = bed.path().join("state/t/run/journal");
+    let mut bytes = fs::read(&log).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(&log, &bytes).unwrap();
+
+    kill_the_daemon(&bed);
+    bed.wait("the warning", |bed| status(bed).contains("manual stops, holds and restart counts may be lost"));
+    assert!(fs::read(log.with_extension("damaged")).unwrap().starts_with(&bytes));
+    bed.stop();
+}
+
+#[test]
+fn a_silence_is_stored_on_a_host_that_is_out_of_threads_as_root() {
+    const NOBODY: u32 = 65534;
+    let mut bed = Bed::new();
+    std::os::unix::fs::chown(bed.path(), Some(NOBODY), Some(NOBODY)).expect("root runs this");
+    let file = bed.write("tree.toml", TREE);
+    bed.run_as(NOBODY, &[file.as_os_str()]);
+    bed.wait_until_up();
+
+    let daemon = daemon_pid(&bed).unwrap().to_string();
+    let limited =
+        Command::new("prlimit").args(["--nproc=1", "--pid", &daemon]).uid(NOBODY).gid(NOBODY).status();
+    assert!(limited.unwrap().success());
+
+    bed.client_ok(&["silence", "t/motor", "--for", "1h", "-m", "no threads"]);
+    assert!(bed.read("state/t/history/alerts.json").contains("no threads"));
+    bed.stop();
+}
