@@ -83,6 +83,7 @@ pub mod record;
 mod reset_at_start;
 #[doc(hidden)]
 pub mod runtime;
+mod safe_path;
 #[doc(hidden)]
 pub mod settings;
 mod tools;

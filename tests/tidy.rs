@@ -24,6 +24,7 @@ const MODULES: &[&str] = &[
     "util::report",
     "tree::keys",
     "plan",
+    "safe_path",
     "tree",
     "units",
     "import",
@@ -246,6 +247,60 @@ fn the_sources_have_no_todo_or_debug_markers() {
             .filter_map(|(n, line)| {
                 Some((n + 1, format!("{} is left", marks.iter().find(|m| line.contains(**m))?)))
             })
+            .collect()
+    });
+}
+
+/// The calls that follow every link in a path, and then read, create or change a file.
+const DIRECT_CALLS: &[&str] = &[
+    "File::open(",
+    "File::create",
+    "File::options(",
+    "OpenOptions::new(",
+    "DirBuilder::new(",
+    "fs::read(",
+    "fs::read_to_string",
+    "fs::write(",
+    "fs::copy(",
+    "fs::rename(",
+    "fs::remove_",
+    "fs::create_dir",
+    "fs::hard_link(",
+    "fs::set_permissions(",
+    "chown(",
+    "input::read(",
+    "input::read_with(",
+    "UnixListener::bind(",
+];
+
+/// Returns whether `line` has `call`, and not only a longer name that ends with it.
+fn has_call(line: &str, call: &str) -> bool {
+    line.match_indices(call).any(|(at, _)| !line[..at].ends_with(|c: char| c.is_alphanumeric()))
+}
+
+#[test]
+fn only_listed_files_open_paths_directly() {
+    let list = fs::read_to_string(root().join("tests/lint/direct-paths.txt")).expect("the list is there");
+    let allowed: Vec<PathBuf> = list
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+        .map(|line| root().join("src").join(line))
+        .collect();
+
+    check(|s| {
+        let below = s.path.strip_prefix(root().join("src")).expect("only files of src are read");
+        let is_test =
+            below.with_extension("").iter().any(|part| ["tests", "fuzz"].iter().any(|it| part == *it));
+        if is_test || allowed.iter().any(|allowed| s.path.starts_with(allowed)) {
+            return Vec::new();
+        }
+
+        let is_system =
+            |line: &str| ["\"/proc/", "\"/sys/", "\"/dev/", "\"/etc/"].iter().any(|it| line.contains(it));
+        s.code()
+            .take_while(|(_, line)| *line != "mod tests {")
+            .filter(|(_, line)| DIRECT_CALLS.iter().any(|call| has_call(line, call)) && !is_system(line))
+            .map(|(n, _)| (n, "use `safe_path`, or see tests/lint/direct-paths.txt".into()))
             .collect()
     });
 }

@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::os::{ExitStatus, Os};
 use crate::plan::failover::Agent;
 use crate::runtime::command::{self, Completed};
+use crate::safe_path;
 use crate::util::secrets;
 
 /// The exit code of `action=status` for a node that is off.
@@ -176,9 +177,9 @@ impl Options {
         let Some(file) = file else { return Ok(Options::parse("", node)) };
         let cannot = |why: String| format!("cannot read its options in {}: {why}", file.display());
         let path = file.to_owned();
+        let read = |path: &Path| String::from_utf8(safe_path::read(path)?).map_err(std::io::Error::other);
         let (sender, receiver) = oneshot::channel();
-        let reads =
-            std::thread::Builder::new().spawn(move || drop(sender.send(std::fs::read_to_string(path))));
+        let reads = std::thread::Builder::new().spawn(move || drop(sender.send(read(&path))));
         reads.map_err(|error| cannot(error.to_string()))?;
         let read = timeout(within, receiver).await.map_err(|_| cannot("timed out".to_owned()))?;
         let text = read.map_err(|error| cannot(error.to_string()))?;

@@ -4,19 +4,20 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
-use nix::unistd::{AccessFlags, Gid, access, chown};
+use nix::unistd::{AccessFlags, Gid, access};
 
 use super::places;
 use super::server::ServerConfig;
 use crate::os::run_state;
 use crate::plan::supervisord;
+use crate::safe_path;
 use crate::util::diagnostic::source::directory;
 
 /// Why the socket cannot be bound.
@@ -69,8 +70,7 @@ pub(crate) fn bind_for_supervisorctl(
     socket: &supervisord::Socket,
 ) -> Result<tokio::net::UnixListener, BindError> {
     let listener = bind(&socket.file, None)?;
-    fs::set_permissions(&socket.file, fs::Permissions::from_mode(socket.mode))
-        .and_then(|()| std::os::unix::fs::lchown(&socket.file, socket.uid, socket.gid))
+    set_access(&socket.file, socket.uid, socket.gid, socket.mode)
         .and_then(|()| tokio::net::UnixListener::from_std(listener))
         .map_err(|source| BindError::Io { socket: socket.file.clone(), source })
 }
@@ -107,16 +107,20 @@ fn is_stale(socket: &Path) -> Result<bool, BindError> {
 fn bind_once(socket: &Path, group: Option<Gid>) -> Result<UnixListener, BindError> {
     let io = |source| BindError::Io { socket: socket.to_owned(), source };
     if is_stale(socket)? {
-        fs::remove_file(socket).map_err(io)?;
+        safe_path::locate(socket).and_then(|stale| stale.remove()).map_err(io)?;
     }
+    safe_path::locate(socket).and_then(|place| place.directory().require_changeable()).map_err(io)?;
     let listener = UnixListener::bind(socket).map_err(io)?;
-    fs::set_permissions(socket, fs::Permissions::from_mode(0o600)).map_err(io)?;
-    if let Some(group) = group {
-        chown(socket, None, Some(group)).map_err(|error| io(error.into()))?;
-        fs::set_permissions(socket, fs::Permissions::from_mode(0o660)).map_err(io)?;
+    set_access(socket, None, group.map(Gid::as_raw), 0o600).map_err(io)?;
+    if group.is_some() {
+        set_access(socket, None, None, 0o660).map_err(io)?;
     }
     listener.set_nonblocking(true).map_err(io)?;
     Ok(listener)
+}
+
+fn set_access(socket: &Path, uid: Option<u32>, gid: Option<u32>, mode: u32) -> io::Result<()> {
+    safe_path::locate(socket)?.set_socket_access(uid, gid, mode)
 }
 
 /// The pause after a failed `accept`, which usually means that there is no free descriptor.
@@ -224,6 +228,8 @@ impl Drop for SocketFileGuard {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]

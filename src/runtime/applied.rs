@@ -26,11 +26,12 @@ use super::set;
 use crate::import::supervisord::direct::Programs;
 use crate::os::clock;
 use crate::plan::{Plan, WorkerPlan, diff};
+use crate::safe_path;
 use crate::tree::files::{Files, Seen};
 use crate::tree::{self, Options};
+use crate::util::atomic_file;
 use crate::util::report::print_stderr;
 use crate::util::values::encoding::{from_path, to_path};
-use crate::util::{atomic_file, input};
 
 const FILE: &str = "applied.json";
 /// The copy of the settings for the next daemon. It contains secrets, such as the key in a webhook's URL.
@@ -230,8 +231,9 @@ impl Applied {
         // The snapshot of a converted file has the tree's text, which is never that of the file.
         let files = self.seen.contents().filter(|(_, content)| Programs::from_text(content).is_none());
         let mut files = files.map(|(path, content)| (to_path(path), content));
-        files
-            .any(|(path, content)| !is_override(&path) && input::read(&path).ok().as_deref() != Some(content))
+        files.any(|(path, content)| {
+            !is_override(&path) && safe_path::read(&path).ok().as_deref() != Some(content)
+        })
     }
 
     pub(super) fn is_continued(&self) -> bool {

@@ -5,6 +5,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
+use crate::safe_path;
 use crate::util::input::{self, READ_TIMEOUT, Silence, limits};
 use crate::util::values::encoding;
 
@@ -19,7 +20,7 @@ pub fn read(file: &Path) -> io::Result<Vec<u8>> {
 }
 
 fn read_within(file: &Path, timeout: Duration) -> io::Result<Vec<u8>> {
-    input::read_with(file, limits::FILE_SIZE, timeout, Silence::Fail)
+    input::read_through(safe_path::open_input, file, limits::FILE_SIZE, timeout, Silence::Fail)
 }
 
 #[cfg(test)]

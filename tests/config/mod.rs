@@ -10,7 +10,7 @@ mod import;
 mod import_lines;
 #[path = "../../src/tree/keys/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the table is private, and the tests need only a part of it")]
-mod key_table;
+pub(crate) mod key_table;
 mod keys;
 mod limits;
 mod manual;

@@ -4,6 +4,7 @@ mod control_socket;
 mod disks;
 mod hung_mount;
 mod installer;
+mod links;
 mod notify;
 mod sandbox;
 mod users;

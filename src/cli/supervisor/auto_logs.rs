@@ -7,6 +7,7 @@ use nix::unistd::{AccessFlags, access};
 
 use crate::daemon::trees::absolute;
 use crate::import::supervisord::direct::{LOG_SUFFIX_VARIABLE, LOGS_VARIABLE};
+use crate::safe_path;
 use crate::util::values::fnv1a;
 
 pub(super) struct AutoLogs {
@@ -38,15 +39,15 @@ impl AutoLogs {
     }
 
     pub fn remove_old(&self) {
-        for entry in std::fs::read_dir(&self.directory).into_iter().flatten().flatten() {
-            let name = entry.file_name();
+        let Ok(directory) = safe_path::directory(&self.directory, None) else { return };
+        for name in directory.names() {
             if name
                 .to_string_lossy()
                 .split_once("---supervisor-")
                 .is_some_and(|(_, end)| end.contains(&self.mark))
             {
                 // A file that cannot be removed is not in the way.
-                let _ = std::fs::remove_file(entry.path());
+                let _ = directory.remove(&name);
             }
         }
     }

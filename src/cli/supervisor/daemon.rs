@@ -2,11 +2,13 @@
 //! `woodward run --init` does.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs::{File, Metadata};
+use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
@@ -24,6 +26,8 @@ use crate::import::supervisord::direct::{OPTION_VARIABLES, TREE_VARIABLE};
 use crate::import::supervisord::own::OwnSettings;
 use crate::os::detach::detach;
 use crate::plan::accounts;
+use crate::safe_path;
+use crate::util::atomic_file::ORDINARY;
 use crate::util::report::print_stderr;
 use crate::util::values::fnv1a;
 
@@ -106,7 +110,7 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     raise_limits(own)?;
     own.get("user")?.map_or(Ok(()), |user| become_user(&user))?;
     let open_log = || {
-        let log = File::options().create(true).append(true).open(&log_file);
+        let log = open_to_append(&log_file);
         log.map_err(|error| format!("cannot open {}: {error}", log_file.display()))
     };
     if in_foreground && !log_file.exists() {
@@ -146,16 +150,34 @@ fn start(file: PathBuf, own: &Configuration) -> Result<u8, String> {
     }
 
     let pid = format!("{}\n", std::process::id());
-    if let Err(error) = fs::write(&pid_file, &pid) {
+    if let Err(error) = write_pid_file(&pid_file, &pid) {
         print_stderr(format_args!("warning: cannot write {}: {error}", pid_file.display()));
     }
     let code = woodward_keeper::run(config);
-    // The PID file may be a device, or belong to the next supervisord by now. Leftovers are replaced at the
-    // next start.
-    if pid_file.is_file() && fs::read_to_string(&pid_file).is_ok_and(|text| text == pid) {
-        let _ = fs::remove_file(&pid_file);
-    }
+    // Leftovers are replaced at the next start.
+    let _ = remove_pid_file(&pid_file, &pid);
     Ok(code)
+}
+
+/// Opens or creates a file. Writes to it block, as those to standard output usually do.
+fn open_to_append(path: &Path) -> io::Result<File> {
+    let file = safe_path::resolve(path)?.open_or_create(ORDINARY)?;
+    fcntl(&file, FcntlArg::F_SETFL(OFlag::O_APPEND))?;
+    Ok(file)
+}
+
+fn write_pid_file(path: &Path, pid: &str) -> io::Result<()> {
+    let mut file = open_to_append(path)?;
+    if file.metadata()?.is_file() {
+        file.set_len(0)?;
+    }
+    file.write_all(pid.as_bytes())
+}
+
+/// Removes the PID file, unless it is a device or belongs to the next supervisord by now.
+fn remove_pid_file(path: &Path, pid: &str) -> io::Result<()> {
+    let text = io::read_to_string(safe_path::open_regular(path)?.take(pid.len() as u64 + 1))?;
+    if text == pid { safe_path::locate(path)?.remove() } else { Ok(()) }
 }
 
 /// Returns the ID of the tree. It names the socket and the state, which differ between the configurations of
@@ -210,13 +232,16 @@ fn become_user(name: &str) -> Result<(), String> {
 /// Checks the path of the socket, and removes a link or an empty file from it. Images often create such a
 /// file.
 fn clear_socket(socket: &Path) -> Result<(), String> {
-    if UnixStream::connect(socket).is_ok() {
+    if safe_path::resolve(socket).and_then(|entry| UnixStream::connect(entry.socket_address(socket)?)).is_ok()
+    {
         return Err(format!("cannot start: another program is already listening on {}", socket.display()));
     }
 
-    let is_unused = |old: fs::Metadata| old.is_symlink() || old.is_file() && old.len() == 0;
-    if fs::symlink_metadata(socket).is_ok_and(is_unused) {
-        fs::remove_file(socket).map_err(|error| format!("cannot replace {}: {error}", socket.display()))?;
+    let is_unused = |old: &Metadata| old.is_symlink() || old.is_file() && old.len() == 0;
+    if let Ok(entry) = safe_path::locate(socket)
+        && entry.metadata().is_ok_and(is_unused)
+    {
+        entry.remove().map_err(|error| format!("cannot replace {}: {error}", socket.display()))?;
     }
     crate::control::bind::check_available(socket).map_err(|error| error.to_string())
 }

@@ -17,25 +17,20 @@
 //! start takes the socket from that process.
 
 use std::collections::HashMap;
-use std::fs::{self, Permissions};
+use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use nix::errno::Errno;
-use nix::sys::socket::{
-    AddressFamily, Backlog, SockFlag, SockType, UnixAddr, bind, connect, getsockname, getsockopt, listen,
-    socket, sockopt,
-};
+use nix::sys::socket::{Backlog, SockType, UnixAddr, getsockname, getsockopt, listen, sockopt};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use woodward_keeper::wire::Order;
 
-use super::address_holders;
+use super::{address_holders, socket_file};
 use crate::os::cgroups::cgroup::{self, Group};
 use crate::os::keeper::client::Client;
 use crate::os::keeper::socket::Descriptor;
@@ -43,6 +38,7 @@ use crate::os::process::process_tree::{self, MARK};
 use crate::os::process::{prepare, program};
 use crate::os::{Os, Program, SpawnError};
 use crate::plan::{Address, Identity, Listen};
+use crate::safe_path;
 use crate::util::input::hang;
 use crate::util::sync::Locked;
 
@@ -259,7 +255,7 @@ impl Client {
         let remove = move || {
             // The socket may have been opened again while this call waited for its turn.
             if !held.lock().contains_key(&*name) {
-                let _ = fs::remove_file(&its_file);
+                let _ = socket_file::remove(&its_file);
             }
         };
         if hang::is_safe(&file) {
@@ -298,7 +294,7 @@ impl Client {
         let names: Vec<Box<str>> = self.held_sockets.lock().keys().cloned().collect();
         for file in names.iter().filter_map(|name| self.release_socket(name)) {
             // The daemon is about to exit, so a background call might not finish.
-            let _ = hang::within(&file, hang::CHECK_TIMEOUT, |file| fs::remove_file(file));
+            let _ = hang::within(&file, hang::CHECK_TIMEOUT, socket_file::remove);
         }
     }
 }
@@ -380,7 +376,7 @@ fn create_socket(wanted: &Listen) -> io::Result<OwnedFd> {
         }
         Address::Datagram(text) => Ok(bind_with_fallback(parse(text)?, UdpSocket::bind)?.into()),
         Address::Unix(file) => {
-            let socket = bind_unix(file, wanted.mode)?;
+            let socket = socket_file::bind(file, wanted.mode)?;
             set_access(wanted)?;
             listen(&socket, backlog(wanted)?)?;
             Ok(socket)
@@ -412,47 +408,13 @@ fn ipv4_wildcard(address: SocketAddr) -> Option<SocketAddr> {
     all.then(|| SocketAddr::from((Ipv4Addr::UNSPECIFIED, address.port())))
 }
 
-/// Binds a unix socket whose file is never more accessible than `mode`. A stale socket file is replaced, but
-/// one that is in use is not.
-fn bind_unix(file: &Path, mode: u32) -> io::Result<OwnedFd> {
-    let address = UnixAddr::new(file)?;
-    if let Some(dir) = file.parent() {
-        program::create_public_dirs(dir)?;
-    }
-    match fs::symlink_metadata(file) {
-        Ok(meta) if !meta.file_type().is_socket() => {
-            return Err(io::Error::other("a file with this name exists and is not a socket"));
-        }
-        Ok(_) if is_in_use(&address)? => return Err(io::Error::from_raw_os_error(libc::EADDRINUSE)),
-        Ok(_) => fs::remove_file(file)?,
-        Err(_) => {}
-    }
-    let socket = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None)?;
-    // Linux creates the file with the socket's own mode, minus the umask.
-    // SAFETY: the call takes no pointers.
-    unsafe { libc::fchmod(socket.as_raw_fd(), mode & 0o777) };
-    bind(socket.as_raw_fd(), &address)?;
-    Ok(socket)
-}
-
-/// Returns whether a socket of any type is bound to this address. The check does not block, because a stopped
-/// process accepts no connections and its backlog may be full.
-fn is_in_use(address: &UnixAddr) -> io::Result<bool> {
-    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-    let asking = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
-    let answer = connect(asking.as_raw_fd(), address);
-    Ok(matches!(answer, Ok(()) | Err(Errno::EAGAIN | Errno::EPROTOTYPE)))
-}
-
 /// Sets the mode and owner of a unix socket's file to the current plan's.
 fn set_access(wanted: &Listen) -> io::Result<()> {
     let Address::Unix(file) = &wanted.address else { return Ok(()) };
-    fs::set_permissions(file, Permissions::from_mode(wanted.mode))?;
     let identity = Identity { user: wanted.user.clone(), group: wanted.group.clone(), ..Identity::default() };
-    match program::resolve_ids(&identity).map_err(io::Error::other)? {
-        Some(ids) => std::os::unix::fs::chown(file, Some(ids.uid), Some(ids.gid)),
-        None => Ok(()),
-    }
+    let ids = program::resolve_ids(&identity).map_err(io::Error::other)?;
+    let (uid, gid) = ids.map(|ids| (ids.uid, ids.gid)).unzip();
+    safe_path::locate(file)?.set_socket_access(uid, gid, wanted.mode)
 }
 
 /// Sets the backlog of a TCP socket to the current plan's.
@@ -467,6 +429,7 @@ fn set_backlog(socket: &OwnedFd, wanted: &Listen) -> io::Result<()> {
 mod tests {
     use super::*;
     use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+    use std::path::Path;
 
     #[test]
     fn an_address_in_use_error_names_the_process() {
@@ -488,7 +451,7 @@ mod tests {
     fn a_unix_socket_in_use_is_kept_and_a_stale_one_is_replaced() {
         let bed = tempfile::tempdir().expect("a directory");
         let [busy, datagram, dead] = ["busy", "datagram", "dead"].map(|name| bed.path().join(name));
-        let taken = |file: &Path| bind_unix(file, 0o600).err().and_then(|error| error.raw_os_error());
+        let taken = |file: &Path| socket_file::bind(file, 0o600).err().and_then(|error| error.raw_os_error());
 
         let listener = UnixListener::bind(&busy).expect("a socket");
         listen(&listener, Backlog::new(0).expect("a number")).expect("fewer may wait");

@@ -8,5 +8,6 @@ pub(crate) mod keepalive;
 pub(crate) mod listeners;
 pub mod notify;
 pub mod pipe;
+mod socket_file;
 pub(crate) mod syslog;
 pub(crate) mod terminal;

@@ -1,10 +1,11 @@
 //! Finds the core dump of a process that was killed by a signal, from `kernel.core_pattern`. See core(5).
 
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::safe_path;
 use crate::util::input::{READ_TIMEOUT, hang};
 
 /// Where systemd-coredump stores cores, as `core.COMMAND.UID.BOOT.PID.TIME` with an optional extension.
@@ -146,7 +147,7 @@ fn recorded_pid(file: &Path) -> Option<i32> {
         file.read_exact_at(&mut bytes, at).ok().map(|()| bytes)
     }
 
-    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(file).ok()?;
+    let file = safe_path::open_regular(file).ok()?;
     if read::<5>(&file, 0)? != *b"\x7fELF\x02" || u16::from_ne_bytes(read(&file, 16)?) != ET_CORE {
         return None;
     }

@@ -17,6 +17,7 @@ use nix::unistd::geteuid;
 use super::program;
 use crate::os::SpawnError;
 use crate::plan::Identity;
+use crate::safe_path;
 use crate::util::input::hang;
 use crate::util::input::limits::CREDENTIALS_SIZE;
 
@@ -46,11 +47,7 @@ fn read_all(sources: &[(String, PathBuf)]) -> Result<Secrets, SpawnError> {
 
 /// Reads a regular file, up to one byte more than the limit.
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    // Without the first flag, opening a named pipe waits for a writer.
-    let file = File::options().read(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path)?;
-    if !file.metadata()?.is_file() {
-        return Err(io::Error::other("not a regular file"));
-    }
+    let file = safe_path::open_regular(path)?;
     let mut contents = Vec::new();
     file.take(CREDENTIALS_SIZE.max as u64 + 1).read_to_end(&mut contents)?;
     Ok(contents)
@@ -100,7 +97,7 @@ impl CredentialStore {
         let mut result = self.existing_root().ok_or_else(|| io::Error::from(ErrorKind::NotFound));
         for root in &self.roots {
             result = result.or_else(|_| {
-                root.parent().map_or(Ok(()), program::create_public_dirs)?;
+                root.parent().map(program::create_public_dirs).transpose()?;
                 DirBuilder::new().mode(0o700).create(root)?;
                 fs::set_permissions(root, Permissions::from_mode(0o711))?;
                 Ok(root)

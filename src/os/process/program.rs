@@ -1,10 +1,10 @@
 //! Turns a [`Program`] into the image that the keeper executes: finds the file, resolves user and group
 //! names, and creates directories. Also turns a failed start step into a readable error.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::unistd::{Gid, Uid};
@@ -15,6 +15,7 @@ use crate::os::{Program, SpawnError};
 use crate::plan::accounts::{self, User};
 use crate::plan::programs::{self, DEFAULT_PATH, Executor, Missing, Stat};
 use crate::plan::{Bound, Identity, Resource, Stdin};
+use crate::safe_path::{self, Directory, NewDirectories};
 use crate::util::input;
 use crate::util::values::encoding;
 
@@ -199,34 +200,28 @@ pub fn make_directories(directories: &[PathBuf], identity: &Identity) -> Result<
         // Resolve the user first. Existing directories are never changed, so one that was created for an
         // unknown user would stay owned by root.
         let ids = resolve_ids(identity)?;
-        if let (Some(_), Some(above)) = (&ids, directory.parent()) {
-            create_public_dirs(above).map_err(step)?;
-        }
-        fs::DirBuilder::new().recursive(true).mode(0o755).create(directory).map_err(step)?;
-        if let Some(ids) = ids {
-            std::os::unix::fs::chown(directory, Some(ids.uid), Some(ids.gid)).map_err(step)?;
-        }
+        let set_up = |made: &File, is_last: bool| match &ids {
+            Some(ids) if is_last => fchown(made, Some(ids.uid), Some(ids.gid)),
+            Some(_) => make_public(made),
+            None => Ok(()),
+        };
+        safe_path::directory(directory, Some(NewDirectories { device: None, set_up: &set_up }))
+            .map_err(step)?;
     }
     Ok(())
 }
 
 /// Creates a directory and its parents with mode 755 regardless of the umask, so that other users can reach
 /// what is inside. Existing directories are not changed.
-pub(in crate::os) fn create_public_dirs(directory: &Path) -> io::Result<()> {
-    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
-    let missing: Vec<&Path> = directory.ancestors().take_while(is_missing).collect();
-    for dir in missing.into_iter().rev() {
-        match fs::create_dir(dir) {
-            Err(e) if e.kind() != io::ErrorKind::AlreadyExists || !dir.is_dir() => return Err(e),
-            Err(_) => {}
-            Ok(()) => {
-                let flags = libc::O_DIRECTORY | libc::O_NOFOLLOW;
-                let made = fs::File::options().read(true).custom_flags(flags).open(dir)?;
-                made.set_permissions(fs::Permissions::from_mode(0o755))?;
-            }
-        }
-    }
-    Ok(())
+pub(in crate::os) fn create_public_dirs(directory: &Path) -> io::Result<Directory> {
+    safe_path::directory(
+        directory,
+        Some(NewDirectories { device: None, set_up: &|made, _| make_public(made) }),
+    )
+}
+
+fn make_public(directory: &File) -> io::Result<()> {
+    directory.set_permissions(fs::Permissions::from_mode(0o755))
 }
 
 /// Lowers a resource limit to the highest value that can be set here. Only root can exceed the hard limit,

@@ -4,13 +4,14 @@
 //! woodward's own user owns: it is updated, so that a change in the tree file takes effect before the next
 //! rotation. `preserve` turns that off.
 
-use std::fs::{DirBuilder, File, Metadata, Permissions};
+use std::fs::{File, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use crate::os::{group_number, user_numbers};
 use crate::plan::WorkerPlan;
+use crate::safe_path::{self, Entry, NewDirectories};
 
 /// The default mode of a log file.
 pub(in crate::record) const DEFAULT_MODE: u32 = 0o640;
@@ -42,15 +43,22 @@ struct Owner {
 /// Creates a service's log file and its directory, for another program to append to.
 #[cfg(feature = "full")]
 pub(crate) fn create_log_file(worker: &WorkerPlan, path: &Path) -> io::Result<()> {
-    use std::os::unix::fs::OpenOptionsExt;
     let access = LogPermissions::from_plan(worker);
-    access.make_directory(path.parent().unwrap_or(Path::new("")))?;
-    match File::options().append(true).create_new(true).mode(access.creation_mode(None)).open(path) {
+    let entry = access.resolve(path, None)?;
+    match entry.create(access.creation_mode(None)) {
         Ok(file) => access.apply_to_new(&file, None),
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
-        // Opening a FIFO would block, and only a regular file gets an owner and a mode.
-        Err(_) if !path.is_file() => Ok(()),
-        Err(_) => access.apply_to_existing(path, &File::options().append(true).open(path)?),
+        Err(_) if entry.exists() => match entry.check_appendable()? {
+            // Only a regular file gets an owner and a mode.
+            file if file.is_file() => {
+                access.apply_to_existing(&entry, &entry.open_to_append(safe_path::Accept::Regular)?)
+            }
+            _ => Ok(()),
+        },
+        // Another service that writes to this file has just created it.
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            safe_path::resolve(path)?.check_appendable().map(drop)
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -122,12 +130,10 @@ impl LogPermissions {
     }
 
     /// Sets the owner and mode of a file from an earlier run, but only if the file is certainly woodward's.
-    pub(in crate::record) fn apply_to_existing(&self, path: &Path, file: &File) -> io::Result<()> {
+    pub(in crate::record) fn apply_to_existing(&self, entry: &Entry, file: &File) -> io::Result<()> {
         let there = file.metadata()?;
-        let named = std::fs::symlink_metadata(path)?;
         let own = nix::unistd::geteuid().as_raw();
-        let same = (there.dev(), there.ino()) == (named.dev(), named.ino());
-        if self.preserve || !there.is_file() || !same || there.nlink() != 1 || there.uid() != own {
+        if self.preserve || !there.is_file() || there.uid() != own || !entry.may_hand_over(&there) {
             return Ok(());
         }
         let owner = self.owner()?;
@@ -142,25 +148,21 @@ impl LogPermissions {
         }
     }
 
-    /// Creates a directory and its missing parents. Users who may read the log file may enter them.
-    pub(in crate::record) fn make_directory(&self, directory: &Path) -> io::Result<()> {
-        if directory.as_os_str().is_empty() || directory.is_dir() {
-            return Ok(());
-        }
-        if let Some(above) = directory.parent() {
-            self.make_directory(above)?;
-        }
-        match DirBuilder::new().mode(0o755).create(directory) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            Err(_) => return Ok(()),
-            Ok(()) => {}
-        }
+    /// Finds the place of a log file, and creates its missing directories. If `device` is given, they are
+    /// created only on that file system.
+    pub(in crate::record) fn resolve(&self, path: &Path, device: Option<u64>) -> io::Result<Entry> {
+        let set_up = |directory: &File, _| self.apply_to_directory(directory);
+        safe_path::resolve_creating(path, NewDirectories { device, set_up: &set_up })
+    }
+
+    /// Lets the users who may read the log file enter a new directory.
+    fn apply_to_directory(&self, directory: &File) -> io::Result<()> {
         let owner = self.owner()?;
-        let given = chown(directory, owner.uid, owner.gid);
+        let given = fchown(directory, owner.uid, owner.gid);
         if self.user.is_some() || self.group.is_some() {
             given?;
         }
         let mode = self.mode.unwrap_or(DEFAULT_MODE) & 0o666;
-        std::fs::set_permissions(directory, Permissions::from_mode(mode | (mode & 0o444) >> 2))
+        directory.set_permissions(Permissions::from_mode(mode | (mode & 0o444) >> 2))
     }
 }

@@ -4,9 +4,9 @@
 //! path is therefore checked before appending, and the file is reopened if it is no longer there.
 
 use std::fs::{File, Metadata, OpenOptions};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,6 +18,7 @@ use super::permissions::{self, LogPermissions};
 use super::rotated_files::{self, DirectoryKind};
 use super::spans::Spans;
 use crate::os::clock;
+use crate::safe_path::{self, Accept, Entry};
 use crate::util::sync::Locked;
 
 /// A file that is opened on first use and reopened after an error. It is rotated only between lines.
@@ -48,12 +49,12 @@ pub(in crate::record) struct RotatingFile {
 #[derive(Debug)]
 struct OpenFile {
     file: File,
-    /// The path with symbolic links resolved.
-    real_path: PathBuf,
     /// The device and inode numbers.
     id: (u64, u64),
     /// Whether it is a regular file, as opposed to a device or FIFO.
     regular: bool,
+    /// Whether the path names a descriptor, as `/dev/stdout` does. Such a file is never rotated.
+    is_descriptor: bool,
     size: u64,
     /// When the path was last confirmed to refer to this file.
     checked_at: Option<Time>,
@@ -125,7 +126,8 @@ impl RotatingFile {
         // Permissions that an apply has changed take effect immediately.
         let changed = access.is_configured() && self.access.as_ref().is_none_or(|old| **old != *access);
         if let Some(open) = self.file.as_ref().filter(|_| changed)
-            && let Err(error) = access.apply_to_existing(&self.path, &open.file)
+            && let Err(error) =
+                safe_path::resolve(&self.path).and_then(|entry| access.apply_to_existing(&entry, &open.file))
         {
             tracing::warn!(file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
         }
@@ -180,11 +182,12 @@ impl RotatingFile {
 
     /// Returns the unfinished line at the end of the file, if there is one.
     pub(in crate::record) fn unfinished_line(&mut self) -> Option<UnfinishedLine> {
-        let open = self.ensure_open(false).ok()?;
+        self.ensure_open(false).ok()?;
+        let open = self.file.as_ref()?;
         if !open.ends_mid_line {
             return None;
         }
-        let file = File::open(&open.real_path).ok()?;
+        let file = open.reader(&safe_path::resolve(&self.path).ok()?)?;
         let mut from = open.size;
         let mut piece = Vec::new();
         let begin = loop {
@@ -194,14 +197,14 @@ impl RotatingFile {
             let end = from;
             from = end.saturating_sub(BUFFER_SIZE);
             piece.resize((end - from) as usize, 0);
-            std::os::unix::fs::FileExt::read_exact_at(&file, &mut piece, from).ok()?;
+            file.read_exact_at(&mut piece, from).ok()?;
             if let Some(newline) = memchr::memrchr(b'\n', &piece) {
                 break from + newline as u64 + 1;
             }
         };
         let len = open.size - begin;
         let mut start = vec![0; len.min(BUFFER_SIZE) as usize];
-        std::os::unix::fs::FileExt::read_exact_at(&file, &mut start, begin).ok()?;
+        file.read_exact_at(&mut start, begin).ok()?;
         Some(UnfinishedLine { len, start })
     }
 
@@ -221,7 +224,7 @@ impl RotatingFile {
             open.size += 1;
         }
 
-        let max_size = max_size.filter(|_| open.regular && open.size >= again_at);
+        let max_size = max_size.filter(|_| open.regular && !open.is_descriptor && open.size >= again_at);
         let Some(fit) = bytes_that_fit(lines, open.size, max_size, goes_on) else {
             self.rotate();
             return Ok(0);
@@ -277,7 +280,10 @@ impl RotatingFile {
             match self.open() {
                 Ok(open) => self.file = Some(open),
                 // The file was moved and no new one can be created, so keep writing to the moved file.
-                Err(_) if self.file.as_ref().is_some_and(OpenFile::is_linked) => {}
+                // A refusal is reported instead, because it does not pass by itself.
+                Err(error)
+                    if !safe_path::is_refusal(&error)
+                        && self.file.as_ref().is_some_and(OpenFile::is_linked) => {}
                 Err(error) => {
                     self.file = None;
                     return Err(error);
@@ -289,56 +295,44 @@ impl RotatingFile {
 
     fn open(&mut self) -> io::Result<OpenFile> {
         let Some(access) = self.access.clone() else {
-            return OpenFile::new(
-                append_options().create(true).mode(permissions::DEFAULT_MODE).open(&self.path)?,
-                self.path.clone(),
-            );
+            let file = append_options().create(true).mode(permissions::DEFAULT_MODE).open(&self.path)?;
+            return OpenFile::new(file, safe_path::resolve(&self.path).ok().as_ref());
         };
-        let open = match append_options().open(&self.path) {
+
+        let entry = access.resolve(&self.path, self.device_id)?;
+        let open = match entry.open_to_append(Accept::Streams) {
             Ok(file) => {
                 if self.device_id.is_none()
-                    && let Err(error) = access.apply_to_existing(&self.path, &file)
+                    && let Err(error) = access.apply_to_existing(&entry, &file)
                 {
                     tracing::warn!(file = %self.path.display(), %error, "cannot change the owner and mode of the log file");
                 }
-                let place = std::fs::canonicalize(&self.path).unwrap_or_else(|_| self.path.clone());
-                OpenFile::new(file, place)?
+                OpenFile::new(file, Some(&entry))?
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.create(&access)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.create(&entry, &access)?,
             Err(error) => return Err(error),
         };
         self.device_id = Some(open.id.0);
         Ok(open)
     }
 
-    fn create(&mut self, access: &LogPermissions) -> io::Result<OpenFile> {
-        let place = resolve_symlinks(&self.path);
-        let directory = place.parent().unwrap_or(Path::new("."));
-        let there = directory.ancestors().find_map(|above| std::fs::metadata(above).ok());
-        if !directory.is_dir()
-            && self.device_id.is_some_and(|disk| there.is_some_and(|there| there.dev() != disk))
-        {
-            // Creating the directory now would put the log underneath the mount point.
-            return Err(io::Error::new(io::ErrorKind::NotFound, "its file system is not mounted"));
-        }
-
-        access.make_directory(directory)?;
+    fn create(&mut self, entry: &Entry, access: &LogPermissions) -> io::Result<OpenFile> {
         if self.device_id.is_none() && self.max_size.is_some() {
-            rotated_files::init_manifest(&place);
+            rotated_files::init_manifest(entry);
         }
 
-        let mode = access.creation_mode(self.previous.as_ref());
-        match append_options().create_new(true).mode(mode).open(&place) {
+        match entry.create(access.creation_mode(self.previous.as_ref())) {
             Ok(file) => {
                 if let Err(error) = access.apply_to_new(&file, self.previous.as_ref()) {
-                    let file = place.display();
+                    let file = self.path.display();
                     tracing::warn!(%file, %error, "cannot set the owner and mode of the log file");
                 }
-                OpenFile::new(file, place)
+                OpenFile::new(file, None)
             }
             // logrotate created the file first.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                OpenFile::new(append_options().open(&self.path)?, place)
+                let entry = safe_path::resolve(&self.path)?;
+                OpenFile::new(entry.open_to_append(Accept::Streams)?, Some(&entry))
             }
             Err(error) => Err(error),
         }
@@ -348,41 +342,69 @@ impl RotatingFile {
     fn rotate(&mut self) {
         let Some(open) = self.file.take() else { return };
         self.previous = open.file.metadata().ok();
-        let place = if self.access.is_some() { DirectoryKind::Shared } else { DirectoryKind::Own };
         self.retry_at_size = 0;
-        if let Err(error) = rotated_files::rotate(&open.real_path, self.keep, place) {
+        if let Err(error) = self.rename_files() {
             self.retry_at_size = open.size + (open.size / 4).max(4096);
             tracing::warn!(file = %self.path.display(), %error, "cannot rotate the log file; it keeps growing until rotation succeeds");
+        }
+    }
+
+    /// Renames the file that was just closed. The path is walked again, which saves a descriptor for each log.
+    fn rename_files(&self) -> io::Result<()> {
+        if self.access.is_none() {
+            return rotated_files::rotate(&safe_path::locate(&self.path)?, self.keep, DirectoryKind::Own);
+        }
+
+        match safe_path::resolve(&self.path) {
+            Ok(entry) if self.previous.as_ref().is_none_or(|closed| entry.is(closed)) => {
+                rotated_files::rotate(&entry, self.keep, DirectoryKind::Shared)
+            }
+            // The file has been moved away, and the next write opens or reports whatever has its name now.
+            _ => Ok(()),
         }
     }
 }
 
 impl OpenFile {
-    fn new(file: File, real_path: PathBuf) -> io::Result<OpenFile> {
+    /// `entry` is the place of a file that existed already.
+    fn new(file: File, entry: Option<&Entry>) -> io::Result<OpenFile> {
         let metadata = file.metadata()?;
         let regular = metadata.is_file();
-        let size = if regular { metadata.len() } else { 0 };
-        let ends_mid_line = size > 0 && last_byte(&real_path).is_ok_and(|byte| byte != b'\n');
-        Ok(OpenFile {
+        let mut open = OpenFile {
             file,
-            real_path,
             id: (metadata.dev(), metadata.ino()),
             regular,
-            size,
+            is_descriptor: entry.is_some_and(Entry::is_descriptor),
+            size: if regular { metadata.len() } else { 0 },
             checked_at: None,
-            ends_mid_line,
-        })
+            ends_mid_line: false,
+        };
+        open.ends_mid_line = entry.and_then(|entry| open.last_byte(entry)).is_some_and(|byte| byte != b'\n');
+        Ok(open)
+    }
+
+    /// Opens this file for reading, if it is still at `entry`.
+    fn reader(&self, entry: &Entry) -> Option<File> {
+        let file = entry.open_to_read(Accept::Regular).ok()?;
+        file.metadata().is_ok_and(|now| (now.dev(), now.ino()) == self.id).then_some(file)
+    }
+
+    fn last_byte(&self, entry: &Entry) -> Option<u8> {
+        let offset = self.size.checked_sub(1)?;
+        let mut last = [0];
+        self.reader(entry)?.read_exact_at(&mut last, offset).ok().map(|()| last[0])
     }
 
     /// Returns whether `path` still refers to this file. Also updates the size, because another program may
     /// have truncated the file (`copytruncate`) or written to it.
     fn is_at(&mut self, path: &Path) -> bool {
         let Ok(now) = std::fs::metadata(path) else { return false };
-        if self.regular {
+        let is_same = (now.dev(), now.ino()) == self.id;
+        if self.regular && is_same {
             self.ends_mid_line &= now.len() >= self.size;
             self.size = now.len();
         }
-        (now.dev(), now.ino()) == self.id
+        is_same
     }
 
     fn is_linked(&self) -> bool {
@@ -408,25 +430,6 @@ fn append_options() -> OpenOptions {
     // Opening a FIFO without a reader must fail instead of blocking.
     options.append(true).custom_flags(nix::fcntl::OFlag::O_NONBLOCK.bits());
     options
-}
-
-/// Follows symbolic links to the path at which the file would be created. The target need not exist.
-fn resolve_symlinks(path: &Path) -> PathBuf {
-    let mut place = path.to_owned();
-    // Linux also follows at most 40 links.
-    for _ in 0..40 {
-        let Ok(target) = std::fs::read_link(&place) else { break };
-        place = place.parent().unwrap_or(Path::new("")).join(target);
-    }
-    place
-}
-
-fn last_byte(path: &Path) -> io::Result<u8> {
-    let mut file = File::open(path)?;
-    let mut last = [0];
-    file.seek(SeekFrom::End(-1))?;
-    file.read_exact(&mut last)?;
-    Ok(last[0])
 }
 
 /// Returns how many bytes of `lines` fit into a file of `size` bytes, or `None` if it must be rotated first.

@@ -16,19 +16,22 @@
 //! * In a directory that belongs to woodward, such as that of the history, all numbered files are woodward's.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
-use std::io;
+use std::io::{self, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::permissions;
+use crate::safe_path::{self, Accept, Entry};
 use crate::util::atomic_file;
 
 /// The most rotated files that can be configured. A higher number is a date or a year.
 const MAX_FILES: u32 = 1000;
+/// How many bytes of a manifest are read. That is enough for several times [`MAX_FILES`] entries.
+const MAX_MANIFEST_SIZE: u64 = 1 << 20;
 
 /// Whether other programs use the directory of a rotated file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,29 +98,30 @@ fn nanos(time: io::Result<SystemTime>) -> u128 {
 /// Returns the rotated files in a directory of woodward's own, oldest first, and then the current file, which
 /// need not exist. The numbers may have a gap if the power failed between two renames.
 pub(in crate::record) fn files(path: &Path) -> Vec<PathBuf> {
-    let numbers = numbered_files(path);
+    let numbers = safe_path::locate(path).map(|log| numbered_files(&log)).unwrap_or_default();
     numbers.into_keys().rev().map(|n| numbered_path(path, n)).chain([path.to_owned()]).collect()
 }
 
-/// Renames `path` to number 1, shifts the other rotated files as far as necessary, and deletes the oldest
+/// Renames `log` to number 1, shifts the other rotated files as far as necessary, and deletes the oldest
 /// beyond `keep`.
-pub(in crate::record) fn rotate(path: &Path, keep: u32, place: DirectoryKind) -> io::Result<()> {
-    let there = numbered_files(path);
+pub(in crate::record) fn rotate(log: &Entry, keep: u32, place: DirectoryKind) -> io::Result<()> {
+    let directory = log.directory();
+    let there = numbered_files(log);
     let mut ours: Vec<u32> = match place {
         DirectoryKind::Own => there.keys().copied().collect(),
-        DirectoryKind::Shared => own_numbers(path, &there),
+        DirectoryKind::Shared => own_numbers(log, &there),
     };
 
     // Delete first, because that frees space on a full disk. Files that cannot be deleted are retried next
     // time.
     let mut stay = ours.split_off(ours.len().min(keep.saturating_sub(1) as usize));
-    stay.retain(|n| std::fs::remove_file(numbered_path(path, *n)).is_err());
+    stay.retain(|n| directory.remove(&numbered_name(log, *n)).is_err());
     if keep == 0 {
-        return std::fs::remove_file(path);
+        return log.remove();
     }
 
     // A file whose number is needed for a newer one moves on to the next available number.
-    let free = |n: u32| ours.contains(&n) || std::fs::symlink_metadata(numbered_path(path, n)).is_err();
+    let free = |n: u32| ours.contains(&n) || metadata(log, &numbered_name(log, n)).is_none();
     let next = |n: u32| (n + 1..).find(|n| free(*n)).unwrap_or(u32::MAX);
     let mut moves = vec![(0, next(0))];
     while let Some((_, to)) = moves.last().copied().filter(|(_, to)| ours.contains(to)) {
@@ -127,12 +131,11 @@ pub(in crate::record) fn rotate(path: &Path, keep: u32, place: DirectoryKind) ->
     if place == DirectoryKind::Shared {
         stay.extend(ours.iter().filter(|n| !moves.iter().any(|(from, _)| from == *n)));
         let stay = stay.into_iter().map(|n| (n, n));
-        write_manifest(path, &moves.iter().copied().chain(stay).collect::<Vec<_>>())?;
+        write_manifest(log, &moves.iter().copied().chain(stay).collect::<Vec<_>>())?;
     }
 
     for (from, to) in moves.into_iter().rev() {
-        let from = if from == 0 { path.to_owned() } else { numbered_path(path, from) };
-        match std::fs::rename(from, numbered_path(path, to)) {
+        match directory.rename(&numbered_name(log, from), &numbered_name(log, to)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
@@ -140,28 +143,27 @@ pub(in crate::record) fn rotate(path: &Path, keep: u32, place: DirectoryKind) ->
     Ok(())
 }
 
-/// Returns the regular files next to `path` that are numbered as woodward does it, which excludes
+/// Returns the regular files next to `log` that are numbered as woodward does it, which excludes
 /// `x.log.007`.
-fn numbered_files(path: &Path) -> BTreeMap<u32, Metadata> {
-    let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else { return BTreeMap::new() };
-    let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };
-    let number = |entry: std::fs::DirEntry| -> Option<(u32, Metadata)> {
-        let found = entry.file_name();
-        let digits = found.as_bytes().strip_prefix(name.as_bytes())?.strip_prefix(b".")?;
+fn numbered_files(log: &Entry) -> BTreeMap<u32, Metadata> {
+    let number = |found: OsString| -> Option<(u32, Metadata)> {
+        let digits = found.as_bytes().strip_prefix(log.name().as_bytes())?.strip_prefix(b".")?;
         let digits = std::str::from_utf8(digits).ok()?;
         let number: u32 =
             digits.parse().ok().filter(|n| (1..=MAX_FILES).contains(n) && n.to_string() == digits)?;
-        Some((number, entry.metadata().ok().filter(Metadata::is_file)?))
+        Some((number, metadata(log, &found).filter(Metadata::is_file)?))
     };
-    let entries = std::fs::read_dir(directory);
-    entries.map(|all| all.flatten().filter_map(number).collect()).unwrap_or_default()
+    log.directory().names().into_iter().filter_map(number).collect()
+}
+
+/// Returns the attributes of a file or link next to `log`.
+fn metadata(log: &Entry, name: &OsStr) -> Option<Metadata> {
+    log.directory().locate(name).ok()?.metadata().ok().cloned()
 }
 
 /// Returns the numbers of the files that are provably woodward's, newest first.
-fn own_numbers(path: &Path, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
-    let Ok(list) = std::fs::read_to_string(manifest_path(path)) else {
-        return own_numbers_without_manifest(path, there);
-    };
+fn own_numbers(log: &Entry, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
+    let Ok(list) = read_manifest(log) else { return own_numbers_without_manifest(log, there) };
     let known: Vec<ManifestEntry> = list.lines().filter_map(ManifestEntry::parse).collect();
     let is_known = |(n, file): &(&u32, &Metadata)| known.iter().any(|known| known.matches(**n, file));
     there.iter().filter(is_known).map(|(n, _)| *n).collect()
@@ -169,25 +171,25 @@ fn own_numbers(path: &Path, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
 
 /// Creates an empty manifest when a log is first created, so that existing numbered files count as someone
 /// else's.
-pub(in crate::record) fn init_manifest(path: &Path) {
-    if !manifest_path(path).exists() {
+pub(in crate::record) fn init_manifest(log: &Entry) {
+    if metadata(log, &manifest_name(log)).is_none() {
         // If the directory is not writable, nothing can be rotated either.
-        let _ = write_manifest(path, &[]);
+        let _ = write_manifest(log, &[]);
     }
 }
 
 /// Recognizes the rotated files of a release that kept no manifest. It always created them with the default
 /// permissions, and last wrote to each before it created the next. A copy made by an operator is newer than
 /// that.
-fn own_numbers_without_manifest(path: &Path, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
-    let Ok(current) = std::fs::metadata(path) else { return Vec::new() };
+fn own_numbers_without_manifest(log: &Entry, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
+    let Ok(current) = log.metadata() else { return Vec::new() };
     let own = nix::unistd::geteuid().as_raw();
     // In a setgid directory, files get the directory's group.
-    let directory = path.parent().and_then(|above| std::fs::metadata(above).ok());
-    let group = directory.filter(|above| above.mode() & 0o2000 != 0).map(|above| above.gid());
+    let group =
+        Some(log.directory().metadata()).filter(|above| above.mode() & 0o2000 != 0).map(|above| above.gid());
     let group = group.unwrap_or(nix::unistd::getegid().as_raw());
     let mut found = Vec::new();
-    let mut younger = &current;
+    let mut younger = current;
     for (at, (n, file)) in there.iter().enumerate() {
         // One number may be missing if the power failed between two renames.
         let in_row = *n as usize <= at + 2;
@@ -204,32 +206,43 @@ fn own_numbers_without_manifest(path: &Path, there: &BTreeMap<u32, Metadata>) ->
     found
 }
 
-fn write_manifest(path: &Path, moves: &[(u32, u32)]) -> io::Result<()> {
-    let mut text = format!(
-        "# The old files of {} that woodward made. It removes no others.\n",
-        path.file_name().unwrap_or_default().display()
-    );
+fn read_manifest(log: &Entry) -> io::Result<String> {
+    let file = log.directory().locate(&manifest_name(log))?.open_to_read(Accept::Regular)?;
+    io::read_to_string(file.take(MAX_MANIFEST_SIZE))
+}
+
+fn write_manifest(log: &Entry, moves: &[(u32, u32)]) -> io::Result<()> {
+    let mut text =
+        format!("# The old files of {} that woodward made. It removes no others.\n", log.name().display());
     for (from, to) in moves {
-        let file = if *from == 0 { path.to_owned() } else { numbered_path(path, *from) };
-        if let Ok(file) = std::fs::metadata(file) {
+        if let Some(file) = metadata(log, &numbered_name(log, *from)) {
             text.push_str(&ManifestEntry::new(*from, *to, &file).to_line());
         }
     }
+
     // Replace the manifest atomically, because a file that is missing from it is never deleted.
-    let list = manifest_path(path);
-    let new = hidden_sibling(path, ".rotated.new");
-    atomic_file::replace_unsynced_via(&new, &list, text.as_ref(), atomic_file::ORDINARY).map(drop)
+    let directory = log.directory();
+    let new = directory.locate(&hidden_name(log, ".rotated.new"))?;
+    if new.metadata().is_ok() {
+        new.remove()?;
+    }
+    let written = new.create(atomic_file::ORDINARY)?.write_all(text.as_bytes());
+    written
+        .and_then(|()| directory.rename(new.name(), &manifest_name(log)))
+        .inspect_err(|_| drop(new.remove()))
 }
 
-fn manifest_path(path: &Path) -> PathBuf {
-    hidden_sibling(path, ".rotated")
+fn manifest_name(log: &Entry) -> OsString {
+    hidden_name(log, ".rotated")
 }
 
-fn hidden_sibling(path: &Path, end: &str) -> PathBuf {
-    let mut name = OsString::from(".");
-    name.push(path.file_name().unwrap_or_default());
-    name.push(end);
-    path.with_file_name(name)
+fn hidden_name(log: &Entry, end: &str) -> OsString {
+    [".".as_ref(), log.name(), end.as_ref()].into_iter().collect()
+}
+
+/// Returns the name of a rotated file, or for 0 that of the log itself.
+fn numbered_name(log: &Entry, n: u32) -> OsString {
+    if n == 0 { log.name().to_owned() } else { numbered_path(log.name().as_ref(), n).into() }
 }
 
 fn numbered_path(path: &Path, n: u32) -> PathBuf {
@@ -242,6 +255,10 @@ fn numbered_path(path: &Path, n: u32) -> PathBuf {
 mod tests {
     use super::*;
 
+    fn rotate(path: &Path, keep: u32, place: DirectoryKind) -> io::Result<()> {
+        super::rotate(&safe_path::resolve(path)?, keep, place)
+    }
+
     /// Creates `files` in a directory and rotates `x.log` there `times` times. Returns the directory and its
     /// visible files.
     fn rotated(files: &[&str], keep: u32, times: u32) -> (tempfile::TempDir, Vec<String>) {
@@ -249,7 +266,7 @@ mod tests {
         for name in files {
             std::fs::write(dir.path().join(name), *name).expect("written");
         }
-        init_manifest(&dir.path().join("x.log"));
+        init_manifest(&safe_path::resolve(&dir.path().join("x.log")).expect("a place"));
         for n in 0..times {
             let path = dir.path().join("x.log");
             std::fs::write(&path, n.to_string()).expect("written");
@@ -293,6 +310,20 @@ mod tests {
         }
         assert!(numbered_path(&path, 1).is_dir());
         assert_eq!((text(&dir, "x.log.2"), numbered_path(&path, 3).exists()), ("2".to_owned(), false));
+    }
+
+    #[test]
+    fn a_fifo_or_link_in_place_of_the_manifest_is_replaced() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let [path, manifest, marker] =
+            ["x.log", ".x.log.rotated", "marker"].map(|name| dir.path().join(name));
+        std::fs::write(&path, "log").and_then(|()| std::fs::write(&marker, "marker")).expect("written");
+        nix::unistd::mkfifo(&manifest, nix::sys::stat::Mode::S_IRWXU).expect("a FIFO");
+        std::os::unix::fs::symlink(&marker, dir.path().join(".x.log.rotated.new")).expect("a link");
+
+        rotate(&path, 1, DirectoryKind::Shared).expect("rotated");
+        assert!(manifest.is_file());
+        assert_eq!([text(&dir, "x.log.1"), text(&dir, "marker")], ["log", "marker"]);
     }
 
     #[test]

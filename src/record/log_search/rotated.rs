@@ -1,14 +1,16 @@
 //! Finds a log file's rotated files, and divides all of them into regions with known time bounds.
 
 use std::cmp::Reverse;
-use std::fs::{self, File, Metadata, OpenOptions};
+use std::ffi::OsString;
+use std::fs::{File, Metadata};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::program::Program;
 use crate::record::spans::Span;
+use crate::safe_path::{self, Accept, Entry};
 
 /// The extensions that logrotate gives to compressed files, and the programs that decompress them.
 const COMPRESSED: [(&str, &str); 4] = [(".gz", "gzip"), (".zst", "zstd"), (".xz", "xz"), (".bz2", "bzip2")];
@@ -43,8 +45,13 @@ pub struct Region {
 /// Opens a log file and its rotated files, oldest first. Files that cannot be opened are returned separately.
 pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     // Rotation happens next to the target of a symbolic link.
-    let current = fs::canonicalize(current).unwrap_or_else(|_| current.to_owned());
-    let inode = || fs::metadata(&current).map(|file| file.ino()).ok();
+    let current = match safe_path::resolve(current) {
+        Ok(entry) => entry,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return (Vec::new(), Vec::new()),
+        Err(error) => return (Vec::new(), vec![(current.to_owned(), error)]),
+    };
+    let directory = current.directory();
+    let inode = || Some(directory.resolve(current.name()).ok()?.metadata().ok()?.ino());
     let mut parts = Vec::new();
     let mut failures = Vec::new();
 
@@ -53,15 +60,14 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
         let before = (list_file_names(&current), inode());
         (parts, failures) = (Vec::new(), Vec::new());
         for (name, number, decompressor) in before.0.iter().cloned() {
-            // Opening a FIFO or a device could block, or take lines away from its reader.
-            if fs::metadata(&name).is_ok_and(|file| !file.is_file()) {
-                continue;
-            }
-            let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&name);
-            match file.and_then(|file| Ok((file.metadata()?, file))) {
-                Ok((metadata, file)) => parts.push(LogFile { name, file, metadata, decompressor, number }),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                Err(error) => failures.push((name, error)),
+            let opened = directory.resolve(&name).and_then(|entry| open_regular(&entry));
+            let name = directory.path().join(name);
+            match opened {
+                Ok(Some((metadata, file))) => {
+                    parts.push(LogFile { name, file, metadata, decompressor, number })
+                }
+                Err(error) if error.kind() != io::ErrorKind::NotFound => failures.push((name, error)),
+                Ok(None) | Err(_) => {}
             }
         }
 
@@ -77,11 +83,19 @@ pub fn open(current: &Path) -> (Vec<LogFile>, Vec<(PathBuf, io::Error)>) {
     (parts, failures)
 }
 
+/// Opens a regular file. Opening a FIFO or a device could block, or take lines away from its reader.
+fn open_regular(entry: &Entry) -> io::Result<Option<(Metadata, File)>> {
+    if entry.is_descriptor() || !entry.metadata()?.is_file() {
+        return Ok(None);
+    }
+    let file = entry.open_to_read(Accept::Regular)?;
+    Ok(Some((file.metadata()?, file)))
+}
+
 /// Lists `web.log` and names such as `web.log.1`, `web.log.2.gz` and `web.log-20261121`.
-fn list_file_names(current: &Path) -> Vec<(PathBuf, Option<u32>, Option<&'static str>)> {
-    let base = current.file_name().unwrap_or_default().to_string_lossy();
-    let rotated = |entry: fs::DirEntry| {
-        let name = entry.file_name();
+fn list_file_names(current: &Entry) -> Vec<(OsString, Option<u32>, Option<&'static str>)> {
+    let base = current.name().to_string_lossy();
+    let rotated = |name: OsString| {
         let suffix = name.to_str()?.strip_prefix(&*base)?;
         let compressed =
             COMPRESSED.iter().find_map(|(end, program)| Some((suffix.strip_suffix(end)?, Some(*program))));
@@ -91,12 +105,11 @@ fn list_file_names(current: &Path) -> Vec<(PathBuf, Option<u32>, Option<&'static
             digits.len() >= 8 && digits.bytes().all(|byte| byte.is_ascii_digit() || b"-_".contains(&byte));
         let number =
             digits.parse().ok().filter(|number| suffix.starts_with('.') && (1..10_000).contains(number));
-        (is_date || number.is_some()).then(|| (entry.path(), number, decompressor))
+        (is_date || number.is_some()).then(|| (name.clone(), number, decompressor))
     };
-    let entries = current.parent().and_then(|directory| fs::read_dir(directory).ok());
-    let mut names: Vec<_> = entries.into_iter().flatten().flatten().filter_map(rotated).collect();
+    let mut names: Vec<_> = current.directory().names().into_iter().filter_map(rotated).collect();
     names.sort();
-    names.push((current.to_owned(), Some(0), None));
+    names.push((current.name().to_owned(), Some(0), None));
     names
 }
 

@@ -13,9 +13,10 @@ use crate::import::supervisord::direct::Programs;
 use crate::runtime::applied::Applied;
 use crate::runtime::boot::NextStart;
 use crate::runtime::set;
+use crate::safe_path;
 use crate::tree::files::Files;
 use crate::tree::{self, Options};
-use crate::util::input::{self, hang};
+use crate::util::input::hang;
 use crate::util::secrets::{HIDDEN, hide_value};
 use crate::util::values::encoding::{from_path, to_path};
 use crate::util::values::shell_quote;
@@ -73,7 +74,8 @@ fn differing_files(running: &Snapshot) -> Option<String> {
     let files = running.files();
     let is_edited = |path: &str, content: &[u8]| {
         // The snapshot of a `supervisord.conf` has the converted text, which is never that of the file.
-        Programs::from_text(content).is_none() && input::read(&to_path(path)).ok().as_deref() != Some(content)
+        Programs::from_text(content).is_none()
+            && safe_path::read(&to_path(path)).ok().as_deref() != Some(content)
     };
     let edited =
         files.iter().find(|(path, content)| is_edited(path, content)).map(|(path, _)| (*path).to_owned());

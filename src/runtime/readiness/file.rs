@@ -19,6 +19,7 @@ use woodward_engine::Time;
 use super::NotReady;
 use crate::os::clock;
 use crate::record::format::about;
+use crate::safe_path;
 use crate::util::sync::Locked;
 
 /// How many bytes at the start of a file are searched for the text.
@@ -68,7 +69,10 @@ async fn access_path<T: Send + 'static>(
 
 /// Returns whether a file exists, or why that is not known.
 pub(crate) async fn file_exists(path: &Path) -> io::Result<bool> {
-    access_path(path, Path::try_exists).await
+    match access_path(path, safe_path::metadata).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        found => found.map(|_| true),
+    }
 }
 
 /// The metadata of a file at one moment: device, inode, size, and mtime and ctime in nanoseconds. It is
@@ -82,7 +86,7 @@ impl FileStamp {
 
     /// Returns the current stamp of `path`.
     pub(crate) async fn read(path: &Path) -> FileStamp {
-        FileStamp::from(access_path(path, |path| std::fs::metadata(path)).await)
+        FileStamp::from(access_path(path, safe_path::metadata).await)
     }
 
     /// Estimates the stamp that `path` had when the process `pid` started. That is the current stamp if the
@@ -100,7 +104,7 @@ impl FileStamp {
     /// Returns the current stamp of `path`, for callers that may block.
     #[cfg(feature = "full")]
     pub(crate) fn read_blocking(path: &Path) -> FileStamp {
-        FileStamp::from(std::fs::metadata(path))
+        FileStamp::from(safe_path::metadata(path))
     }
 
     fn from(found: std::io::Result<std::fs::Metadata>) -> FileStamp {
@@ -114,7 +118,12 @@ impl FileStamp {
 /// Succeeds if the file at `path` differs from the stamp `before`, and contains the text `contains` if that
 /// is given.
 pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>) -> Result<(), NotReady> {
-    let now = FileStamp::read(path).await;
+    let now = match access_path(path, safe_path::metadata).await {
+        Err(error) if safe_path::is_refusal(&error) => {
+            return Err(NotReady::from_io_error(path.display(), &error));
+        }
+        found => FileStamp::from(found),
+    };
     if now == FileStamp::MISSING {
         return Err(NotReady::new(format!("{}: does not exist", path.display())));
     }
@@ -124,7 +133,7 @@ pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>)
     let Some(text) = contains else { return Ok(()) };
     let read = |path: &Path| {
         let mut content = Vec::new();
-        std::fs::File::open(path)?.take(MAX_SEARCHED).read_to_end(&mut content)?;
+        safe_path::open_regular(path)?.take(MAX_SEARCHED).read_to_end(&mut content)?;
         Ok(content)
     };
     let content = access_path(path, read).await.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
@@ -135,7 +144,7 @@ pub(crate) async fn file(path: &Path, before: FileStamp, contains: Option<&str>)
 /// Succeeds if the file at `path` was changed at or after `since`, a wall-clock time since the Unix epoch.
 #[cfg(feature = "full")]
 pub(crate) async fn written_since(path: &Path, since: Duration) -> Result<(), NotReady> {
-    let file = access_path(path, |path| std::fs::metadata(path)).await;
+    let file = access_path(path, safe_path::metadata).await;
     let file = file.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let second = u64::try_from(file.ctime()).unwrap_or(0);
     let changed = Duration::new(second, u32::try_from(file.ctime_nsec()).unwrap_or(0));
@@ -194,7 +203,7 @@ pub(crate) async fn still_fresh(
     max_age: Duration,
     last: &LastObservation,
 ) -> Result<(), NotReady> {
-    let stamp = access_path(path, |path| std::fs::metadata(path)?.modified()).await;
+    let stamp = access_path(path, |path| safe_path::metadata(path)?.modified()).await;
     let stamp = stamp.map_err(|e| NotReady::from_io_error(path.display(), &e))?;
     let written = stamp.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     let mut last = last.0.locked();
@@ -227,7 +236,7 @@ mod tests {
         runtime.block_on(async {
             for _ in 0..3 {
                 // The FIFO has no writer, so opening it blocks.
-                let asked = file(&path, FileStamp::MISSING, Some("up"));
+                let asked = access_path(&path, |path| std::fs::File::open(path));
                 tokio::time::timeout(Duration::from_millis(20), asked).await.unwrap_err();
             }
             let other = tokio::task::spawn_blocking(|| ());

@@ -6,10 +6,11 @@ use std::path::Path;
 
 use nix::sys::socket::{self, AddressFamily, SockFlag, SockType, UnixAddr, setsockopt, sockopt};
 use tokio::io::AsyncReadExt;
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 
 use super::NotReady;
 use crate::os::container::{Wrapped, wrapped_by};
+use crate::safe_path;
 use crate::util::input::hang;
 
 /// Succeeds if a TCP connection to `host:port` is accepted.
@@ -90,18 +91,18 @@ fn resolve_in_hosts(address: &str, hosts: &str) -> Option<std::net::SocketAddr> 
 
 /// Succeeds if a connection to this Unix socket is accepted.
 pub(crate) async fn unix(path: &Path) -> Result<(), NotReady> {
-    let connected = if hang::is_safe(path) {
-        UnixStream::connect(path).await.map(drop)
-    } else {
-        // Even a non-blocking `connect` blocks while it looks up the path.
-        let file = path.to_owned();
-        let connect = move || -> io::Result<()> {
-            let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
-            let client = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
-            Ok(socket::connect(client.as_raw_fd(), &UnixAddr::new(&file)?)?)
-        };
-        hang::in_background("connect", &[path], connect).await
+    let file = path.to_owned();
+    let connect = move || -> io::Result<()> {
+        let entry = safe_path::resolve(&file)?;
+        let address = UnixAddr::new(&entry.socket_address(&file)?)?;
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let client = socket::socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
+        Ok(socket::connect(client.as_raw_fd(), &address)?)
     };
+
+    // Even a non-blocking `connect` blocks while it looks up the path.
+    let connected =
+        if hang::is_safe(path) { connect() } else { hang::in_background("connect", &[path], connect).await };
     connected.map_err(|e| NotReady::from_io_error(path.display(), &e))
 }
 

@@ -11,6 +11,7 @@ use std::process::ExitCode;
 
 use super::installed::runtime_directory;
 use crate::os::sidecar;
+use crate::safe_path;
 use crate::tree::environment_file;
 use crate::units::forecast::Model;
 use crate::units::native::reserved_variables::{PREFIX, RENAME_FLAG, is_reserved};
@@ -18,7 +19,6 @@ use crate::units::read::Loaded;
 use crate::units::service::COPIES_PREFIX;
 use crate::units::{Scope, escape};
 use crate::util::atomic_file::{self, PRIVATE};
-use crate::util::input;
 use crate::util::report::print_stderr;
 
 /// The exit status of a failure. systemd would ignore a usual one if it is in `SuccessExitStatus=`.
@@ -147,7 +147,7 @@ fn copy_files(args: &Args) -> Result<(), String> {
 
 fn read(file: &str) -> Result<BTreeMap<String, String>, String> {
     let path = file.strip_prefix('-').unwrap_or(file);
-    let values = match input::read(Path::new(path)) {
+    let values = match safe_path::read(Path::new(path)) {
         Ok(bytes) => environment_file::read_values(&bytes),
         Err(error) if error.kind() == ErrorKind::NotFound && file.starts_with('-') => Ok(BTreeMap::new()),
         Err(error) => Err(error.to_string()),

@@ -1,6 +1,6 @@
 //! The keys of `[failover]`.
 
-use super::{Key, Kind, key};
+use super::{Key, Kind, PathUse, key};
 
 /// Keys of `[failover]`.
 pub const FAILOVER: &[Key] = &[
@@ -123,7 +123,8 @@ const FENCING: &[Key] = &[
         Kind::Path,
         "",
         "A file with the agent's name=value lines. {node} stands for the node to fence.",
-    ),
+    )
+    .path(PathUse::Guarded),
     key("nodes", Kind::Strings, "", "The nodes that this agent can fence. Default: all."),
     key(
         "policy",

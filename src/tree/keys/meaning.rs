@@ -63,6 +63,21 @@ pub enum Container {
     Conflicts,
 }
 
+/// How the path in a key is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PathUse {
+    /// woodward uses it with its own rights, and so must reach it through `safe_path`.
+    Guarded,
+    /// It is only used with the rights of the service, or to restrict them.
+    AsService,
+    /// woodward only waits for it to exist, and never opens it.
+    Watched,
+    /// The container runtime resolves it.
+    ByRuntime,
+    /// It names tree files, whose author can run commands as woodward's user anyway.
+    TreeFile,
+}
+
 /// A key of a service, or a key inside one of its tables. It is displayed with a dot, as in `stop.signal`.
 #[derive(Clone, Copy, Debug)]
 pub struct ServiceKey {

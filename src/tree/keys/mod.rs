@@ -13,7 +13,9 @@ mod supervisor;
 mod tables;
 
 pub use failover::FAILOVER;
-pub use meaning::{Apply, Container, Meaning, ServiceKey, Unit, column, find_of_service, of_service};
+pub use meaning::{
+    Apply, Container, Meaning, PathUse, ServiceKey, Unit, column, find_of_service, of_service,
+};
 pub use probes::{Role, is_probe, repeatable_probes, role};
 pub use service::{CHILD, WORKER};
 pub use supervisor::SUPERVISOR;
@@ -39,6 +41,10 @@ pub struct Key {
     /// A use of the key for the tests. Every key of a service needs it, unless its value is always a table.
     #[cfg(test)]
     pub sample: samples::Sample,
+    /// How the path in the value is used. Every key with a path needs it, and `tests/privileged/links.rs` tries
+    /// each guarded one.
+    #[cfg(test)]
+    pub path: Option<PathUse>,
 }
 
 /// The type of a key's value.
@@ -146,6 +152,8 @@ const fn key(name: &'static str, kind: Kind, default: &'static str, about: &'sta
         role: Role::Setting,
         #[cfg(test)]
         sample: samples::Sample::NONE,
+        #[cfg(test)]
+        path: None,
     }
 }
 
@@ -177,6 +185,10 @@ impl Key {
     }
 
     const fn needs(self, _: &str) -> Key {
+        self
+    }
+
+    const fn path(self, _: PathUse) -> Key {
         self
     }
 }

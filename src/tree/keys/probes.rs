@@ -1,6 +1,6 @@
 //! The keys of `ready` and `health`. A key without [`Key::means`] has the meaning of its table.
 
-use super::{Apply, Container, Key, Kind, Unit, key};
+use super::{Apply, Container, Key, Kind, PathUse, Unit, key};
 
 /// What a key of `ready` or `health` has to do with probes. A table may have at most one probe, which
 /// replaces any inherited probe and its options.
@@ -40,6 +40,7 @@ const CA_FILE: Key = key(
     "",
     "With an https URL: a PEM file with the CA certificates to trust. Default: those of the system.",
 )
+.path(PathUse::Guarded)
 .role(Role::OptionOf("http"))
 .sample("'/x'")
 .beside("http = 'https://127.0.0.1:7/'");
@@ -73,6 +74,7 @@ pub const READY: &[Key] = &[
         .role(Role::Repeatable)
         .sample("'127.0.0.1:7'"),
     key("unix", Kind::Path, "", "Ready when this Unix socket accepts a connection.")
+        .path(PathUse::Guarded)
         .role(Role::Repeatable)
         .sample("'/x'"),
     key(
@@ -96,6 +98,7 @@ pub const READY: &[Key] = &[
         .means(Apply::NextStart, Unit::NoDescriptors, Container::OnHost)
         .sample("'words'"),
     key("file", Kind::Path, "", "Ready when this file is written after the start.")
+        .path(PathUse::Guarded)
         .role(Role::Probe)
         .sample("'/x'"),
     key("contains", Kind::Text, "", "With file: text that the file must contain.")
@@ -124,6 +127,7 @@ pub const READY: &[Key] = &[
         "",
         "For an external child: ready while this device node exists. The path may be a symbolic link.",
     )
+    .path(PathUse::Watched)
     .role(Role::Probe)
     .means(Apply::Restart, Unit::Conflicts, Container::Conflicts)
     .sample("'/dev/zero'")
@@ -152,6 +156,7 @@ pub const HEALTH: &[Key] = &[
         .role(Role::Repeatable)
         .sample("'127.0.0.1:7'"),
     key("unix", Kind::Path, "", "Healthy if this Unix socket accepts a connection.")
+        .path(PathUse::Guarded)
         .role(Role::Repeatable)
         .sample("'/x'"),
     key(
@@ -175,6 +180,7 @@ pub const HEALTH: &[Key] = &[
         .sample("'corbaloc::127.0.0.1:7/X'"),
     OPERATION,
     key("file", Kind::Path, "", "Healthy if this file is no older than max_age.")
+        .path(PathUse::Guarded)
         .role(Role::Probe)
         .sample("'/x'")
         .was("'/y'")
@@ -253,7 +259,10 @@ pub const HEALTH: &[Key] = &[
 
 /// Keys of `busy`.
 pub const BUSY: &[Key] = &[
-    key("file", Kind::Path, "", "Busy while this file exists.").role(Role::Probe).sample("'/x'"),
+    key("file", Kind::Path, "", "Busy while this file exists.")
+        .path(PathUse::Guarded)
+        .role(Role::Probe)
+        .sample("'/x'"),
     key("exec", Kind::Command, "", "Busy while this command exits with 0.")
         .role(Role::Repeatable)
         .means(Apply::Now, Unit::Allowed, Container::Inside)

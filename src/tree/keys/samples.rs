@@ -1,6 +1,6 @@
 //! Turns the sample in each row into trees for the tests.
 
-use super::{Key, Kind, ServiceKey, of_service};
+use super::{Key, Kind, PathUse, ServiceKey, of_service};
 
 /// A use of a key, as pieces of TOML. An empty piece is left out.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +29,11 @@ impl Key {
     /// Sets the other keys of the same table that the sample needs, separated by commas.
     pub(super) const fn beside(self, beside: &'static str) -> Key {
         Key { sample: Sample { beside, ..self.sample }, ..self }
+    }
+
+    /// Says that the value has a path, and how it is used.
+    pub(super) const fn path(self, path: PathUse) -> Key {
+        Key { path: Some(path), ..self }
     }
 
     /// Sets the other keys of the service that the sample needs, separated by semicolons.

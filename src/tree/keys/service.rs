@@ -4,7 +4,7 @@ use super::probes::{BUSY, HEALTH, READY};
 use super::tables::{
     BACKOFF, BEFORE_KILL, CONTAINER, LIMIT, LIMITS, LISTEN, OUTPUT, RATE, RELOAD, SCHEDULE, STOP,
 };
-use super::{Apply, Container, Key, Kind, Unit, key};
+use super::{Apply, Container, Key, Kind, PathUse, Unit, key};
 
 const RESTART: &[&str] = &["permanent", "transient", "temporary"];
 const USE_CPUSET: &str = "use an option of the runtime in `container`: options = [\"--cpuset-cpus=2-3\"]";
@@ -143,7 +143,7 @@ pub const WORKER: &[Key] = &[
         Kind::Paths,
         "",
         "Files of environment variables. A leading - marks a file as optional.",
-    )
+    ).path(PathUse::Guarded)
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("'${dir}/env'"),
     key("console", Kind::Boolean, "false", "Run the service on a pseudo-terminal, for woodward attach.")
@@ -163,7 +163,7 @@ pub const WORKER: &[Key] = &[
         "",
         "Secrets that the service receives as files in $CREDENTIALS_DIRECTORY. Maps each name to the \
          absolute path of the file that contains the secret.",
-    )
+    ).path(PathUse::Guarded)
     .means(Apply::Restart, Unit::InFile, Container::Conflicts)
     .sample("{ key = '/etc/passwd' }"),
 ];
@@ -315,6 +315,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "The working directory of the service. Default: woodward's working directory.",
     )
+    .path(PathUse::AsService)
     .means(Apply::Restart, Unit::InFile, Container::Inside)
     .sample("'/usr'"),
     key(
@@ -323,6 +324,7 @@ pub const INHERITED: &[Key] = &[
         "",
         "Directories to create before each start, owned by the service's user.",
     )
+    .path(PathUse::Guarded)
     .means(Apply::NextStart, Unit::InFile, Container::OnHost)
     .sample("['${dir}/made']"),
     key(
@@ -483,6 +485,7 @@ pub const INHERITED: &[Key] = &[
         .means(Apply::Restart, Unit::InFile, Container::Inside)
         .sample("true"),
     key("read_only_paths", Kind::Strings, "", "Paths below which the service cannot write.")
+        .path(PathUse::AsService)
         .means(Apply::Restart, Unit::InFile, Container::Refused(USE_MOUNTS))
         .sample("['/usr']"),
     key(

@@ -2,7 +2,7 @@
 
 use super::failover::FAILOVER;
 use super::tables::BACKOFF;
-use super::{Key, Kind, key};
+use super::{Key, Kind, PathUse, key};
 
 const STRATEGY: &[&str] = &["one_for_one", "one_for_all", "rest_for_one", "simple_one_for_one"];
 
@@ -64,7 +64,7 @@ pub const SUPERVISOR: &[Key] = &[
         Kind::Paths,
         "",
         "Files of environment variables for every service below this supervisor. A leading - marks a file as optional.",
-    ),
+    ).path(PathUse::Guarded),
     key("defaults", Kind::Defaults, "", "Default keys for every service below this supervisor."),
     key("child", Kind::Children, "", "The children, in start order."),
     key(
@@ -114,7 +114,7 @@ pub const INNER: &[Key] = &[
         "What happens when the supervisor exceeds its restart limit.",
     ),
     key("shutdown", Kind::Shutdown, "infinity", "Timeout for stopping the whole subtree."),
-    key("include", Kind::Path, "", "Another tree file that defines this supervisor."),
+    key("include", Kind::Path, "", "Another tree file that defines this supervisor.").path(PathUse::TreeFile),
     key("vars", Kind::VarValues, "", "With include: values for the variables of the included file."),
     key("backoff", Kind::Table(&[BACKOFF]), "", "Backoff between restarts of the whole supervisor."),
 ];

@@ -1,7 +1,7 @@
 //! The keys inside the tables of a service, apart from `ready` and `health`. A key without [`Key::means`] has
 //! the meaning of its table.
 
-use super::{Apply, Container, Key, Keys, Kind, Unit, key};
+use super::{Apply, Container, Key, Keys, Kind, PathUse, Unit, key};
 
 /// Keys of `container`.
 pub const CONTAINER: &[Key] = &[
@@ -10,6 +10,7 @@ pub const CONTAINER: &[Key] = &[
         .was("'other'")
         .beside("engine = 'podman'"),
     key("rootfs", Kind::Path, "", "A directory with a root file system, used instead of an image.")
+        .path(PathUse::ByRuntime)
         .sample("'/usr'")
         .was("'/var'")
         .beside("engine = 'podman'"),
@@ -38,6 +39,7 @@ pub const CONTAINER: &[Key] = &[
         "",
         "Mounts, such as \"/srv/data:/data\". Append :ro for a read-only mount.",
     )
+    .path(PathUse::ByRuntime)
     .sample("['/usr:/x']")
     .beside("image = 'absent', engine = 'podman'"),
     key(
@@ -183,7 +185,9 @@ pub const LISTEN: Keys = &[&[
     key("stream", Kind::Text, "", "A TCP socket, as \"host:port\". The host is an address, localhost or *.")
         .sample("'127.0.0.1:7'"),
     key("datagram", Kind::Text, "", "A UDP socket, as \"host:port\".").sample("'127.0.0.1:7'"),
-    key("unix", Kind::Path, "", "The path of a Unix stream socket.").sample("'${dir}/socket'"),
+    key("unix", Kind::Path, "", "The path of a Unix stream socket.")
+        .path(PathUse::Guarded)
+        .sample("'${dir}/socket'"),
     key("mode", Kind::Octal, "0666", "With unix: the mode of the socket file.")
         .sample("'0600'")
         .beside("unix = '${dir}/socket'"),
@@ -232,7 +236,7 @@ pub const LIMITS: &[Key] = &[
 
 /// Keys of `output` as a table.
 pub const OUTPUT: &[Key] = &[
-    key("file", Kind::Path, "", "The path of the log file.").sample("'${dir}/log'"),
+    key("file", Kind::Path, "", "The path of the log file.").path(PathUse::Guarded).sample("'${dir}/log'"),
     key("max_size", Kind::Size, "", "Rotate the file when it exceeds this size. Default: no rotation.")
         .sample("'7M'")
         .beside("file = '${dir}/log'"),

@@ -316,7 +316,7 @@ impl Environments {
         }
 
         let mut exists = true;
-        let bytes = match vars.read(&path) {
+        let bytes = match vars.read_untrusted(&path) {
             Ok(bytes) => bytes,
             Err(error) if may_miss && error.kind() == std::io::ErrorKind::NotFound => {
                 exists = false;

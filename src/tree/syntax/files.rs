@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
+use crate::safe_path;
 use crate::util::diagnostic::source::is_toml;
 use crate::util::input::{self, hang};
 use crate::util::sync::Locked;
@@ -106,6 +107,18 @@ impl Files {
 
     /// Returns the contents of a file.
     pub fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
+        self.read_with(path, input::read)
+    }
+
+    /// Like [`Files::read`], for a file that may be in a directory of a service.
+    pub(crate) fn read_untrusted(&self, path: &Path) -> io::Result<Vec<u8>> {
+        if self.overlay.is_some() && !self.snapshot_only {
+            safe_path::check_input(path)?;
+        }
+        self.read_with(path, safe_path::read)
+    }
+
+    fn read_with(&self, path: &Path, from_disk: fn(&Path) -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
         let key = self.key(path);
         if let Some(text) = self.memory_layer(&key) {
             self.lock().files.insert(from_path(&key), Content::Text(text.to_owned()));
@@ -118,7 +131,7 @@ impl Files {
                 None => Err(io::ErrorKind::NotFound.into()),
             };
         }
-        let bytes = self.overlay.as_ref().map_or_else(|| input::read(path), |overlay| overlay.read(&key))?;
+        let bytes = self.overlay.as_ref().map_or_else(|| from_disk(path), |overlay| overlay.read(&key))?;
         let content = match String::from_utf8(bytes.clone()) {
             Ok(text) => Content::Text(text),
             Err(_) => Content::Bytes(bytes.clone()),

@@ -74,9 +74,21 @@ pub(crate) fn read_with(
     timeout: Duration,
     silence: Silence,
 ) -> io::Result<Vec<u8>> {
+    // Without this flag, opening a named pipe waits for a writer.
+    let open = |path: &Path| File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path);
+    read_through(open, path, limit, timeout, silence)
+}
+
+/// Like [`read_with`], with a function that opens the file without blocking.
+pub(crate) fn read_through(
+    open: fn(&Path) -> io::Result<File>,
+    path: &Path,
+    limit: Limit,
+    timeout: Duration,
+    silence: Silence,
+) -> io::Result<Vec<u8>> {
     let opened = hang::within(path, timeout, move |path| {
-        // Without this flag, opening a named pipe waits for a writer.
-        let file = File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?;
+        let file = open(path)?;
         let metadata = file.metadata()?;
         if !metadata.is_file() {
             return Ok(Opened::Stream(file));

@@ -129,9 +129,23 @@ enum VariableState {
 impl Variables {
     /// Returns the contents of a file of this tree.
     pub fn read(&mut self, path: &Path) -> io::Result<Rc<[u8]>> {
+        self.read_with(path, Files::read)
+    }
+
+    /// Like [`Variables::read`], for a file that may be in a directory of a service.
+    pub(crate) fn read_untrusted(&mut self, path: &Path) -> io::Result<Rc<[u8]>> {
+        self.read_with(path, Files::read_untrusted)
+    }
+
+    fn read_with(
+        &mut self,
+        path: &Path,
+        read: fn(&Files, &Path) -> io::Result<Vec<u8>>,
+    ) -> io::Result<Rc<[u8]>> {
         limits::TOTAL_FILE_SIZE.check(self.file_bytes)?;
-        let read =
-            || self.files.read(path).map(Rc::from).map_err(|error| (error.kind(), describe_io_error(&error)));
+        let read = || {
+            read(&self.files, path).map(Rc::from).map_err(|error| (error.kind(), describe_io_error(&error)))
+        };
         let contents = self.contents.borrow_mut().entry(path.to_owned()).or_insert_with(read).clone();
         let bytes = contents.map_err(|(kind, message)| io::Error::new(kind, message))?;
         limits::TOTAL_FILE_SIZE.add(&mut self.file_bytes, bytes.len())?;

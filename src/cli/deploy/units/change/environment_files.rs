@@ -7,6 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::os::clock;
+use crate::safe_path;
 use crate::tools::systemd::systemctl::{Manager, UnitProperties};
 use crate::tree::environment_file;
 use crate::units::forecast::{Model, is_job};
@@ -88,7 +89,7 @@ fn is_outdated(unit: &Loaded, state: &UnitProperties) -> bool {
 
     let wanted: BTreeMap<String, String> = files
         .iter()
-        .filter_map(|file| environment_file::values_of(&fs::read(file).ok()?))
+        .filter_map(|file| environment_file::values_of(&safe_path::read(file.as_ref()).ok()?))
         .flatten()
         .collect();
     let words = ["Environment", "PassEnvironment"].into_iter().flat_map(|key| unit.words("Service", key));

@@ -1,0 +1,91 @@
+//! The one way to reach a path that another account can influence, such as a log file in a service's
+//! directory.
+//!
+//! A path is walked one component at a time, by descriptor, and the result is used through the descriptor of
+//! its directory. Renaming something between the check and the use therefore redirects nothing. The walk needs
+//! no system call that is newer than Linux 3.12.
+//!
+//! root and woodward's own user are trusted. For every other account:
+//!
+//! * It *controls* a symbolic link if it owns the link or the directory that contains it. Such a link leads
+//!   only to files that the account could use in the same way itself (`links.rs`).
+//! * A file with several names may be the account's hard link, so the same applies to it (`entry.rs`).
+//! * A FIFO or device that it may have put in place is refused (`entry.rs`).
+
+mod account;
+mod directory;
+mod entry;
+mod links;
+#[cfg(test)]
+mod tests;
+
+use std::fs::{File, Metadata};
+use std::io;
+use std::path::Path;
+
+pub(crate) use directory::{Directory, NewDirectories};
+pub(crate) use entry::{Accept, Entry};
+
+use crate::util::input::{self, Silence, limits};
+use directory::Last;
+
+/// The reason why a path is not used.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Refusal(String);
+
+fn refusal(reason: String) -> io::Error {
+    io::Error::other(Refusal(reason))
+}
+
+/// Returns whether an error means that this module has refused a path.
+pub(crate) fn is_refusal(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<Refusal>())
+}
+
+/// Finds the file that `path` leads to. The file need not exist, but its directory must.
+pub(crate) fn resolve(path: &Path) -> io::Result<Entry> {
+    Directory::start(path)?.walk(path, Last::Follow, None)
+}
+
+/// Like [`resolve`], but creates the missing directories on the way.
+pub(crate) fn resolve_creating(path: &Path, new: NewDirectories) -> io::Result<Entry> {
+    Directory::start(path)?.walk(path, Last::Follow, Some(new))
+}
+
+/// Like [`resolve`], but a link as the last component is not followed.
+pub(crate) fn locate(path: &Path) -> io::Result<Entry> {
+    Directory::start(path)?.walk(path, Last::Keep, None)
+}
+
+/// Opens a directory. With `new`, it is created with its parents if it is missing.
+pub(crate) fn directory(path: &Path, new: Option<NewDirectories>) -> io::Result<Directory> {
+    Directory::start(path)?.walk(path, Last::Enter, new).map(|entry| entry.directory)
+}
+
+/// Returns the attributes of a file of any type.
+pub(crate) fn metadata(path: &Path) -> io::Result<Metadata> {
+    resolve(path)?.metadata().cloned()
+}
+
+/// Opens a regular file for reading.
+pub(crate) fn open_regular(path: &Path) -> io::Result<File> {
+    resolve(path)?.open_to_read(Accept::Regular)
+}
+
+/// Opens a file for reading, without blocking. It may be a pipe that the administrator has set up.
+pub(crate) fn open_input(path: &Path) -> io::Result<File> {
+    resolve(path)?.open_to_read(Accept::Streams)
+}
+
+/// Reads a file like [`input::read`], with its size limit and its timeout.
+pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
+    input::read_through(open_input, path, limits::FILE_SIZE, input::READ_TIMEOUT, Silence::Wait)
+}
+
+/// Fails if [`read`] would refuse the path. The file is not opened, and need not exist.
+pub(crate) fn check_input(path: &Path) -> io::Result<()> {
+    let check = |path: &Path| resolve(path)?.check_readable(Accept::Streams);
+    input::hang::within(path, input::READ_TIMEOUT, check)
+        .or_else(|error| if is_refusal(&error) { Err(error) } else { Ok(()) })
+}

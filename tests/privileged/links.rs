@@ -1,0 +1,504 @@
+//! Links and FIFOs that another account puts in the place of a configured path, and the ordinary links that
+//! must keep working.
+
+use std::fs;
+use std::net::TcpListener;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use crate::config::key_table::{self, Keys, Kind, PathUse, ServiceKey, samples};
+use crate::support::bed::{Bed, kill, program};
+use crate::support::wait;
+
+const NOBODY: u32 = 65534;
+/// An account without a name, which stands for a deploy account.
+const DEPLOY: u32 = 4711;
+const SECRET: &str = "MARKER=private-text\n";
+/// A command that prints enough for several rotations at 1K.
+const PRINTS: &str = "command = ['sh', '-c', 'seq 1000; exec sleep 1000']";
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("the mode can be set");
+}
+
+fn give(path: &Path, owner: u32) {
+    lchown(path, Some(owner), Some(owner)).expect("root can give a file away");
+}
+
+fn directory(path: PathBuf, owner: u32, mode: u32) -> PathBuf {
+    fs::create_dir_all(&path).expect("a directory can be made");
+    give(&path, owner);
+    set_mode(&path, mode);
+    path
+}
+
+fn link(target: impl AsRef<Path>, path: &Path, owner: u32) {
+    symlink(target, path).expect("a link can be made");
+    give(path, owner);
+}
+
+fn private_file(path: &Path) {
+    fs::write(path, SECRET).expect("a file can be written");
+    set_mode(path, 0o600);
+}
+
+/// Returns a test directory that other users can enter.
+fn public_bed() -> Bed {
+    let bed = Bed::new();
+    set_mode(bed.path(), 0o755);
+    bed
+}
+
+fn run(bed: &mut Bed, children: &str) {
+    let head = "id = 't'\norder = 'dependencies'\ndefaults.limit = { exhausted = 'park' }\n";
+    let file = bed.write("tree.toml", &format!("{head}{children}"));
+    bed.run(&[file]);
+}
+
+/// Stops woodward, and keeps the test directory for a look at the markers.
+fn shut_down(bed: &mut Bed) {
+    kill(bed.keeper_pid(), libc::SIGTERM);
+    bed.wait_for_exit();
+}
+
+/// Returns everything that a command prints, whether or not it succeeds.
+fn printed(bed: &Bed, args: &[&str]) -> String {
+    let output = bed.client(args);
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+fn wait_for_reports(bed: &Bed, expected: &[String]) {
+    let deadline = wait::Deadline::long();
+    loop {
+        let reports =
+            printed(bed, &["status", "--json"]) + &printed(bed, &["events", "--json"]) + &bed.output();
+        let missing: Vec<&String> = expected.iter().filter(|text| !reports.contains(*text)).collect();
+        if missing.is_empty() {
+            return;
+        }
+        deadline.pause(|| {
+            format!("these are not reported: {missing:#?}\n{}", printed(bed, &["status", "--all"]))
+        });
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Trick {
+    LastLink,
+    MiddleLink,
+    HardLink,
+    Fifo,
+}
+
+const TRICKS: [Trick; 4] = [Trick::LastLink, Trick::MiddleLink, Trick::HardLink, Trick::Fifo];
+
+/// What a path is meant to name.
+#[derive(Clone, Copy, PartialEq)]
+enum Target {
+    File,
+    Socket,
+    NewDirectory,
+}
+
+/// A path in a directory of `nobody` that leads to a marker in a private directory of root.
+struct Trap {
+    path: String,
+    /// A part of the message that refuses the path.
+    refusal: String,
+    private: PathBuf,
+    before: String,
+    listener: Option<UnixListener>,
+}
+
+impl Trap {
+    fn new(bed: &Bed, name: &str, trick: Trick, target: Target) -> Trap {
+        let base = directory(bed.path().join(format!("{name}-{trick:?}")), 0, 0o755);
+        let private = directory(base.join("private"), 0, 0o700);
+        let own = directory(base.join("own"), NOBODY, 0o755);
+
+        let marker = private.join("x");
+        let listener = (target == Target::Socket).then(|| UnixListener::bind(&marker).expect("a socket"));
+        match target {
+            Target::Socket => set_mode(&marker, 0o600),
+            Target::NewDirectory if trick != Trick::HardLink => {}
+            _ => private_file(&marker),
+        }
+
+        let planted = own.join("x");
+        match trick {
+            Trick::LastLink => link(&marker, &planted, NOBODY),
+            Trick::MiddleLink => link(&private, &planted, NOBODY),
+            Trick::HardLink => fs::hard_link(&marker, &planted).expect("a hard link can be made"),
+            Trick::Fifo => {
+                nix::unistd::mkfifo(&planted, nix::sys::stat::Mode::S_IRWXU).expect("a FIFO can be made");
+                give(&planted, NOBODY);
+            }
+        }
+
+        let refusal = match trick {
+            Trick::LastLink | Trick::MiddleLink => " belongs to nobody",
+            _ if target == Target::NewDirectory => ": Not a directory",
+            Trick::HardLink => " is a hard link to a file of root",
+            Trick::Fifo => " is a FIFO that belongs to nobody",
+        };
+        let path = if trick == Trick::MiddleLink { planted.join("x") } else { planted.clone() };
+        Trap {
+            path: path.display().to_string(),
+            refusal: format!("{}{refusal}", planted.display()),
+            before: describe(&private),
+            private,
+            listener,
+        }
+    }
+
+    fn assert_untouched(&self) {
+        assert_eq!(describe(&self.private), self.before, "{}", self.path);
+        if let Some(listener) = &self.listener {
+            listener.set_nonblocking(true).expect("a socket has this option");
+            assert!(listener.accept().is_err(), "woodward has connected through {}", self.path);
+        }
+    }
+
+    fn assert_refused_by(&self, bed: &Bed, args: &[&str]) {
+        let text = printed(bed, args);
+        assert!(text.contains(&self.refusal) && !text.contains("private-text"), "{args:?}: {text}");
+        self.assert_untouched();
+    }
+}
+
+/// Returns the name, owner, mode and size of each file in a directory.
+fn describe(directory: &Path) -> String {
+    let describe = |entry: fs::DirEntry| {
+        let file = entry.metadata().expect("it is there");
+        format!("{:?} {}:{} {:o} {}\n", entry.file_name(), file.uid(), file.gid(), file.mode(), file.len())
+    };
+    fs::read_dir(directory).expect("it is there").flatten().map(describe).collect()
+}
+
+/// Returns the lines of a service that uses `path` in a key, and does so at once. `server` is a TCP address.
+fn lines(key: ServiceKey, path: &str, server: &str) -> String {
+    let value = match key.key.kind {
+        Kind::PathList => format!("['{path}']"),
+        Kind::Environment => format!("{{ key = '{path}' }}"),
+        _ => format!("'{path}'"),
+    };
+    let options = match (key.table.map(|table| table.name), key.key.name) {
+        (Some("ready"), "file") => "contains = 'MARKER', within = '2s', ",
+        (Some("ready"), _) => "within = '2s', ",
+        (Some("health" | "busy"), _) => "every = '200ms', ",
+        (Some("output" | "stderr"), _) => "user = 'nobody', max_size = '1K', ",
+        (Some("listen"), _) => "user = 'nobody', ",
+        _ => "",
+    };
+    samples::lines(key, &value).replacen("{ ", &format!("{{ {options}"), 1).replace("127.0.0.1:7", server)
+}
+
+#[test]
+fn every_key_with_a_path_says_how_it_is_used() {
+    fn check(keys: Keys) {
+        for key in keys.iter().copied().flatten() {
+            let has_path = matches!(key.kind, Kind::Path | Kind::PathList) || key.name.ends_with("_file");
+            assert!(!has_path || key.path.is_some(), "the row of `{}` needs `path`", key.name);
+            check(key.kind.inner_keys());
+        }
+    }
+    [key_table::AT_ROOT, key_table::AT_INNER, key_table::AT_WORKER].into_iter().for_each(check);
+}
+
+#[test]
+fn no_key_leads_through_a_link_or_fifo_of_another_account() {
+    let mut bed = public_bed();
+    let server = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let server = server.local_addr().expect("its address").to_string();
+    let service = |id: &str, lines: &str| {
+        let command = "command = ['sh', '-c', 'seq 1000; seq 1000 >&2; exec sleep 1000']";
+        format!("[[child]]\nid = '{id}'\nuser = 'nobody'\nrestart = 'temporary'\n{command}\n{lines}")
+    };
+
+    let mut children = service("bystander", "output = { file = '${dir}/bystander.log' }\n");
+    let mut traps = Vec::new();
+    let mut expected = Vec::new();
+    for key in key_table::of_service().filter(|key| key.key.path == Some(PathUse::Guarded)) {
+        let name = key.to_string();
+        let target = match key.key.name {
+            "unix" => Target::Socket,
+            "directories" => Target::NewDirectory,
+            _ => Target::File,
+        };
+
+        for trick in TRICKS {
+            let trap = Trap::new(&bed, &name, trick, target);
+            let mut child = service(&format!("{name}-{trick:?}"), &lines(key, &trap.path, &server));
+            if name == "ready.file" && matches!(trick, Trick::HardLink | Trick::Fifo) {
+                // The probe reads only a file that has changed since the start, and a rename counts as that.
+                let rename = format!("mv {0} {0}.new; mv {0}.new {0}; exec sleep", trap.path);
+                child = child.replace("exec sleep", &rename);
+            }
+
+            match (name.as_str(), trick) {
+                // These files are read together with the tree.
+                ("environment_file", _) => {
+                    bed.write("env.toml", &format!("id = 't'\n{child}"));
+                    trap.assert_refused_by(&bed, &["check", "env.toml"]);
+                    continue;
+                }
+                // These probes only look at the attributes, which the account can see itself.
+                ("health.file" | "busy.file", Trick::HardLink | Trick::Fifo) => {}
+                // A link is never followed as the last component of a listening socket.
+                ("listen.unix", Trick::LastLink) => {
+                    expected.push(format!("{} is a symbolic link that belongs to nobody", trap.path));
+                }
+                _ => expected.push(trap.refusal.clone()),
+            }
+            children += &child;
+            traps.push(trap);
+        }
+    }
+    assert!(traps.len() >= 48, "only {} cases", traps.len());
+
+    run(&mut bed, &children);
+    wait_for_reports(&bed, &expected);
+    bed.wait("the other service's log", |bed| bed.read("bystander.log").lines().count() == 2000);
+    assert_eq!(bed.state("t/bystander"), "up");
+    shut_down(&mut bed);
+    traps.iter().for_each(Trap::assert_untouched);
+}
+
+#[test]
+fn the_helpers_of_generated_units_refuse_links_and_fifos_of_another_account() {
+    let bed = public_bed();
+    for trick in TRICKS {
+        let log = Trap::new(&bed, "log", trick, Target::File);
+        log.assert_refused_by(&bed, &["units", "log-file", "--user=nobody", "--", &log.path]);
+
+        let made = Trap::new(&bed, "directory", trick, Target::NewDirectory);
+        made.assert_refused_by(&bed, &["units", "directories", "--user=nobody", "--", &made.path]);
+
+        let variables = Trap::new(&bed, "environment", trick, Target::File);
+        variables.assert_refused_by(&bed, &["units", "environment", "./copy", "--file", &variables.path]);
+        assert_eq!(bed.read("copy"), "");
+    }
+}
+
+#[test]
+fn supervisord_writes_no_pid_or_log_through_a_link_of_another_account() {
+    for trick in TRICKS {
+        let mut bed = public_bed();
+        let [log, pid] = ["log", "pid"].map(|name| Trap::new(&bed, name, trick, Target::File));
+        let own = format!("[supervisord]\nlogfile={}\npidfile={}\n", log.path, pid.path);
+        bed.write(
+            "supervisord.conf",
+            &format!("{own}[program:a]\ncommand=sh -c 'touch ran; exec sleep 1000'\n"),
+        );
+        let places =
+            format!("runtime_directory = '{0}/run'\nstate_directory = '{0}/state'\n", bed.path().display());
+        bed.settings(&places);
+        let supervisord = |bed: &Bed| {
+            let mut command = bed.command();
+            command.arg0("supervisord").args(["-c", "supervisord.conf"]).env("TMPDIR", bed.path());
+            command
+        };
+
+        let in_background = supervisord(&bed).output().expect("it starts");
+        let errors = String::from_utf8_lossy(&in_background.stderr);
+        assert!(!in_background.status.success() && errors.contains(&log.refusal), "{errors}");
+
+        let output = fs::File::create(bed.path().join("output")).expect("a file can be made");
+        let mut process =
+            supervisord(&bed).arg("-n").stdout(Stdio::null()).stderr(output).spawn().expect("it starts");
+        bed.wait("the program to run", |bed| bed.path().join("ran").exists());
+        kill(process.id().cast_signed(), libc::SIGTERM);
+        process.wait().expect("it exits");
+        assert!(bed.output().contains(&pid.refusal), "{}", bed.output());
+        [log, pid].iter().for_each(Trap::assert_untouched);
+    }
+}
+
+#[test]
+fn links_that_appear_while_a_service_runs_are_refused() {
+    let mut bed = public_bed();
+    let own = directory(bed.path().join("own"), NOBODY, 0o755);
+    let private = directory(bed.path().join("private"), 0, 0o700);
+    let marker = private.join("marker");
+    private_file(&marker);
+    let before = describe(&private);
+
+    let log = "output = { file = '${dir}/own/log', max_size = '1K' }";
+    let listen = "listen = [{ unix = '${dir}/own/socket', user = 'nobody' }]";
+    run(
+        &mut bed,
+        &format!("[[child]]\nid = 'log'\n{PRINTS}\n{log}\n[[child]]\nid = 'socket'\n{PRINTS}\n{listen}\n"),
+    );
+    bed.wait_until_up();
+    bed.wait("the last line", |bed| bed.read("own/log").ends_with("1000\n"));
+
+    link(&marker, &own.join("log.7"), NOBODY);
+    fs::hard_link(&marker, own.join("log.8")).expect("a hard link can be made");
+    let shown = printed(&bed, &["logs", "t/log", "--grep", "MARKER|^1$"]);
+    assert!(!shown.contains("private-text") && shown.contains("log.7 belongs to nobody"), "{shown}");
+
+    for name in ["log", "socket"] {
+        fs::rename(own.join(name), own.join(format!("old-{name}"))).expect("it can be moved");
+        link(&marker, &own.join(name), NOBODY);
+        bed.client(&["restart", &format!("t/{name}")]);
+    }
+    wait_for_reports(&bed, &["own/log belongs to nobody".into(), "own/socket is a symbolic link".into()]);
+    shut_down(&mut bed);
+    assert_eq!(describe(&private), before);
+}
+
+#[test]
+fn an_account_gains_nothing_by_renaming_files_of_root_in_its_directory() {
+    let bed = public_bed();
+    let own = directory(bed.path().join("own"), NOBODY, 0o755);
+    let marker = bed.path().join("marker");
+    private_file(&marker);
+    private_file(&own.join("renamed"));
+    link(&marker, &own.join("link"), 0);
+
+    let text = printed(&bed, &["units", "log-file", "--user=nobody", "own/link"]);
+    assert!(text.contains("belongs to root but is in a directory of nobody"), "{text}");
+    bed.client_ok(&["units", "log-file", "--user=nobody", "own/renamed"]);
+    for file in [marker, own.join("renamed")] {
+        assert_eq!(file.metadata().map(|file| (file.uid(), file.mode() & 0o777)).ok(), Some((0, 0o600)));
+    }
+}
+
+/// Runs a service of `nobody` that has its log, socket, data, variables and credential below `base`, and checks
+/// that all of them work, also after a restart.
+fn assert_usable(mut bed: Bed, base: &str, user: Option<u32>) {
+    let base = bed.path().join(base);
+    let at = base.display();
+    let child = format!(
+        r#"
+        [[child]]
+        id = "a"
+        user = "nobody"
+        command = ["sh", "-c", "seq 1000; echo $MARKER $(cat $CREDENTIALS_DIRECTORY/key); exec sleep 1000"]
+        environment_file = "{at}/env"
+        credentials = {{ key = "{at}/env" }}
+        directories = ["{at}/log/data/a"]
+        output = {{ file = "{at}/log/new/a.log", max_size = "1K", keep = 20 }}
+        listen = [{{ unix = "{at}/log/socket", user = "nobody", mode = "0660" }}]
+        ready.unix = "{at}/log/socket"
+        health = {{ file = "{at}/env", max_age = "1h" }}
+        "#
+    );
+    let file = bed.write("tree.toml", &format!("id = 't'\n{child}"));
+    match user {
+        Some(user) => bed.run_as(user, &[file]),
+        None => bed.run(&[file]),
+    }
+    bed.wait_until_up();
+    bed.client_ok(&["restart", "a"]);
+
+    let ends = |bed: &Bed| {
+        let files = fs::read_dir(base.join("log/new")).into_iter().flatten().flatten();
+        let text: String = files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
+        text.matches("private-text MARKER=private-text").count() == 2 && !bed.output().contains("cannot")
+    };
+    bed.wait("the output of both runs", ends);
+    assert!(base.join("log/new/a.log.2").exists());
+    assert_eq!(printed(&bed, &["logs", "a", "--grep", "^999$"]).matches("999").count(), 2);
+
+    let socket = base.join("log/socket");
+    let peer = UnixStream::connect(&socket).and_then(|stream| stream.peer_addr()).expect("it listens");
+    assert_eq!(peer.as_pathname(), Some(socket.as_path()));
+    assert_eq!(socket.metadata().map(|file| (file.uid(), file.mode() & 0o777)).ok(), Some((NOBODY, 0o660)));
+    assert_eq!(base.join("log/data/a").metadata().map(|made| made.uid()).ok(), Some(NOBODY));
+    bed.stop();
+}
+
+#[test]
+fn a_link_of_root_to_another_disk_works() {
+    let bed = public_bed();
+    let disk = tempfile::tempdir_in("/dev/shm").expect("a directory on another file system");
+    set_mode(disk.path(), 0o755);
+    // Ubuntu lets a group write to /var/log.
+    let var = directory(bed.path().join("var"), 0, 0o775);
+    lchown(&var, None, Some(DEPLOY)).expect("root can change the group");
+    link(disk.path(), &var.join("log"), 0);
+    private_file(&var.join("env"));
+    assert_usable(bed, "var", None);
+}
+
+#[test]
+fn the_current_link_of_a_deploy_account_works_with_shared_directories() {
+    for log_owner in [DEPLOY, NOBODY, 0] {
+        let bed = public_bed();
+        let [app, _, release, shared] = ["app", "app/releases", "app/releases/1", "app/shared"]
+            .map(|name| directory(bed.path().join(name), DEPLOY, 0o755));
+        directory(shared.join("log"), log_owner, 0o755);
+        private_file(&shared.join("env"));
+        link(&release, &app.join("current"), DEPLOY);
+        link("../../shared/log", &release.join("log"), DEPLOY);
+        link(shared.join("env"), &release.join("env"), DEPLOY);
+        assert_usable(bed, "app/current", None);
+    }
+}
+
+#[test]
+fn the_links_of_a_kubernetes_volume_work() {
+    let bed = public_bed();
+    let volume = directory(bed.path().join("volume"), 0, 0o3777);
+    lchown(&volume, None, Some(DEPLOY)).expect("root can change the group");
+    private_file(&directory(volume.join("..2026_01_01"), 0, 0o755).join("env"));
+    link("..2026_01_01", &volume.join("..data"), 0);
+    link("..data/env", &volume.join("env"), 0);
+    directory(volume.join("log"), 0, 0o777);
+    assert_usable(bed, "volume", None);
+}
+
+#[test]
+fn all_links_work_if_woodward_and_the_service_are_one_user() {
+    let mut bed = public_bed();
+    give(bed.path(), NOBODY);
+    // The user may not have access to the original binary.
+    let copy = bed.path().join("woodward");
+    assert!(Command::new("cp").arg(program()).arg(&copy).status().is_ok_and(|status| status.success()));
+    bed.set_program(&copy);
+
+    let [real, logs] = ["real", "logs"].map(|name| directory(bed.path().join(name), NOBODY, 0o700));
+    private_file(&logs.join("env"));
+    give(&logs.join("env"), NOBODY);
+    fs::hard_link(logs.join("env"), real.join("env")).expect("a hard link can be made");
+    link(&logs, &real.join("log"), NOBODY);
+    link("real", &bed.path().join("app"), NOBODY);
+    assert_usable(bed, "app", Some(NOBODY));
+}
+
+#[test]
+fn a_log_that_is_a_link_to_dev_stdout_works() {
+    let bed = public_bed();
+    let logs = directory(bed.path().join("logs"), NOBODY, 0o755);
+    let mut tree = "id = 't'\n".to_owned();
+    for (id, owner, target) in
+        [("a", 0, "/dev/stdout"), ("b", NOBODY, "/dev/stdout"), ("c", NOBODY, "/dev/null")]
+    {
+        link(target, &logs.join(id), owner);
+        tree += &format!(
+            "[[child]]\nid = '{id}'\nuser = 'nobody'\ncommand = ['sh', '-c', 'echo line-of-{id}; exec sleep 1000']\n\
+             output = {{ file = '${{dir}}/logs/{id}', max_size = '1K' }}\n"
+        );
+    }
+    bed.write("tree.toml", &tree);
+
+    // A container runtime gives woodward a pipe.
+    let mut command = bed.command();
+    command.args(["run", "tree.toml", "--socket", "sock", "--state", "state"]);
+    let mut process = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
+    let copy = fs::File::create(bed.path().join("output")).expect("a file can be made");
+    let pipe = process.stdout.take().expect("a pipe");
+    let mut reader = Command::new("cat").stdin(pipe).stdout(copy).spawn().expect("cat is there");
+
+    bed.wait("both lines", |bed| {
+        ["line-of-a\n", "line-of-b\n"].iter().all(|line| bed.output().contains(line))
+    });
+    bed.wait_until_up();
+    assert!(!printed(&bed, &["events", "--json"]).contains("output_lost"));
+    kill(process.id().cast_signed(), libc::SIGTERM);
+    process.wait().and_then(|_| reader.wait()).expect("both exit");
+}
