@@ -4,14 +4,14 @@ use std::collections::HashSet;
 use std::fs;
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
-use super::{Record, SUBJECT, history};
+use super::{EventCallback, Record, SUBJECT, history};
 use crate::os::clock;
 use crate::util::atomic_file::{self, ORDINARY};
 use crate::util::sync::Locked;
@@ -64,6 +64,15 @@ impl Record {
                 file.display()
             );
             self.report_loss("the history", text);
+        }
+    }
+}
+
+impl EventCallback {
+    /// See [`Record::report_loss`].
+    pub(super) fn report_loss(&self, data: &str, text: String) {
+        if let Some(record) = self.0.get().and_then(Weak::upgrade) {
+            Record(record).report_loss(data, text);
         }
     }
 }

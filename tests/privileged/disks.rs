@@ -223,7 +223,7 @@ fn a_deleted_state_directory_is_written_again() {
     bed.client_ok(&["silence", "t/web", "--for", "1h"]);
     kill_the_daemon(&bed);
 
-    let list = "find disk/state -name '*.json' | sort";
+    let list = "find disk/state -name '*.json' 2>/dev/null | sort";
     disk.must(&format!("{list} >before && test $(wc -l <before) = 6 && rm -r disk/state"));
     bed.wait("the files to be back", |_| disk.succeeds(&format!("{list} | cmp -s - before")));
     disk.power_off(&mut bed, "rw");

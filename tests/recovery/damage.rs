@@ -96,3 +96,35 @@ fn a_silence_is_stored_on_a_host_that_is_out_of_threads_as_root() {
     assert!(bed.read("state/t/history/alerts.json").contains("no threads"));
     bed.stop();
 }
+
+#[test]
+fn rotated_files_are_not_orphaned_by_an_emptied_list() {
+    let script =
+        "while :; do if [ -e go ]; then rm go; printf '%070000d\\n' 1; echo >>lines; fi; sleep 0.05; done";
+    let output = "output = { file = \"a.log\", max_size = \"64K\", keep = 2 }";
+    let bed = Bed::up(&format!(
+        "id = \"t\"\n[[child]]\nid = \"a\"\ncommand = [\"sh\", \"-c\", {script:?}]\n{output}\n"
+    ));
+    let write_lines_until = |what: &str, condition: &dyn Fn(&Bed) -> bool| {
+        bed.wait(what, |bed| {
+            condition(bed) || {
+                bed.write("go", "");
+                false
+            }
+        });
+    };
+    write_lines_until("two rotated files", &|bed| bed.path().join("a.log.2").exists());
+
+    write_lines_until("the warning", &|bed| {
+        let is_set_aside = bed.path().join(".a.log.rotated.damaged").exists();
+        if !is_set_aside {
+            bed.write(".a.log.rotated", "");
+        }
+        is_set_aside && status(bed).contains("the list of the rotated files")
+    });
+    let written = bed.read("lines").len();
+    write_lines_until("more rotations", &|bed| bed.read("lines").len() > written + 3);
+
+    assert!(!bed.path().join("a.log.3").exists());
+    bed.stop();
+}

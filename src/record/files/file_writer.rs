@@ -92,6 +92,14 @@ impl FileWriter {
                 self.callback.note_about(file.name(), &batch.source.path, "output_back", text);
             }
         }
+
+        if file.take_damage() {
+            let text = format!(
+                "the list of the rotated files of {} was damaged, and is set aside; rotated files that woodward no longer recognizes are never deleted",
+                file.name()
+            );
+            self.callback.report_loss(&format!("the list of rotated files of {}", file.name()), text);
+        }
     }
 
     fn catch_up(&mut self, facts: &[InheritedEvent]) {

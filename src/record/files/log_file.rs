@@ -127,6 +127,11 @@ impl LogFile {
         self.writer.locked().file.name()
     }
 
+    /// Returns whether the list of rotated files was found damaged since the last call.
+    pub(in crate::record) fn take_damage(&self) -> bool {
+        std::mem::take(&mut self.writer.locked().file.file.found_damage)
+    }
+
     /// Returns the error of the last failed write.
     pub(in crate::record) fn error(&self) -> String {
         self.writer.locked().file.error.clone()

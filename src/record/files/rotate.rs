@@ -44,6 +44,8 @@ pub(in crate::record) struct RotatingFile {
     pub(in crate::record) index: Option<(Arc<Mutex<Spans>>, u64)>,
     /// Whether a write waits for a full FIFO or device, instead of failing.
     pub(in crate::record) waits: bool,
+    /// Whether a rotation has found the list of rotated files damaged. The caller resets it.
+    pub(in crate::record) found_damage: bool,
 }
 
 #[derive(Debug)]
@@ -108,6 +110,7 @@ impl RotatingFile {
             missing_since: None,
             index: None,
             waits: false,
+            found_damage: false,
         }
     }
 
@@ -350,13 +353,14 @@ impl RotatingFile {
     }
 
     /// Renames the file that was just closed. The path is walked again, which saves a descriptor for each log.
-    fn rename_files(&self) -> io::Result<()> {
+    fn rename_files(&mut self) -> io::Result<()> {
         if self.access.is_none() {
             return rotated_files::rotate(&safe_path::locate(&self.path)?, self.keep, DirectoryKind::Own);
         }
 
         match safe_path::resolve(&self.path) {
             Ok(entry) if self.previous.as_ref().is_none_or(|closed| entry.is(closed)) => {
+                self.found_damage |= rotated_files::repair_manifest(&entry)?;
                 rotated_files::rotate(&entry, self.keep, DirectoryKind::Shared)
             }
             // The file has been moved away, and the next write opens or reports whatever has its name now.

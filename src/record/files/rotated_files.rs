@@ -13,9 +13,10 @@
 //! * Without a manifest, the files may be from an earlier release. They count as woodward's if they form an
 //!   unbroken sequence, have woodward's default permissions, and each was finished before the next was
 //!   created.
+//! * A damaged manifest is set aside, and the files are recognized as without a manifest.
 //! * In a directory that belongs to woodward, such as that of the history, all numbered files are woodward's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::Metadata;
 use std::io::{self, Read, Write};
@@ -163,10 +164,32 @@ fn metadata(log: &Entry, name: &OsStr) -> Option<Metadata> {
 
 /// Returns the numbers of the files that are provably woodward's, newest first.
 fn own_numbers(log: &Entry, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
-    let Ok(list) = read_manifest(log) else { return own_numbers_without_manifest(log, there) };
+    let Ok(list) = read_manifest(log) else { return own_numbers_without_manifest(log, there, false) };
     let known: Vec<ManifestEntry> = list.lines().filter_map(ManifestEntry::parse).collect();
     let is_known = |(n, file): &(&u32, &Metadata)| known.iter().any(|known| known.matches(**n, file));
     there.iter().filter(is_known).map(|(n, _)| *n).collect()
+}
+
+/// Replaces a damaged manifest, whose files would otherwise never be deleted. Returns whether it was damaged.
+pub(in crate::record) fn repair_manifest(log: &Entry) -> io::Result<bool> {
+    let is_whole = |list: &str| {
+        let entries = list.lines().skip(1);
+        list.starts_with("# ")
+            && list.ends_with('\n')
+            && entries.map(ManifestEntry::parse).all(|it| it.is_some())
+    };
+    match read_manifest(log) {
+        Ok(list) if !is_whole(&list) => {}
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
+        _ => return Ok(false),
+    }
+
+    let there = numbered_files(log);
+    let ours = own_numbers(log, &there).into_iter().chain(own_numbers_without_manifest(log, &there, true));
+    let ours: BTreeSet<(u32, u32)> = ours.map(|n| (n, n)).collect();
+
+    log.directory().rename(&manifest_name(log), &hidden_name(log, ".rotated.damaged"))?;
+    write_manifest(log, &Vec::from_iter(ours)).map(|()| true)
 }
 
 /// Creates an empty manifest when a log is first created, so that existing numbered files count as someone
@@ -181,7 +204,11 @@ pub(in crate::record) fn init_manifest(log: &Entry) {
 /// Recognizes the rotated files of a release that kept no manifest. It always created them with the default
 /// permissions, and last wrote to each before it created the next. A copy made by an operator is newer than
 /// that.
-fn own_numbers_without_manifest(log: &Entry, there: &BTreeMap<u32, Metadata>) -> Vec<u32> {
+fn own_numbers_without_manifest(
+    log: &Entry,
+    there: &BTreeMap<u32, Metadata>,
+    is_manifest_damaged: bool,
+) -> Vec<u32> {
     let Ok(current) = log.metadata() else { return Vec::new() };
     let own = nix::unistd::geteuid().as_raw();
     // In a setgid directory, files get the directory's group.
@@ -195,6 +222,9 @@ fn own_numbers_without_manifest(log: &Entry, there: &BTreeMap<u32, Metadata>) ->
         let in_row = *n as usize <= at + 2;
         let rights = (file.uid(), file.gid(), file.nlink()) == (own, group, 1)
             && file.mode() & 0o7777 & !permissions::DEFAULT_MODE == 0;
+        // Later releases pass the permissions of a log on to the next file.
+        let access = |it: &Metadata| (it.uid(), it.gid(), it.mode(), it.nlink());
+        let rights = rights || is_manifest_damaged && access(file) == access(current);
         let born = nanos(younger.created());
         let before = nanos(file.modified()) <= if born == 0 { nanos(younger.modified()) } else { born };
         if !in_row || !rights || !before {
