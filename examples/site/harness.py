@@ -17,7 +17,7 @@ BED = ROOT / "tests/beds/cluster/bed"
 
 CENTRAL = ["gas01", "gas02"]
 ANTENNAS = [f"dv{n:02}" for n in range(1, 8)]
-# The containers of these antennas restart with the manager. The others only wait for it.
+# The containers of these antennas restart with the manager, which is the default. The others keep running.
 RESTARTING = ["dv01", "dv02"]
 # This antenna has no etcd, and probes the manager instead.
 PROBING = "dv07"
@@ -39,11 +39,7 @@ address  = ["{VIRTUAL_IP}/24 dev eth0"]
 timing   = {{ beat = "1s", hold = "8s", wait = "9500ms" }}
 failback = "manual"
 """
-RESTART_WITH_MANAGER = """
-[[child]]
-id       = "containers"
-strategy = "rest_for_one"
-"""
+KEEP_RUNNING = "restart_with = []\n"
 
 
 class Failure(Exception):
@@ -145,7 +141,7 @@ class Site:
         for host in ["central", *ANTENNAS]:
             layer = f'[vars]\naccount = "root"\nm = 6\nstart = ["{self.work}/witness"]\nace = "{self.work}/ace"\n'
             layer += f'tmp = "{self.work}/tmp/${{host}}"\n'
-            layer += FAILOVER if host == "central" else RESTART_WITH_MANAGER if host in RESTARTING else ""
+            layer += FAILOVER if host == "central" else "" if host in RESTARTING else KEEP_RUNNING
             write(self.trees / host / "acs.d/site.toml", layer)
         for host in CENTRAL:
             if not (self.trees / host).exists():

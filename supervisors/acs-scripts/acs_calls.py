@@ -17,6 +17,8 @@ MANAGER_HANDLE = 0x05000000
 HEADER_SIZE = 12
 REPLY = 1
 LOCATION_FORWARD = 3
+# With a limit this high, the naming service returns its names at once, and creates no iterator.
+ALL_NAMES = 100_000
 
 
 class CallFailed(Exception):
@@ -66,6 +68,9 @@ class Reply:
     def numbers(self) -> list[int]:
         return [self.number() for _ in range(self.number())]
 
+    def strings(self) -> list[str]:
+        return [self.string() for _ in range(self.number())]
+
     def tagged_list(self) -> dict[int, bytes]:
         """Reads the service contexts of a reply, or the profiles of a reference."""
         pairs = [(self.number(), self.take(self.number())) for _ in range(self.number())]
@@ -73,7 +78,10 @@ class Reply:
 
     def reference(self) -> Object:
         self.string()  # This is the object's type.
-        iiop = self.tagged_list().get(0, b"")
+        iiop = self.tagged_list().get(0)
+        if not iiop:
+            return NIL
+
         # The profile begins with its byte order and two bytes for its version.
         profile = Reply(iiop, iiop.startswith(b"\1"), position=3)
         return Object(profile.string(), profile.number(2), profile.take(profile.number()))
@@ -85,7 +93,14 @@ class Object:
     port: int
     key: bytes
 
-    def call(self, operation: str, *arguments: int | str, one_way: bool = False, forwards: int = 3) -> Reply:
+    def call(
+        self,
+        operation: str,
+        *arguments: int | str | bytes,
+        one_way: bool = False,
+        timeout: float | None = TIMEOUT,
+        forwards: int = 3,
+    ) -> Reply:
         # The request has no service contexts, the ID 1, and no principal.
         body = encode(0, 1, not one_way, self.key, operation, b"", *arguments)
         what = f"cannot call {operation} at {self.host}:{self.port}"
@@ -95,6 +110,7 @@ class Object:
                 peer.sendall(b"GIOP\1\0\1\0" + encode(body))
                 if one_way:
                     return Reply(b"", True)
+                peer.settimeout(timeout)
                 header = stream.read(HEADER_SIZE)
                 if len(header) < HEADER_SIZE or header[:4] != b"GIOP" or header[7] != REPLY:
                     raise CallFailed(f"{what}: no reply")
@@ -107,7 +123,7 @@ class Object:
         reply.number()  # This is the request's ID.
         status = reply.number()
         if status == LOCATION_FORWARD and forwards:
-            return reply.reference().call(operation, *arguments, forwards=forwards - 1)
+            return reply.reference().call(operation, *arguments, timeout=timeout, forwards=forwards - 1)
         if status != 0:
             raise Raised(f"{what}: {reply.string()}")
         return reply
@@ -120,6 +136,12 @@ class Object:
         except OSError:
             return False
 
+    def exists(self) -> bool:
+        try:
+            return not self.call("_non_existent").take(1)[0]
+        except CallFailed:
+            return False
+
     def responds(self, operation: str = "_non_existent") -> bool:
         try:
             self.call(operation)
@@ -128,10 +150,22 @@ class Object:
         return True
 
 
+NIL = Object("", 0, b"")
+
+
 @dataclass
 class Login:
     handle: int
     components: list[int]
+
+
+@dataclass
+class Component:
+    name: str
+    handle: int
+    container: str
+    object: Object
+    clients: list[int]
 
 
 def base_port() -> int:
@@ -148,6 +182,29 @@ def manager() -> Object:
     return Object(host.split("@")[-1], int(port), b"Manager")
 
 
+def naming() -> Object:
+    return Object(manager().host, manager().port + 1, b"NameService")
+
+
+def database() -> Object:
+    return Object(manager().host, manager().port + 12, b"CDB")
+
+
+def names() -> list[tuple[str, str]]:
+    """Returns the ID and the kind of each name at the top of the naming service."""
+    reply = naming().call("list", ALL_NAMES)
+
+    found = []
+    for _ in range(reply.number()):
+        found += [(reply.string(), reply.string()) for _ in range(reply.number())]
+        reply.number()  # This is the type of the binding.
+    return found
+
+
+def resolve(name: str, kind: str = "") -> Object:
+    return naming().call("resolve", 1, name, kind).reference()
+
+
 def logins(pattern: str = "*") -> dict[str, Login]:
     """Returns the containers that are logged in at the manager, by name."""
     reply = manager().call("get_container_info", MANAGER_HANDLE, 0, pattern)
@@ -162,24 +219,29 @@ def logins(pattern: str = "*") -> dict[str, Login]:
     return found
 
 
-def components(container: Object) -> dict[int, str]:
-    """Returns the names of the components that are running in a container, by handle."""
-    reply = container.call("get_component_info", 0)
-
-    found = {}
+def read_components(reply: Reply) -> list[Component]:
+    found = []
     for _ in range(reply.number()):
-        _type, _code, _reference = reply.string(), reply.string(), (reply.string(), reply.tagged_list())
-        name = reply.string()
-        _clients, _container, _container_name = reply.numbers(), reply.number(), reply.string()
-        found[reply.number()] = name
-        _access, _interfaces = reply.number(), [reply.string() for _ in range(reply.number())]
+        _type, _code, reference, name = reply.string(), reply.string(), reply.reference(), reply.string()
+        clients, _container, container = reply.numbers(), reply.number(), reply.string()
+        handle, _access, _interfaces = reply.number(), reply.number(), reply.strings()
+        found.append(Component(name, handle, container, reference, clients))
     return found
 
 
-def request_component(name: str) -> None:
+def running_components(container: Object) -> list[Component]:
+    return read_components(container.call("get_component_info", 0))
+
+
+def known_components(pattern: str = "*", active_only: bool = True) -> list[Component]:
+    """Returns the manager's components, which include those of the database unless `active_only` is set."""
+    return read_components(manager().call("get_component_info", MANAGER_HANDLE, 0, pattern, "*", active_only))
+
+
+def request_component(name: str, timeout: float | None = TIMEOUT) -> None:
     """Makes the manager the owner of a component, unless that is dynamic and so cannot be requested by name."""
-    if manager().call("get_component_info", MANAGER_HANDLE, 0, name, "*", False).number():
-        manager().call("get_component", MANAGER_HANDLE, name, True)
+    if known_components(name, active_only=False):
+        manager().call("get_component", MANAGER_HANDLE, name, True, timeout=timeout)
 
 
 def container_keys(name: str) -> dict[str, bytes]:

@@ -194,6 +194,19 @@ fn an_import_provides_all_scripts_and_updates_them() {
 }
 
 #[test]
+fn links_to_a_tree_that_is_in_use_are_not_reported_as_leftovers() {
+    let site = Site::new(&["a"]);
+    site.import(&[], 0, &[]);
+
+    std::os::unix::fs::symlink("gas01", site.out.join("standby")).expect("a link");
+    site.import(&["--check"], 0, &["no tree changes"]);
+
+    fs::create_dir(site.out.join("retired")).expect("a directory");
+    fs::copy(site.tree("gas01"), site.tree("retired")).expect("a copy");
+    site.import(&["--check"], 1, &["nothing runs on retired now"]);
+}
+
+#[test]
 fn each_instance_gets_its_own_id_but_an_existing_tree_keeps_its_id() {
     let site = Site::new(&["a"]);
     site.import(&["--instance", "3"], 0, &[]);
@@ -331,8 +344,11 @@ fn containers_on_other_hosts_wait_for_the_manager_with_or_without_etcd() {
     let hosts = ["--host", "a=dv01", "--host", "manager=dv02"];
     site.import(&hosts, 0, &[]);
     assert!(site.text("dv01").contains("{ corbaloc = \"corbaloc::gas01:${base}/Manager\" }"));
-    assert!(site.text("dv01").contains("after        = [\"manager\"]"));
-    assert!(site.text("dv02").contains("after        = [\"acs-manager\"]"), "a container has the usual ID");
+    assert!(site.text("dv01").contains("after        = [\"manager\", \"notify\"]"));
+    assert!(
+        site.text("dv02").contains("restart_with = [\"acs-manager\", \"notify\"]"),
+        "a container has the usual ID"
+    );
     ["dv01", "dv02"].into_iter().for_each(|host| assert_check_passes(&site.tree(host)));
 
     let output =

@@ -11,6 +11,24 @@ use crate::support::etcd::Etcd;
 use crate::support::wait;
 
 #[test]
+fn nodes_do_not_differ_by_an_environment_file_of_their_own() {
+    let (operator, etcd) = (Operator::new("site = [\"gas01\", \"gas02\"]"), Etcd::with_members(1));
+    // Each node reads the file at its start, and so finds its own name in it.
+    let files = tempfile::tempdir().expect("a directory");
+    let file = files.path().join("acs.env");
+    let central = format!("environment_file = \"{}\"\n{CENTRAL}", file.display());
+
+    let _nodes = ["gas01", "gas02"].map(|name| {
+        std::fs::write(&file, format!("HOSTNAME={name}\n")).expect("a file can be written");
+        node(&operator, &etcd, name, &central)
+    });
+    operator.run(0, &["is-up", "-H", "all", "--wait", &format!("{}s", wait::timeout().as_secs())]);
+
+    let status = operator.run(0, &["status", "-H", "all"]);
+    assert!(!format!("{status:?}").contains("differs between its nodes"), "{status:?}");
+}
+
+#[test]
 fn a_site_is_operated_from_one_terminal() {
     let (operator, etcd) = (Operator::new("site = [\"dv01\", \"gas02\", \"gas01\"]"), Etcd::with_members(1));
     let central = CENTRAL

@@ -8,6 +8,7 @@ use std::process::Command;
 use nix::sched::{CloneFlags, unshare};
 
 use crate::support::bed::{Bed, kill, program, repository};
+use crate::support::wait;
 use crate::systemd::Systemd;
 
 const CONTAINERS: [&str; 3] = ["aragornContainer", "bilboContainer", "frodoContainer"];
@@ -21,8 +22,11 @@ ACS_STARTUP_TIMEOUT_MULTIPLIER = "2"
 ACS_LOGIN_TIME = "6"
 [[child]]
 id = "containers"
-defaults.health = { every = "3s", shutdown = "2s" }
+defaults.health = { every = "3s", retry_every = "1s", shutdown = "2s" }
 "#;
+/// The same for the check of the components, which earlier trees do not have.
+const FREQUENT_CHECK: &str = "[[child]]\nid = 'components'\nhealth = { every = '3s', retry_every = '1s' }";
+const KEEP_RUNNING: &str = "[vars]\nrestart_with = []";
 
 fn run(command: &mut Command) -> String {
     let output = command.output().expect("the program runs");
@@ -58,6 +62,28 @@ fn shipped_tree() -> String {
     fs::read_to_string(repository("supervisors/acs-real.toml")).expect("a tree")
 }
 
+/// Returns the last released tree that kept the containers running, and repaired them with scripts.
+fn earlier_tree() -> String {
+    fs::read_to_string(repository("tests/released/27b2ea87/trees/acs-real.toml")).expect("a tree")
+}
+
+/// Returns an imported tree whose manager is on the loopback address.
+fn imported_tree(file: &str) -> String {
+    fs::read_to_string(repository(file)).expect("a tree").replace("::gas01:", "::127.0.0.1:")
+}
+
+fn sample_tree(host: &str) -> String {
+    imported_tree(&format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"))
+}
+
+/// Returns the sorted names of the components that the stand-ins have in these containers.
+fn components_of(containers: &[&str]) -> Vec<String> {
+    containers
+        .iter()
+        .flat_map(|name| ["", "_consumer", "_supplier"].map(|role| format!("{name}{role}")))
+        .collect()
+}
+
 /// Returns whether this path is invisible to services with a private `/tmp`.
 pub fn is_hidden_by_private_tmp(place: &Path) -> bool {
     ["/tmp", "/var/tmp"].iter().any(|hidden| place.starts_with(hidden))
@@ -87,6 +113,10 @@ impl Acs {
 
         fs::create_dir(acs.file("acs.d")).expect("a directory");
         acs.write("acs.d/test.toml", IMPATIENT);
+        if tree.contains("acs-components") {
+            acs.write("acs.d/components.toml", FREQUENT_CHECK);
+        }
+        fs::create_dir_all(acs.file("tmp/ACS_INSTANCE.0")).expect("a directory");
         acs.write("acs.env", &profile(acs.home.path(), acs.home.path(), host));
         acs.write("acs.toml", &tree.replace("-/etc/acs/acs.env", "acs.env"));
         acs
@@ -99,17 +129,24 @@ impl Acs {
     }
 
     fn up(tree: &str, host: &str) -> Acs {
-        let acs = Acs::install(tree, host).start();
+        Acs::install(tree, host).boot()
+    }
+
+    fn boot(self) -> Acs {
+        let acs = self.start();
         acs.bed.wait_until_up();
         acs
+    }
+
+    fn with_layer(self, text: &str) -> Acs {
+        self.write("acs.d/with.toml", text);
+        self
     }
 
     /// Shuts woodward down and runs it again.
     fn reboot(mut self) -> Acs {
         std::mem::replace(&mut self.bed, Bed::new()).stop();
-        let acs = self.start();
-        acs.bed.wait_until_up();
-        acs
+        self.boot()
     }
 
     fn file(&self, name: &str) -> PathBuf {
@@ -118,6 +155,17 @@ impl Acs {
 
     fn write(&self, name: &str, text: &str) {
         fs::write(self.file(name), text).expect("a file can be written");
+    }
+
+    /// Selects a behaviour of the stand-ins.
+    fn choose(&self, behaviour: &str, text: &str) {
+        self.write(&format!("tmp/ACS_INSTANCE.0/{behaviour}"), text);
+    }
+
+    fn wait_for_reason(&self, path: &str, text: &str) {
+        self.bed.wait(&format!("the condition of {path} to mention {text}"), |bed| {
+            bed.row(path)["condition_reason"].as_str().is_some_and(|reason| reason.contains(text))
+        });
     }
 
     /// Returns the sorted lines of a file in the instance's directory.
@@ -143,12 +191,33 @@ impl Acs {
         command
     }
 
-    /// Runs these steps of the acceptance script, or all of them.
-    fn accept(&self, steps: &[&str]) {
-        self.write("tmp/ACS_INSTANCE.0/cleanups", "");
+    /// Returns the command that runs these steps of the acceptance script, or all of them.
+    fn acceptance(&self, steps: &[&str]) -> Command {
         let mut command = self.command("acs-scripts/acs-acceptance");
-        command.args(["acs", "--cleanup-log"]).arg(self.file("tmp/ACS_INSTANCE.0/cleanups"));
-        println!("{}", run(command.args(steps.iter().flat_map(|step| ["--step", step]))));
+        command.args(["acs", "--outage", "4", "--cleanup-log"]).arg(self.file("tmp/ACS_INSTANCE.0/cleanups"));
+        command.args(self.log_options());
+        command.args(steps.iter().flat_map(|step| ["--step", step]));
+        command
+    }
+
+    /// Returns the options that give the acceptance script the logs of this host's components.
+    fn log_options(&self) -> [String; 2] {
+        [("lifecycle", "lifecycle"), ("event", "events")].map(|(option, file)| {
+            format!("--{option}-log={}", self.file("tmp/ACS_INSTANCE.0").join(file).display())
+        })
+    }
+
+    fn accept(&self, steps: &[&str]) {
+        println!("{}", run(&mut self.acceptance(steps)));
+    }
+
+    /// Runs a step that must fail, and returns the reason.
+    fn reject(&self, step: &str) -> String {
+        let timeout = (wait::timeout() / 2).as_secs().to_string();
+        let output =
+            self.acceptance(&[step]).args(["--timeout", &timeout]).output().expect("the script runs");
+        assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
+        String::from_utf8_lossy(&output.stderr).into_owned()
     }
 
     /// Kills a service with SIGKILL, waits until everything is up, and returns the paths of all restarted
@@ -176,6 +245,9 @@ fn the_shipped_tree_passes_the_acceptance_script() {
     let stop_lock = acs.file("tmp/ACS_INSTANCE.0/.stoplock");
     assert!(stop_lock.exists(), "acsStop refuses");
 
+    assert!(acs.lines("naming_persistence.data")[0].contains("Configured@DEFAULT"));
+
+    acs.choose("reverse-order", "");
     acs.accept(&[]);
     assert!(!stop_lock.exists());
     for service in ["acs/manager", "acs/alarm", "acs/cdb"] {
@@ -195,7 +267,7 @@ fn services_restart_alone_and_containers_clean_up_without_a_manager() {
     assert_eq!(acs.lines("cdb-listeners"), ["manager"]);
 
     // This container prints its ready text although it is logged out.
-    acs.write("tmp/ACS_INSTANCE.0/lose-login-of-frodoContainer", "");
+    acs.choose("lose-login-of-frodoContainer", "");
     assert_eq!(acs.kill("acs/containers/frodoContainer"), ["acs/containers/frodoContainer"]);
     acs.accept(&["listing"]);
 
@@ -203,7 +275,76 @@ fn services_restart_alone_and_containers_clean_up_without_a_manager() {
     kill(acs.bed.pid("acs/manager"), libc::SIGKILL);
     acs.bed.wait("the manager to be gone", |bed| bed.row("acs/manager")["pid"].is_null());
     acs.bed.client_ok(&["stop", "acs/containers"]);
-    assert_eq!(acs.lines("cleanups"), CONTAINERS);
+    assert_eq!(acs.lines("cleanups"), components_of(&CONTAINERS));
+    acs.bed.stop();
+}
+
+#[test]
+fn components_that_do_not_work_are_named_and_a_failing_alarm_service_stops_nothing() {
+    enter_private_network();
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(
+        "[[child]]\nid = 'alarm'\ncommand = ['/bin/false']\nbackoff = false\nlimit.retry_after = '1h'",
+    );
+    acs.choose("break-frodoContainer_supplier", "");
+
+    let acs = acs.start();
+    acs.bed.wait("the containers", |bed| bed.client(&["is-up", "acs/containers"]).status.success());
+    acs.bed.wait("the alarm service to be parked", |bed| bed.row("acs/alarm")["state"] == "parked");
+    acs.wait_for_reason("acs/components", "frodoContainer_supplier is not active");
+
+    acs.choose("hang-bilboContainer", "");
+    acs.wait_for_reason("acs/components", "bilboContainer cannot be called");
+    assert_eq!(acs.lines("cleanups"), [""; 0]);
+
+    for behaviour in ["hang-bilboContainer", "break-frodoContainer_supplier"] {
+        fs::remove_file(acs.file("tmp/ACS_INSTANCE.0").join(behaviour)).expect("a file");
+    }
+    let generation = acs.bed.generation("acs/containers/frodoContainer");
+    kill(acs.bed.pid("acs/containers/frodoContainer"), libc::SIGKILL);
+    acs.bed.wait("the container to return without the alarm service", |bed| {
+        let row = bed.row("acs/containers/frodoContainer");
+        row["state"] == "up" && row["generation"].as_u64() > Some(generation)
+    });
+    acs.bed.wait("the components to work", |bed| bed.row("acs/components")["condition"] == "healthy");
+    acs.bed.stop();
+}
+
+#[test]
+fn containers_that_keep_running_return_after_giving_up_on_the_manager() {
+    enter_private_network();
+    let acs = Acs::install(&shipped_tree(), "127.0.0.1").with_layer(KEEP_RUNNING).boot();
+
+    assert_eq!(acs.kill("acs/manager"), ["acs/manager"]);
+    acs.accept(&["components-work", "stop-container"]);
+
+    acs.choose("manager-retry", "2");
+    acs.bed.client_ok(&["stop", "acs/manager"]);
+    acs.bed.wait("all containers to give up", |bed| {
+        CONTAINERS.iter().all(|name| bed.row(&format!("acs/containers/{name}"))["pid"].is_null())
+    });
+
+    acs.bed.client_ok(&["start", "acs/manager"]);
+    acs.bed.wait_until_up();
+    acs.accept(&["listing", "components-work"]);
+    acs.bed.stop();
+}
+
+#[test]
+fn an_earlier_tree_works_with_these_scripts_but_does_not_recover() {
+    enter_private_network();
+    // A conflict of handles does not affect a Python container, so the first handles must go to another.
+    let without_python =
+        "[[child]]\nid = 'containers'\n[[child.child]]\nid = 'aragornContainer'\nenabled = false";
+    let acs = Acs::install(&earlier_tree(), "127.0.0.1").with_layer(without_python).boot();
+    acs.accept(&["listing", "manager-crash", "logout", "stop-start"]);
+
+    let failure = acs.reject("notify-crash");
+    assert!(failure.contains("expected consumers on Site@DEFAULT"), "{failure}");
+
+    let acs = acs.reboot();
+    acs.choose("reverse-order", "");
+    let failure = acs.reject("manager-crash");
+    assert!(failure.contains("has cleaned up") || failure.contains("to reach every component"), "{failure}");
     acs.bed.stop();
 }
 
@@ -251,27 +392,68 @@ fn a_tree_without_the_preparation_steps_fails_against_the_stand_ins() {
 }
 
 #[test]
-fn imported_containers_on_two_hosts_return_to_a_new_manager() {
+fn imported_containers_on_two_hosts_restart_with_the_central_services() {
     enter_private_network();
-    let tree = |host: &str| {
-        let file = repository(&format!("tests/config/acs-cdb/sample/expected/{host}/acs.toml"));
-        fs::read_to_string(file).expect("a tree").replace("::gas01:", "::127.0.0.1:")
-    };
-    let central = Acs::up(&tree("gas01"), "127.0.0.1");
-    let dome = Acs::up(&tree("dome01"), "127.0.0.2");
+    let central = Acs::up(&sample_tree("gas01"), "127.0.0.1");
+    // These probes are too rare to see any outage, so the container's own check must find each one.
+    let blind =
+        ["manager", "notify"].map(|id| format!("[[child.child]]\nid = '{id}'\nhealth.every = '1h'\n"));
+    let dome = Acs::install(&sample_tree("dome01"), "127.0.0.2")
+        .with_layer(&format!("[[child]]\nid = 'containers'\n{}", blind.concat()))
+        .boot();
     assert_eq!(central.count_calls("-Factory TelemetryNotifyEventChannelFactory"), 1);
     assert_eq!(central.lines("USED_NOTIFY_PORTS"), ["Telemetry 3020 127.0.0.1"]);
-    assert_eq!(central.count_calls("acscontainerdaemon -O iiop://127.0.0.1:2970"), 1);
-    assert_eq!(central.count_calls("AcquisitionContainer"), 0, "the manager starts it on demand");
 
-    let starts = dome.lines("calls");
-    central.accept(&["listing", "manager-crash"]);
-    assert_eq!(dome.lines("calls"), starts);
+    for (restarts, step) in (1..).zip(["manager-crash", "notify-crash"]) {
+        run(central.acceptance(&[step]).args(dome.log_options()));
+        assert_eq!(dome.count_calls("maciContainer DomeContainer"), 1 + restarts, "{step}");
+    }
 
     for host in [dome, central] {
         host.accept(&["listing", "stop"]);
         host.bed.stop();
     }
+}
+
+#[test]
+fn trees_of_an_earlier_import_work_with_these_scripts() {
+    enter_private_network();
+    let tree = |host: &str| imported_tree(&format!("tests/sites/acs_imported_earlier/{host}.toml"));
+    let central = Acs::up(&tree("gas01"), "127.0.0.1");
+    let dome = Acs::up(&tree("dome01"), "127.0.0.2");
+
+    let starts = dome.lines("calls");
+    central.accept(&["listing", "manager-crash"]);
+    assert_eq!(dome.lines("calls"), starts);
+    assert_eq!(central.bed.row("acs/containers/container-daemon")["condition"], "healthy");
+
+    for host in [dome, central] {
+        host.accept(&["listing", "stop"]);
+        host.bed.stop();
+    }
+}
+
+#[test]
+fn on_demand_containers_outlive_their_daemon_and_clean_up() {
+    const NAME: &str = "AcquisitionContainer";
+    enter_private_network();
+    let acs = Acs::install(&sample_tree("gas01"), "127.0.0.1");
+    acs.choose("on-demand", NAME);
+    let acs = acs.boot();
+    let cleanups = || acs.lines("cleanups").into_iter().filter(|it| it.starts_with(NAME)).collect::<Vec<_>>();
+    let status = |bed: &Bed| String::from_utf8_lossy(&bed.client(&["status", "--all"]).stdout).into_owned();
+    acs.bed.wait("the container to be shown", |bed| status(bed).contains(&format!("running: {NAME}")));
+
+    assert_eq!(acs.kill("acs/containers/container-daemon"), ["acs/containers/container-daemon"]);
+    acs.accept(&["components-work"]);
+    assert_eq!(acs.count_calls(&format!("ACSStartContainerPy {NAME}")), 1);
+
+    acs.accept(&["notify-crash"]);
+    assert_eq!(cleanups(), components_of(&[NAME]));
+
+    acs.bed.client_ok(&["stop", "acs"]);
+    assert_eq!(cleanups().len(), 2 * components_of(&[NAME]).len());
+    acs.bed.stop();
 }
 
 #[test]
@@ -333,9 +515,9 @@ fn templates_of_a_real_acs_run_side_by_side_under_systemd() {
     assert_ne!(after[1], before[1], "the logger goes with its channel");
 
     systemd.sh(
-        "set -a; . /etc/woodward/trees/acs.env; ACS_INSTANCE=7; log=$ACS_TMP/ACS_INSTANCE.7/cleanups; touch $log; \
-         /etc/woodward/trees/acs-scripts/acs-acceptance acs@7 --units --cleanup-log $log \
-         --step listing --step manager-crash --step stop",
+        "set -a; . /etc/woodward/trees/acs.env; ACS_INSTANCE=7; log=$ACS_TMP/ACS_INSTANCE.7/lifecycle; \
+         /etc/woodward/trees/acs-scripts/acs-acceptance acs@7 --units --lifecycle-log $log --outage 2 \
+         --step listing --step notify-crash --step manager-crash --step manager-stop --step stop",
     );
     assert!(systemd.succeeds(&up(0)) && !systemd.succeeds(&up(7)));
     assert!(systemd.succeeds("grep -q cdbjDALShutdown /srv/acs/tmp/ACS_INSTANCE.7/calls"));

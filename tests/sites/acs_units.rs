@@ -69,7 +69,8 @@ fn install(host: &str, mode: &str) -> Bed {
     let mut bed = Bed::with_options(&[&repository("")], &["--host-net"]);
     write_database(&bed.path());
     fs::write(bed.path().join("witness"), WITNESS).expect("it can be written");
-    let layer = "[vars]\naccount = \"root\"\nm = 4\nstart = [\"/proof/witness\"]\nace = \"/proof/ace\"\ntmp = \"/run\"";
+    // The containers keep running, because a probe sees a quick restart of the manager only by chance.
+    let layer = "[vars]\nrestart_with = []\naccount = \"root\"\nm = 4\nstart = [\"/proof/witness\"]\nace = \"/proof/ace\"\ntmp = \"/run\"";
     let script = format!(
         "export HOST={host}; (set -e; cd /proof; chmod +x witness; {as_acs} --install /proof
         printf '127.0.0.1 central\\n127.0.0.2 dv01\\n127.0.0.3 dv02\\n' >>/etc/hosts
@@ -134,7 +135,7 @@ fn a_site_of_native_units_behaves_as_under_woodward_run() {
         native[1..],
         [
             &["acs/report sleep"][..],
-            &["acs/manager maciManagerJ"],
+            &["acs/manager acs-notify", "acs/manager maciManagerJ"],
             &["acs/containers/DV02 acs-container", "acs/containers/DV02 maciContainer"],
             &["acs/containers/DV01 acs-container", "acs/containers/DV01 maciContainer"]
         ]

@@ -316,7 +316,7 @@ fn an_imported_array_survives_crashes_of_its_manager_and_naming_service() {
         rows.map(|row| (row["path"].to_string(), row["generation"].as_u64())).collect::<Vec<_>>()
     };
     let mut back = Vec::new();
-    for victim in ["acs/manager", "acs/naming"] {
+    for (victim, restarted) in [("acs/manager", 1 + array.containers), ("acs/naming", 1)] {
         let (before, own) = (generations(&bed), bed.generation(victim));
         let begin = Instant::now();
         kill(bed.pid(victim), libc::SIGKILL);
@@ -326,7 +326,7 @@ fn an_imported_array_survives_crashes_of_its_manager_and_naming_service() {
         });
         back.push(format!("{victim} back after {}", seconds(begin)));
         let new: Vec<_> = generations(&bed).into_iter().filter(|now| !before.contains(now)).collect();
-        assert_eq!(new.len(), 1, "{victim} restarts alone: {new:?}");
+        assert_eq!(new.len(), restarted, "after {victim}: {new:?}");
     }
     println!("array: up after {cold}; {}", back.join(", "));
     bed.stop();

@@ -65,7 +65,11 @@ pub(super) fn between_hosts(site: &Site, hosts: &[Surveyed]) -> Vec<Note> {
         for one in &set {
             by_digest.entry(&one.current.digest).or_default().push(one.host);
         }
-        if by_digest.len() < 2 {
+        // The nodes of a failover group may have files of their own, such as an environment file.
+        let shared = set[0].cluster.and(set[0].current.shared_digest.as_ref());
+        let is_same_release =
+            shared.is_some() && set.iter().all(|one| one.current.shared_digest.as_ref() == shared);
+        if by_digest.len() < 2 || is_same_release {
             continue;
         }
 

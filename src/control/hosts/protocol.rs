@@ -71,6 +71,8 @@ pub(crate) struct Revision {
     pub tree: String,
     pub number: u64,
     pub digest: String,
+    /// The digest without the files that belong to one node. An older host does not send it.
+    pub shared_digest: Option<String>,
     pub state: String,
     pub cause: String,
     pub in_effect: bool,

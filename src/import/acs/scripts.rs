@@ -12,10 +12,15 @@ macro_rules! scripts {
 /// The name and text of each file.
 pub(crate) const FILES: &[(&str, &str)] = scripts![
     "acs-acceptance",
+    "acs-components",
     "acs-container",
+    "acs-launch",
     "acs-notify",
+    "acs-on-demand",
     "acs-repository",
     "acs_calls.py",
+    "acs_clients.py",
+    "acs_components.py",
     "acs_containers.py",
     "common.sh",
 ];

@@ -174,7 +174,7 @@ fn special_characters_in_names_still_produce_valid_toml() {
         .as_array()
         .expect("containers")
         .iter()
-        .map(|child| child["command"][2].as_str().expect("a name"))
+        .map(|child| child["command"][6].as_str().expect("a name"))
         .collect();
     commands.sort_unstable();
     assert_eq!(commands, ["#", "-x", "a\"b", "c\\d", "e$${x}f", "g'h", "i\tk", "ä ö"]);

@@ -4,7 +4,6 @@
 //! a tree that people read, check and run. An import adds the instance number, the additional notification
 //! services and the containers.
 
-use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use super::existing;
@@ -14,18 +13,53 @@ use crate::util::values::durations::show;
 
 /// The tree file from which the fixed text is copied.
 const TEMPLATE: &str = include_str!("../../../supervisors/acs-real.toml");
+/// The comment that starts the template's check of the components, which follows the ACS services.
+const COMPONENTS_COMMENT: &str = "# A restart rarely repairs a component";
 /// The comment that starts the containers section of the template.
 const CONTAINERS_COMMENT: &str = "# Containers stop before the services";
 /// The template's variables that are not needed on hosts that run only containers.
 const SERVICE_VARS: [&str; 5] = ["here", "ns", "dotted", "notify", "ifr"];
-/// The number of notification services that one table of the template stands for.
-const REPEATED_NOTIFY_SERVICES: usize = 3;
-/// The number of the template's children that have their own restart limit.
-const CHILDREN_WITH_OWN_LIMIT: usize = 2;
+/// The restart limit of the template's root.
+const ROOT_INTENSITY: usize = 10;
+/// The services that containers wait for on the manager's host, besides those with which they restart.
+const AUXILIARY_SERVICES: [&str; 3] = ["notify-archive", "notify-alarm", "acs-log"];
+/// The port of the default notification service, as an offset from the manager's port.
+const DEFAULT_CHANNEL_PORT_OFFSET: usize = 2;
 /// The first port of the additional notification services, as an offset from the manager's port.
 const EXTRA_CHANNEL_PORT_OFFSET: usize = 20;
 /// The variable with the port of ACS's container daemon.
 const DAEMON_PORT_VARIABLE: &str = "daemon    = 2970                        # the port of the container daemon, which is the same for all instances\n";
+
+/// A service of the manager's host with which the containers restart.
+struct Provider {
+    /// Its ID in the tree of the manager's host.
+    id: String,
+    /// The port and key of its CORBA object.
+    object: String,
+}
+
+/// Returns the manager and the notification services that carry the events of components.
+fn providers(placement: &Placement) -> Vec<Provider> {
+    let factory = |id: String, name: &str, offset: usize| Provider {
+        id,
+        object: format!("${{base + {offset}}}/{name}EventChannelFactory"),
+    };
+
+    let mut all = vec![
+        Provider { id: "manager".to_owned(), object: "${base}/Manager".to_owned() },
+        factory("notify".to_owned(), "Notify", DEFAULT_CHANNEL_PORT_OFFSET),
+    ];
+    let additional = placement.channels.iter().zip(EXTRA_CHANNEL_PORT_OFFSET..);
+    all.extend(additional.map(|(name, offset)| factory(channel_id(name), name, offset)));
+    all
+}
+
+/// Returns the IDs of the providers in the tree of one host. On a host that runs only containers, they are
+/// siblings of those.
+fn provider_ids(placement: &Placement, main: bool, containers: &[PlacedContainer]) -> Vec<String> {
+    let siblings: Vec<&PlacedContainer> = containers.iter().filter(|_| !main).collect();
+    providers(placement).iter().map(|provider| unused_id(&provider.id, &siblings)).collect()
+}
 
 /// Returns the tree file for one host.
 pub(super) fn tree_file(placement: &Placement, id: &str, host: &str) -> String {
@@ -34,6 +68,10 @@ pub(super) fn tree_file(placement: &Placement, id: &str, host: &str) -> String {
     let mut body = root_section(placement, host, main, containers);
     if main {
         body += &services_section(placement);
+    }
+    if !containers.is_empty() {
+        // The other containers of the database are checked on their own hosts.
+        body += &template_block(COMPONENTS_COMMENT, CONTAINERS_COMMENT).replace(", \"--all\"", "");
     }
     body += &container_groups(placement, containers, main);
     // Commands can find a tree by a literal ID even if its file is invalid.
@@ -72,14 +110,10 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
     let keys = template_block("id ", "[vars]");
 
     if main {
-        let groups = containers.iter().map(|container| container.needs_ifr).collect::<BTreeSet<bool>>().len();
-        // The restart limit lets each child of the root crash once, except the children that have their own
-        // limit.
-        let single = services_section(placement).matches("[[child]]").count() - 1;
-        let children = single + REPEATED_NOTIFY_SERVICES + placement.channels.len() + groups;
+        let intensity = ROOT_INTENSITY + placement.channels.len();
         for line in keys.lines() {
             let line = if line.starts_with("intensity") {
-                replace_value(line, "10", &(children - CHILDREN_WITH_OWN_LIMIT).to_string())
+                replace_value(line, &ROOT_INTENSITY.to_string(), &intensity.to_string())
             } else {
                 line.to_owned()
             };
@@ -89,7 +123,7 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
         let has =
             |line: &&str| !["description", "intensity", "period"].iter().any(|key| line.starts_with(key));
         for line in keys.lines().filter(has) {
-            text += &line.replace("; a crash restarts only that service", "");
+            text += line;
             text.push('\n');
             if line.starts_with("id ") {
                 text += &format!("description      = \"ACS instance ${{instance}} on {host}: containers\"\n");
@@ -102,7 +136,9 @@ fn root_section(placement: &Placement, host: &str, main: bool, containers: &[Pla
         if name == "here" && containers.iter().any(|container| container.on_demand) {
             text += DAEMON_PORT_VARIABLE;
         }
-        if name != "name" && (main || !SERVICE_VARS.contains(&name)) {
+        if name == "restart_with" {
+            text += &format!("restart_with = {}\n", list(&provider_ids(placement, main, containers)));
+        } else if name != "name" && (main || !SERVICE_VARS.contains(&name)) {
             text += &variable_line(placement, host, main, name, line);
             text.push('\n');
         }
@@ -135,11 +171,11 @@ fn replace_value(line: &str, old: &str, new: &str) -> String {
     format!("{code_new:width$} # {comment}", width = code.len())
 }
 
-/// Returns the standard ACS services, with the additional notification services inserted after the standard
-/// ones.
+/// Returns the standard ACS services, with the additional notification services inserted after the default
+/// one.
 fn services_section(placement: &Placement) -> String {
     let start = TEMPLATE.find("\n[[child]]").map_or(0, |at| at + 1);
-    let end = TEMPLATE.find(CONTAINERS_COMMENT).unwrap_or(TEMPLATE.len());
+    let end = TEMPLATE.find(COMPONENTS_COMMENT).unwrap_or(TEMPLATE.len());
     let mut text = TEMPLATE[start..end].to_owned();
     if placement.relational {
         text = text.replace("\"cdbjDAL\", \"-OAIAddr\"", "\"hibernateCdbJDal\", \"-OAIAddr\"");
@@ -170,57 +206,61 @@ fn channel_id(name: &str) -> String {
 
 /// Returns the supervisors of the containers. Only containers that need the interface repository wait for it.
 fn container_groups(placement: &Placement, containers: &[PlacedContainer], main: bool) -> String {
-    let mut text = String::new();
     if containers.is_empty() {
-        return text;
+        return String::new();
     }
-    let comment = &TEMPLATE[TEMPLATE.find(CONTAINERS_COMMENT).unwrap_or(TEMPLATE.len())..];
-    let comment = &comment[..comment.find("\n\n").map_or(comment.len(), |end| end + 2)];
-    if main {
-        text += comment;
-        let mut after =
-            ["manager", "notify", "notify-archive", "acs-log", "alarm"].map(str::to_owned).to_vec();
-        after.extend(placement.channels.iter().map(|name| channel_id(name)));
-        let (with, without): (Vec<&PlacedContainer>, Vec<&PlacedContainer>) =
-            containers.iter().partition(|c| c.needs_ifr);
-        let is_daemon_early = without.iter().any(|container| container.on_demand);
-        text += &container_group(placement, "containers", &after, &without, true);
-        after.push("interface-repository".to_owned());
-        text += &container_group(placement, "containers-ifr", &after, &with, !is_daemon_early);
-    } else {
-        text += &format!(
-            "# A container starts, or restarts, only while the manager on {} is ready.\n# When the manager has lost a running container, the health check makes the container log in again.\n\n",
+    let providers = provider_ids(placement, main, containers);
+    let all: Vec<&PlacedContainer> = containers.iter().collect();
+
+    if !main {
+        let mut text = format!(
+            "# The external children stand for services on {}. A container starts only while they are ready.\n\n",
             placement.manager
         );
-        text += &container_group(placement, "containers", &[], &containers.iter().collect::<Vec<_>>(), true);
+        text += &supervisor_table(placement, "containers", &[]);
+        text += &external_tables(placement, &providers);
+        text += &on_demand_tables(&all, &providers);
+        text.extend(all.iter().map(|container| container_table(placement, container, &providers)));
+        return text;
+    }
+
+    let mut after = providers;
+    after.extend(AUXILIARY_SERVICES.map(str::to_owned));
+    let mut text = template_block(CONTAINERS_COMMENT, "[[child]]").to_owned();
+    // A host has only one container daemon, which goes into the first supervisor with an on-demand container.
+    let mut on_demand = on_demand_tables(&all, &[]);
+
+    for (id, needs_ifr) in [("containers", false), ("containers-ifr", true)] {
+        let group: Vec<_> = all.iter().filter(|container| container.needs_ifr == needs_ifr).collect();
+        if group.is_empty() {
+            continue;
+        }
+        if needs_ifr {
+            after.push("interface-repository".to_owned());
+        }
+
+        text += &supervisor_table(placement, id, &after);
+        if group.iter().any(|container| container.on_demand) {
+            text += &std::mem::take(&mut on_demand);
+        }
+        text.extend(group.iter().map(|container| container_table(placement, container, &[])));
     }
     text
 }
 
-/// Returns one supervisor of containers. A host has only one container daemon, so it is added only if
-/// `may_add_daemon` is set.
-fn container_group(
-    placement: &Placement,
-    id: &str,
-    after: &[String],
-    containers: &[&PlacedContainer],
-    may_add_daemon: bool,
-) -> String {
+/// Returns the keys and defaults of a supervisor of containers. `after` is empty on a host that runs only
+/// containers.
+fn supervisor_table(placement: &Placement, id: &str, after: &[String]) -> String {
     let mut text = String::new();
-    if containers.is_empty() {
-        return text;
-    }
-
     let real = template_child("containers");
     for line in real[..real.find("\n\n  [[child.child]]").map_or(real.len(), |end| end + 1)].lines() {
         let key = line.trim_start().split(' ').next().unwrap_or_default();
         let line = match key {
             "id" => line.replace("containers", id),
-            "after" if after.is_empty() => continue,
+            "after" | "restart_with" if after.is_empty() => continue,
             "after" => {
-                let names: Vec<String> = after.iter().map(|name| format!("{name:?}")).collect();
                 let note = if id == "containers-ifr" { "    # C++ with UseIFR" } else { "" };
-                format!("after    = [{}]{note}", names.join(", "))
+                format!("after        = {}{note}", list(after))
             }
             "health" => replace_value(line, "30s", &show(placement.ping)),
             "limit" if after.is_empty() => {
@@ -231,40 +271,46 @@ fn container_group(
         text += line.trim_end();
         text.push('\n');
     }
-
-    // The manager is a sibling of the containers, because the supervisor's own `after` would not delay their
-    // restarts.
-    let manager = after.is_empty().then(|| unused_id("manager", containers));
-    if let Some(id) = &manager {
-        text.push('\n');
-        text += &external_manager_table(placement, id);
-    }
-    if may_add_daemon && containers.iter().any(|container| container.on_demand) {
-        text.push('\n');
-        text += &container_daemon_table(&unused_id("container-daemon", containers), manager.as_deref());
-    }
-    for container in containers {
-        text.push('\n');
-        text += &container_table(placement, container, manager.as_deref());
-    }
-
-    text.push('\n');
-    text
+    text + "\n"
 }
 
-/// Returns the table of ACS's container daemon, through which the manager starts containers on demand.
-fn container_daemon_table(id: &str, after: Option<&str>) -> String {
-    let after = after.map(|after| format!("  after       = [{}]\n", quoted(after))).unwrap_or_default();
+/// Returns the tables of ACS's container daemon, and of the service that stands for the containers that the
+/// daemon starts. They are siblings of the `external` children.
+fn on_demand_tables(containers: &[&PlacedContainer], external: &[String]) -> String {
+    let on_demand = containers.iter().filter(|container| container.on_demand);
+    let names: Vec<String> =
+        on_demand.map(|container| quoted(&container.name.replace("${", "$${"))).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+
+    let names = names.join(", ");
+    let daemon = unused_id("container-daemon", containers);
+    let id = unused_id("on-demand", containers);
+    let after = list(&[external, std::slice::from_ref(&daemon)].concat());
+    let restart_with = if external.is_empty() { "" } else { "  restart_with = [\"${restart_with}\"]\n" };
+
     format!(
-        r#"  # Containers that the daemon starts stop with it. A host has one daemon, so set enabled = false here for a second instance.
+        r#"  # A host has one daemon, so set enabled = false here for a second instance.
   [[child.child]]
-  id          = "{id}"
+  id          = "{daemon}"
   description = "starts the on-demand containers for the manager"
-{after}  command     = ["${{start}}", "acscontainerdaemon", "-O", "iiop://${{addr}}:${{daemon}}"]
+  command     = ["${{start}}", "acscontainerdaemon", "-O", "iiop://${{addr}}:${{daemon}}"]
   ready       = {{ corbaloc = "corbaloc::${{addr}}:${{daemon}}/ACSContainerDaemon", operation = "_non_existent" }}
-  health      = {{ exec = ["${{container}}", "check-daemon", "${{daemon}}"], action = "report" }}    # a restart would stop its containers
+  health      = {{ corbaloc = "corbaloc::${{addr}}:${{daemon}}/ACSContainerDaemon", operation = "_non_existent" }}
   restart     = "permanent"
-  stop        = false
+  stop        = {{ command = ["/bin/true"], wait = "0s", kill = "process" }}    # its containers outlive it
+
+  [[child.child]]
+  id           = "{id}"
+  description  = "shows, checks and stops the containers that the daemon has started"
+  after        = {after}
+{restart_with}  command      = ["${{scripts}}/acs-on-demand", "run", {names}]
+  ready        = {{ notify = true }}
+  health       = {{ exec = ["${{scripts}}/acs-on-demand", "check", {names}, "--", "${{restart_with}}"], action = "report" }}
+  restart      = "permanent"
+  stop         = false
+
 "#
     )
 }
@@ -278,19 +324,28 @@ fn unused_id(wanted: &str, containers: &[&PlacedContainer]) -> String {
     id
 }
 
-/// Returns the external child that stands for the manager on a host that runs only containers.
-fn external_manager_table(placement: &Placement, id: &str) -> String {
-    let probe = if placement.etcd {
-        "ready  = { service = \"${tree}/manager\" }    # needs the `etcd` setting on this host and on the manager's"
-            .to_owned()
-    } else {
-        let manager = &placement.manager;
-        let every = show(placement.ping);
-        format!(
-            "ready  = {{ corbaloc = \"corbaloc::{manager}:${{base}}/Manager\" }}\n  health = {{ every = \"{every}\" }}"
-        )
+/// Returns the external children with these IDs, which stand for the providers on a host that runs only
+/// containers.
+fn external_tables(placement: &Placement, ids: &[String]) -> String {
+    let table = |(provider, id): (Provider, &String)| {
+        let probe = if placement.etcd {
+            let note = "needs the `etcd` setting on this host and on the manager's";
+            format!("ready  = {{ service = \"${{tree}}/{}\" }}    # {note}", provider.id)
+        } else {
+            let url = format!("corbaloc::{}:{}", placement.manager, provider.object);
+            format!(
+                "ready  = {{ corbaloc = \"{url}\" }}\n  health = {{ every = \"{}\" }}",
+                show(placement.ping)
+            )
+        };
+        format!("  [[child.child]]\n  id     = \"{id}\"\n  kind   = \"external\"\n  {probe}\n\n")
     };
-    format!("  [[child.child]]\n  id     = \"{id}\"\n  kind   = \"external\"\n  {probe}\n")
+    providers(placement).into_iter().zip(ids).map(table).collect()
+}
+
+/// Returns these texts as a TOML array.
+fn list(texts: &[String]) -> String {
+    format!("[{}]", texts.iter().map(|text| quoted(text)).collect::<Vec<_>>().join(", "))
 }
 
 /// Returns `text` as a TOML string literal.
@@ -298,8 +353,8 @@ fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
-/// Returns the `[[child.child]]` table of one container, which waits for the sibling `after`.
-fn container_table(placement: &Placement, container: &PlacedContainer, after: Option<&str>) -> String {
+/// Returns the `[[child.child]]` table of one container, which restarts with the `external` siblings.
+fn container_table(placement: &Placement, container: &PlacedContainer, external: &[String]) -> String {
     let port = match container.port_offset {
         0 => "${ports}".to_owned(),
         more => format!("${{ports + {more}}}"),
@@ -308,14 +363,15 @@ fn container_table(placement: &Placement, container: &PlacedContainer, after: Op
         ("id", quoted(&container.id), ""),
         ("description", quoted(&describe_container(container)), ""),
         ("before_start", register_command(container, &port), ""),
-        ("command", container_command(container, &port), ""),
+        ("command", container_command(container, &port, external.is_empty()), ""),
     ];
 
     if let Some(ping) = container.ping {
         lines.push(("health", format!("{{ every = \"{}\" }}", show(ping)), ""));
     }
-    if let Some(after) = after {
-        lines.insert(2, ("after", format!("[{}]", quoted(after)), ""));
+    if !external.is_empty() {
+        lines.insert(2, ("after", list(external), ""));
+        lines.insert(3, ("restart_with", "[\"${restart_with}\"]".to_owned(), ""));
     }
     if let Some(heap) = container.heap {
         lines.push((
@@ -344,7 +400,7 @@ fn container_table(placement: &Placement, container: &PlacedContainer, after: Op
         let comment = if comment.is_empty() { String::new() } else { format!("    # {comment}") };
         let _ = writeln!(text, "  {key:width$} = {value}{comment}");
     }
-    text
+    text + "\n"
 }
 
 /// Returns a container's description, such as `C++, 2 components, MOUNT1 started at startup`.
@@ -377,12 +433,16 @@ fn register_command(container: &PlacedContainer, port: &str) -> String {
     format!("[{}]", words.into_iter().map(quoted).collect::<Vec<_>>().join(", "))
 }
 
-fn container_command(container: &PlacedContainer, port: &str) -> String {
+fn container_command(container: &PlacedContainer, port: &str, is_manager_local: bool) -> String {
     let word = |text: &str| quoted(&text.replace("${", "$${"));
     let name = word(&container.name);
     let program = |usual: &str| word(container.program.as_deref().unwrap_or(usual));
 
-    let mut words = vec!["\"${start}\"".to_owned()];
+    // A tree notices too late that a manager on another host is down, so the launcher must always check.
+    let covered = is_manager_local.then_some("${restart_with}");
+    let launcher = ["${launch}", "${id}"].into_iter().chain(covered).chain(["--", "${start}"]);
+
+    let mut words: Vec<String> = launcher.map(quoted).collect();
     match container.lang {
         Lang::Cpp => words.extend([
             program("maciContainer"),

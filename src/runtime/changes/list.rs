@@ -27,6 +27,10 @@ pub(crate) struct Listed {
     pub number: u64,
     /// A digest of the files and variables. It is empty if the files were invalid.
     pub digest: String,
+    /// For the revision in effect, a digest without the files that may differ between the nodes of a failover
+    /// group.
+    #[serde(default)]
+    pub shared_digest: Option<String>,
     pub state: Stage,
     pub cause: Cause,
     pub rollback_to: Option<u64>,
@@ -78,6 +82,7 @@ fn describe(machine: &Machine, tree: &str, revision: &Revision) -> Listed {
         tree: tree.to_owned(),
         number,
         digest: digest_of(&configuration.identity).to_owned(),
+        shared_digest: None,
         state: revision.stage,
         cause: configuration.cause,
         rollback_to: configuration.source,
@@ -179,6 +184,10 @@ impl Revisions {
         {
             let mut listed = describe(&machine, tree, revision);
             if listed.in_effect {
+                #[cfg(feature = "full")]
+                {
+                    listed.shared_digest = super::release::shared_digest(&self.applied.load(), tree);
+                }
                 listed.notices = self.next_start(tree, revision.stage, true).await;
                 listed.notices.extend(self.store().error(tree));
                 if !self.store().has_state_directory() && revision.number > 1 {

@@ -51,6 +51,13 @@ impl Releases {
     }
 }
 
+/// Returns a digest of the files and variables of `tree` that all nodes of a failover group should share.
+pub(super) fn shared_digest(applied: &Applied, tree: &str) -> Option<String> {
+    let snapshot = applied.snapshot(tree)?;
+    let files = snapshot.shared_files_digest(&applied.options().host);
+    Some(format!("{:016x}", fnv1a(format!("{files} {:?}", snapshot.vars()).bytes())))
+}
+
 fn fingerprint(text: &str) -> u32 {
     fnv1a(text.bytes()) as u32
 }

@@ -6,7 +6,7 @@
 //! | None | The tree is written. |
 //! | An unmodified tree from an earlier import | It is overwritten, and the differences are shown. |
 //! | A tree that was edited or written manually | The differences are shown. It is overwritten only with `--force`. |
-//! | An imported tree for a host that no longer runs anything | It is kept and reported. |
+//! | An imported tree for a host that no longer runs anything | It is kept and reported, unless it is a link to a tree that is in use. |
 //! | A script in `acs-scripts` that differs | It is overwritten, and the differences are shown. |
 
 use std::collections::BTreeMap;
@@ -195,8 +195,11 @@ impl Changes {
             }
         }
 
+        // The nodes of a failover group have links to the tree of their virtual host.
+        let resolved = |host: &String| input::resolved(&dir.join(host).join(TREE_FILE));
+        let in_use: Vec<PathBuf> = trees.keys().map(resolved).collect();
         for (host, old) in there.iter().filter(|(host, _)| !trees.contains_key(*host)) {
-            if acs::hand(old) != Hand::Foreign {
+            if acs::hand(old) != Hand::Foreign && !in_use.contains(&resolved(host)) {
                 let file = dir.join(host).join(TREE_FILE);
                 changes.lines.push(format!("{}: nothing runs on {host} now; remove it", file.display()));
             }
