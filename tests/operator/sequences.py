@@ -48,6 +48,10 @@ class Harness(abc.ABC):
     def play(self) -> None:
         """Runs the sequence, and raises `Violation` at the first broken promise."""
 
+    def close(self) -> None:
+        """Releases everything before the directory is removed."""
+        self.clean_up()
+
     def launch(self) -> None:
         with (self.directory / "output").open("wb") as output:
             self.keeper = subprocess.Popen(
@@ -139,7 +143,7 @@ def play(kind: type[Harness], program: str, seed: int) -> tuple[int, str | None]
             parts = [f"==== seed {seed}: {violation}", tree, *sequence.log, status, *events, *output]
             return sequence.commands, "\n".join(parts)
         finally:
-            sequence.clean_up()
+            sequence.close()
 
 
 def main(kind: type[Harness], description: str | None) -> int:

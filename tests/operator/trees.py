@@ -54,6 +54,7 @@ class Child:
     keys: dict[str, str] = field(default_factory=dict)
     children: list["Child"] = field(default_factory=list)
     after: list["Child"] = field(default_factory=list)
+    restart_with: list["Child"] = field(default_factory=list)
     # The suffix of the file that makes the health check fail. A new process removes "hung", but not "unhealthy".
     health_flag: str | None = None
 
@@ -99,6 +100,8 @@ class Child:
         keys = {"id": f'"{self.name}"', **self.keys}
         if self.after:
             keys["after"] = str([sibling.name for sibling in self.after])
+        if self.restart_with:
+            keys["restart_with"] = str([sibling.name for sibling in self.restart_with])
         text = section(f"[[{table}]]" if table else "", keys)
 
         if self.kind is Kind.POOL:
@@ -169,6 +172,8 @@ def fill_supervisor(rng: random.Random, node: Child) -> None:
         child = node.add(kind)
         if "order" in node.keys:
             child.after = [sibling for sibling in earlier if rng.random() < 0.35]
+            if kind not in (Kind.JOB, *EXTERNALS):
+                child.restart_with = [sibling for sibling in child.after if rng.random() < 0.4]
         fill(rng, child)
 
 
