@@ -71,6 +71,20 @@ impl Source {
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         self.text.lines().enumerate().map(|(n, line)| (n + 1, line.split("//").next().unwrap_or_default()))
     }
+
+    /// Returns the path below `src`.
+    fn name(&self) -> &str {
+        self.path.strip_prefix(root().join("src")).ok().and_then(Path::to_str).expect("it is a file of src")
+    }
+
+    /// Like [`Source::code`], but without tests and fuzz targets, and without the files and folders in `except`.
+    fn product_code(&self, except: &[&str]) -> impl Iterator<Item = (usize, &str)> {
+        let name = self.name();
+        let is_test = ["tests", "fuzz", "benches/", "examples/"].iter().any(|part| name.contains(part));
+        let is_checked = !is_test && !except.iter().any(|start| name.starts_with(start));
+
+        self.code().take_while(move |(_, line)| is_checked && *line != "mod tests {")
+    }
 }
 
 fn root() -> &'static Path {
@@ -302,6 +316,95 @@ fn only_listed_files_open_paths_directly() {
             .filter(|(_, line)| DIRECT_CALLS.iter().any(|call| has_call(line, call)) && !is_system(line))
             .map(|(n, _)| (n, "use `safe_path`, or see tests/lint/direct-paths.txt".into()))
             .collect()
+    });
+}
+
+/// Returns the name that precedes each occurrence of `call` in `line`. It is empty if an expression does.
+fn receivers<'a>(line: &'a str, call: &'a str) -> impl Iterator<Item = &'a str> {
+    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
+    line.match_indices(call).filter_map(move |(at, _)| line[..at].rsplit(|c| !is_in_name(c)).next())
+}
+
+#[test]
+fn only_the_codec_knows_the_fields_of_events() {
+    // The journal gets every field under its name, and `capi` is a client of the released API.
+    let except = [
+        "record/events/codec.rs",
+        "record/events/older.rs",
+        "record/events/fact.rs",
+        "record/destinations/journal.rs",
+        "capi/",
+    ];
+    // These are not events, but have methods of the same names.
+    let others = ["params", "invocation", "unit", "state"];
+
+    check(|s| {
+        let has_events =
+            ["FactLine", "EventKind", "Step::Fact", "typed::"].iter().any(|it| s.text.contains(it));
+        let reads = |line: &str| {
+            let line = &line.replace(".clone()", "");
+            let mut calls =
+                [".word(", ".flag(", ".number(\"", ".with(\"", ".fields.get(", ".fields.insert("].into_iter();
+            calls.any(|call| receivers(line, call).any(|receiver| !others.contains(&receiver)))
+        };
+
+        let lines = s.product_code(&except).filter(|(_, line)| has_events && reads(line));
+        lines
+            .map(|(n, _)| (n, "a field is used by name; declare it in record/events/typed.rs".into()))
+            .collect()
+    });
+}
+
+#[test]
+fn only_the_codec_interprets_the_numbers_of_a_restart() {
+    check(|s| {
+        let takes_apart =
+            |line: &str| line.contains("What::Restart {") && !line.contains("What::Restart { .. }");
+
+        let lines = s.product_code(&["engine/", "record/events/"]).filter(|(_, line)| takes_apart(line));
+        lines.map(|(n, _)| (n, "use RestartReason::of instead of the count and the period".into())).collect()
+    });
+}
+
+#[test]
+fn no_code_reads_our_own_messages() {
+    let except = [
+        // These read what earlier releases have sent or stored.
+        "record/events/older.rs",
+        "record/state/older.rs",
+        "control/client/request.rs",
+        "control/cluster/condition.rs",
+        "cluster/messages.rs",
+        "cluster/guard/preamble.rs",
+        // These read command lines, or a released diagnostic that has only its message.
+        "cli/hosts/site.rs",
+        "units/native/spelled.rs",
+        "cli/deploy/units/import/mod.rs",
+        // These read the messages of other programs, or files that others have written.
+        "alert/smtp.rs",
+        "alert/webhook/mod.rs",
+        "util/diagnostic/mod.rs",
+        "cluster/store/etcd/",
+        "tools/container/",
+        "tools/operations/diagnosis.rs",
+        "tree/syntax/layers.rs",
+        "import/",
+        "units/read/",
+    ];
+    let messages = ["error", "message", "hint", "reason", "answer", "why", "words"];
+    let openings = ["cannot ", "hint: ", "note: ", "warning: "];
+
+    check(|s| {
+        let reads = |line: &str| {
+            ["contains", "starts_with", "ends_with", "strip_prefix", "strip_suffix"].iter().any(|method| {
+                let call = format!(".{method}(\"");
+                receivers(line, &call).any(|receiver| messages.contains(&receiver))
+                    || openings.iter().any(|opening| line.contains(&format!("{call}{opening}")))
+            })
+        };
+
+        let lines = s.product_code(&except).filter(|(_, line)| reads(line));
+        lines.map(|(n, _)| (n, "a message is read; give the caller a type to match on".into())).collect()
     });
 }
 

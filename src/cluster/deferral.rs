@@ -8,7 +8,7 @@ use woodward_engine::cluster::register::{Order, Why};
 
 use crate::os::Os;
 use crate::runtime::apply::HOOK_TIMEOUT;
-use crate::runtime::busy::{Deferral, Interruption, Operation, STOPPING, Update};
+use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 use crate::runtime::{Handle, Who, command};
 
 /// Marks a request with `--now`. It is part of the reason, which every release stores and shows unchanged.
@@ -71,16 +71,16 @@ async fn wait(
     on_cancel: impl Fn(),
 ) -> Result<(), String> {
     if let Update::Over(result) = deferral.next().await {
-        return result;
+        return result.map_err(|why| why.to_string());
     }
     tokio::select! {
         biased;
         _ = wanted => Err("it was cancelled or superseded while it was waiting for a busy service".to_owned()),
         result = deferral.over() => {
-            if result.as_ref().is_err_and(|why| why != STOPPING) {
+            if matches!(result, Err(Cancellation::Because(_))) {
                 on_cancel();
             }
-            result
+            result.map_err(|why| why.to_string())
         }
     }
 }

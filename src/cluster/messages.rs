@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
 use woodward_engine::cluster::register::{Order, Why};
 use woodward_engine::cluster::{Fact, Name};
 
 use crate::record::fact::FactLine;
 use crate::record::format::span;
+use crate::record::kinds::EventKind;
+use crate::record::typed::{Event, Marks, OrNull};
 
 /// Returns a clause that explains why a group is where it is.
 pub fn why(why: &Why) -> String {
@@ -139,49 +140,51 @@ pub fn fact(fact: &Fact) -> (&'static str, String) {
 /// also logged once for each group that it killed.
 pub fn lines(event: &Fact, node: &str, at: u64, incident: u64) -> Vec<FactLine> {
     let (kind, text) = fact(event);
-    let line = |path: &str, text: &str| {
-        let line = FactLine::note(at, incident, path, 0, kind, text.to_owned());
-        line.with("node", node)
+    let line = |path: &str, event: Event<'_>, text: &str| {
+        let marks = Marks { node: Some(node), ..Marks::default() };
+        FactLine::new(at, incident, path, 0, event, text.to_owned()).with_part(marks)
     };
-    let name = |name: &Option<Name>| name.as_deref().map_or(Value::Null, Value::from);
 
-    match event {
+    let (path, typed): (&str, Event<'_>) = match event {
         Fact::TermOver { term, groups, why } => {
             let killed = format!("killed on this node because the lease ended (term {}): {why}", term.0);
-            let groups = groups
-                .iter()
-                .map(|group| line(group, &killed).with("term", term.0).with("why", why.as_str()));
-            std::iter::once(line("", &text).with("term", term.0)).chain(groups).collect()
+            let over = |why| Event::TermOver { term: Some(term.0), why };
+            let groups = groups.iter().map(|group| line(group, over(Some(why.as_str())), &killed));
+            return std::iter::once(line("", over(None), &text)).chain(groups).collect();
         }
-        Fact::Joined { term } => vec![line("", &text).with("term", term.0)],
-        Fact::StoreAway { left } => vec![line("", &text).with("left", *left)],
-        Fact::StoreBack | Fact::NameTaken => vec![line("", &text)],
-        Fact::Paused { lasts } => vec![line("", &text).with("on", true).with("lasts", *lasts)],
+        Fact::Joined { term } => ("", Event::ClusterJoined { term: Some(term.0) }),
+        Fact::StoreAway { left } => ("", Event::StoreAway { left: Some(*left) }),
+        Fact::StoreBack | Fact::NameTaken => ("", Event::Plain(EventKind::named(kind))),
+        Fact::Paused { lasts } => ("", Event::Maintenance { on: Some(true), lasts: Some(*lasts) }),
+        Fact::Maintenance { on } => ("", Event::Maintenance { on: Some(*on), lasts: None }),
         Fact::StoreOlder { revision, seen } => {
-            vec![line("", &text).with("revision", *revision).with("seen", *seen)]
+            ("", Event::StoreOlder { revision: Some(*revision), seen: Some(*seen) })
         }
-        Fact::NodeDead { node, silent } => {
-            vec![line("", &text).with("about", &**node).with("silent", *silent)]
-        }
-        Fact::NodeBack { node } => vec![line("", &text).with("about", &**node)],
+        Fact::NodeDead { node, silent } => ("", Event::NodeDead { about: Some(node), silent: Some(*silent) }),
+        Fact::NodeBack { node } => ("", Event::NodeBack { about: Some(node) }),
         Fact::Fenced { node, result } => {
-            vec![line("", &text).with("about", &**node).with("done", result.is_ok())]
+            ("", Event::NodeFenced { about: Some(node), done: Some(result.is_ok()) })
         }
-        Fact::Maintenance { on } => vec![line("", &text).with("on", *on)],
         Fact::Given { group, epoch, from, to, why } => {
-            let line =
-                line(group, &text).with("epoch", epoch.0).with("from", name(from)).with("to", name(to));
-            vec![line.with("why", reason(why))]
+            let (from, to) = (OrNull(from.as_deref()), OrNull(to.as_deref()));
+            (group, Event::GroupGiven { epoch: Some(epoch.0), from, to, why: Some(reason(why)) })
         }
-        Fact::Starting { group, epoch } | Fact::Stopping { group, epoch } | Fact::Stuck { group, epoch } => {
-            vec![line(group, &text).with("epoch", epoch.0)]
+        Fact::Starting { group, epoch } => (group, Event::GroupStarting { epoch: Some(epoch.0) }),
+        Fact::Stopping { group, epoch } => (group, Event::GroupStopping { epoch: Some(epoch.0) }),
+        Fact::Stuck { group, epoch } => (group, Event::GroupStuck { epoch: Some(epoch.0) }),
+        Fact::Active { group, epoch, took } => {
+            (group, Event::GroupActive { epoch: Some(epoch.0), took: Some(*took) })
         }
-        Fact::Active { group, epoch, took } | Fact::Down { group, epoch, took } => {
-            vec![line(group, &text).with("epoch", epoch.0).with("took", *took)]
+        Fact::Down { group, epoch, took } => {
+            (group, Event::GroupDown { epoch: Some(epoch.0), took: Some(*took) })
         }
-        Fact::Broken { group, .. } | Fact::NotMoved { group, .. } => vec![line(group, &text)],
-        Fact::FailbackWaits { group, to, .. } => vec![line(group, &text).with("to", &**to)],
-    }
+        Fact::Broken { group, .. } | Fact::NotMoved { group, .. } => {
+            (group, Event::Plain(EventKind::named(kind)))
+        }
+        Fact::FailbackWaits { group, to, .. } => (group, Event::FailbackWaits { to: Some(to) }),
+    };
+
+    vec![line(path, typed, &text)]
 }
 
 fn names(names: &[Name]) -> String {

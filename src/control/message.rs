@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::record::Line;
 use crate::record::fact::FactLine;
+use crate::record::typed::Event;
 use crate::runtime::apply::Forecast;
 use crate::runtime::view::Row;
 use crate::util::report::{Code, Failure};
@@ -20,12 +21,22 @@ pub struct Problem {
     pub code: u8,
     /// All matching paths, if the PATH argument was ambiguous.
     pub paths: Vec<String>,
+    /// Why the connection to another host has failed, if that is the problem. `error` then names that host.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub connection: Option<Box<str>>,
 }
 
 impl Problem {
     /// Creates a problem without a hint.
     pub fn new(code: u8, error: impl Into<String>) -> Problem {
-        Problem { error: error.into(), hint: None, code, paths: Vec::new() }
+        Problem { error: error.into(), hint: None, code, paths: Vec::new(), connection: None }
+    }
+
+    /// Creates the problem of a connection to another host. `what` is a phrase such as `cannot reach gas01`.
+    #[cfg(feature = "full")]
+    pub(crate) fn of_connection(code: Code, what: &str, why: &str) -> Problem {
+        Problem { connection: Some(why.into()), ..Problem::with_code(code, format!("{what}: {why}")) }
     }
 
     /// Creates a problem without a hint. [`Problem::new`] is the released form, which takes the number.
@@ -173,8 +184,14 @@ impl Step {
     /// because older clients refuse any other kind of line.
     pub(crate) fn skipped(count: u64) -> Step {
         let text = format!("{count} events were skipped here; woodward events shows them");
-        let note = FactLine::note(crate::os::clock::wall(), 0, "", 0, "events_skipped", text);
-        Step::Fact(note.with("dropped", count))
+        Step::Fact(FactLine::new(
+            crate::os::clock::wall(),
+            0,
+            "",
+            0,
+            Event::EventsSkipped { dropped: Some(count) },
+            text,
+        ))
     }
 }
 

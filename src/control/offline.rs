@@ -16,7 +16,8 @@ use crate::record::kinds::EventKind;
 use crate::record::problems::ProblemList;
 use crate::record::state::{Cause, ChildState, Wanted};
 use crate::record::steady::steady;
-use crate::record::{Who, format, history, history_tail};
+use crate::record::typed::{Event, Standing};
+use crate::record::{format, history, history_tail};
 pub(crate) use crate::runtime::view::blank;
 use crate::runtime::view::{Held, Kind, State};
 use crate::util::input;
@@ -44,8 +45,10 @@ pub struct LastKnown {
 pub(crate) struct RowBuilder {
     /// The row after the events so far.
     pub row: ChildState,
-    /// The incident that the row's reason comes from.
+    /// The incident that the row's cause comes from.
     incident: u64,
+    /// What is wanted of the child, if an event has recorded that since its last start.
+    wanted: Option<Wanted>,
 }
 
 /// Returns all trees that have a readable history.
@@ -202,8 +205,7 @@ fn read_last_run(kept: &Kept, oldest: u64) -> Option<Vec<FactLine>> {
     let mut has_start = false;
     let mut is_first = |fact: &FactLine| {
         has_start |= fact.has_kind(EventKind::Starting) && !fact.path.contains('/');
-        std::mem::take(&mut is_last) && fact.at < oldest
-            || has_start && fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows")
+        std::mem::take(&mut is_last) && fact.at < oldest || has_start && fact.begins_run()
     };
     history_tail::read_back_to(kept.history.as_deref(), kept.run.as_deref(), &mut is_first).ok().map(steady)
 }
@@ -264,7 +266,7 @@ fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
     for fact in facts {
         let root = fact.path.split('/').next().unwrap_or_default();
         let starts = fact.path == root && fact.has_kind(EventKind::Starting);
-        let boots = fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows");
+        let boots = fact.begins_run();
         // All trees seen so far belong to an earlier run.
         if boots || starts && trees.iter().all(|(_, over)| *over) {
             trees.clear();
@@ -335,17 +337,22 @@ impl LastKnown {
         self.last_run_events().iter().rfind(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == *root)
     }
 
+    /// Returns the last failure or exit of the service that made the tree give up.
+    pub(crate) fn culprit_event(&self) -> Option<&FactLine> {
+        let recorded = self.end_event().and_then(condition::tree_failure);
+        let is_culprit = |path: &str| match recorded.as_ref().and_then(Cause::culprit) {
+            Some((culprit, _)) => path == culprit,
+            None => self.rows.iter().any(|row| row.path == path && row.kind != Kind::Supervisor),
+        };
+
+        self.last_run_events().iter().rfind(|fact| fact.is_unrequested_end() && is_culprit(&fact.path))
+    }
+
     fn cause_of_failure(&self) -> Option<Cause> {
         let end = self.end_event()?;
         let recorded = condition::tree_failure(end)?;
         // Earlier releases did not record the cause, so the last failure of a service stands in for it.
-        let is_failure = |fact: &&FactLine| {
-            matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed | EventKind::Sick)
-                && !fact.flag("asked")
-                && self.rows.iter().any(|row| row.path == fact.path && row.kind != Kind::Supervisor)
-        };
-        let inferred =
-            end.word("cause").is_none().then(|| self.last_run_events().iter().rfind(is_failure)).flatten();
+        let inferred = end.give_up_text().is_none().then(|| self.culprit_event()).flatten();
         Some(inferred.map_or(recorded, |fact| Cause::GaveUp {
             path: Some(fact.path.clone()),
             essential: false,
@@ -486,101 +493,67 @@ pub fn replay_rows(facts: &[FactLine]) -> Vec<ChildState> {
 impl RowBuilder {
     /// Creates a blank row.
     pub fn new(path: &str) -> RowBuilder {
-        RowBuilder { row: ChildState::new(blank(path)), incident: 0 }
+        RowBuilder { row: ChildState::new(blank(path)), incident: 0, wanted: None }
     }
 
-    /// Updates the row with an event. The reasons match those that a running daemon shows.
+    /// Updates the row with an event.
     pub fn apply_event(&mut self, fact: &FactLine) {
-        let row = &mut self.row;
-        row.generation = row.generation.max(fact.generation);
-        let operator =
-            || Some(Who { by: fact.word("by")?.to_owned(), text: fact.word("text").map(str::to_owned) });
-
-        let state = match fact.event_kind() {
-            EventKind::Starting => State::Starting,
-            EventKind::Started => {
-                row.pid = fact.number("pid").and_then(|pid| i32::try_from(pid).ok());
-                return;
-            }
-            EventKind::Ready => State::Up,
-            EventKind::Done | EventKind::Declined => State::Done,
-            EventKind::Ended | EventKind::StartFailed | EventKind::StoppedByHand => State::Stopped,
-            EventKind::Asked | EventKind::Stopping => State::Stopping,
-            EventKind::Backoff => State::Backoff,
-            EventKind::Parked => State::Parked,
-            EventKind::Restart | EventKind::DraggedAlong => {
-                row.restarts += 1;
-                // A restart that counts toward the limit follows an exit, which has already set the reason.
-                let reason = match fact.word("with") {
-                    Some(with) => Some(Cause::RestartedWith { path: with.to_owned() }),
-                    None => (fact.number("count") == Some(0) && fact.number("period") != Some(0))
-                        .then(|| Cause::Restarted { operator: operator() }),
-                };
-                if let Some(reason) = reason {
-                    row.set_cause(Some(reason));
-                    self.incident = fact.incident;
-                }
-                return;
-            }
-            _ if fact.blames_dependency() && row.state == State::Stopped => {
-                row.restarts += 1;
-                State::Waiting
-            }
-            EventKind::BackgroundKilled => {
-                row.set_cause(Some(Cause::Daemonized));
-                return;
-            }
-            EventKind::Held => {
-                let word = |name: &str| fact.word(name).map(str::to_owned);
-                let by = word("by").unwrap_or_default();
-                row.held = Some(Held { by, text: word("text"), until: until(fact) });
-                return;
-            }
-            EventKind::Released => {
-                row.held = None;
-                return;
-            }
-            _ => return,
-        };
-
-        row.state = state;
-        row.since = format::rfc3339(fact.at);
-        if !matches!(state, State::Up | State::Starting | State::Stopping) {
-            row.pid = None;
+        self.row.generation = self.row.generation.max(fact.generation);
+        if fact.has_kind(EventKind::Starting) {
+            self.wanted = None;
         }
 
-        let detail = || fact.end().unwrap_or(&fact.text).to_owned();
-        let number = |name: &str| i32::try_from(fact.number(name)?).ok();
-        let cause = match (fact.event_kind(), number("exit_code"), number("exit_signal")) {
-            (EventKind::StoppedByHand, ..) => Some(Cause::Stopped { operator: operator(), saved: false }),
-            // The exit was requested, and the cause already names the requester.
-            (EventKind::Ended, ..) if fact.flag("asked") && self.incident == fact.incident => None,
-            (EventKind::Ended, _, Some(signal)) if !fact.flag("asked") => Some(Cause::Killed { signal }),
-            (EventKind::Ended, Some(code), _) if !fact.flag("asked") && fact.word("error").is_none() => {
-                Some(Cause::Exited { code })
-            }
-            (EventKind::Ended, ..) => Some(Cause::Ended { detail: detail() }),
-            (EventKind::StartFailed, None, None) => Some(Cause::StartFailed { detail: detail() }),
-            (EventKind::StartFailed, code, signal) => {
-                Some(Cause::ExitedBeforeReady { code, signal, detail: detail() })
-            }
-            _ => None,
-        };
-        if cause.is_some() {
-            row.set_cause(cause);
+        if let Some(Standing { cause, wanted }) = fact.standing(self.incident) {
+            let is_declared_normal =
+                wanted == Some(Wanted::Completed) && cause != Some(Cause::Exited { code: 0 });
+            self.row.reason = cause.as_ref().map(|cause| cause.describe(is_declared_normal));
+            self.row.cause = cause.map(Box::new);
+            self.wanted = wanted;
             self.incident = fact.incident;
         }
 
-        row.wanted = match (state, row.cause()) {
-            (State::Stopping | State::Stopped, Some(Cause::Stopped { .. })) => Wanted::Down,
-            _ => Wanted::usual(row.kind, state),
-        };
-        row.next = until(fact);
+        if let Some((state, next)) = self.follow(fact) {
+            self.row.state = state;
+            self.row.since = format::rfc3339(fact.at);
+            self.row.next = next.map(format::rfc3339);
+            if !matches!(state, State::Up | State::Starting | State::Stopping) {
+                self.row.pid = None;
+            }
+        }
+        self.row.wanted = self.wanted.unwrap_or(Wanted::usual(self.row.kind, self.row.state));
     }
-}
 
-fn until(fact: &FactLine) -> Option<String> {
-    fact.number("until").map(format::rfc3339)
+    /// Notes the process, the restarts and the hold. Returns the new state, if there is one, and when it ends.
+    fn follow(&mut self, fact: &FactLine) -> Option<(State, Option<u64>)> {
+        let row = &mut self.row;
+
+        match fact.event() {
+            Event::Starting { .. } => return Some((State::Starting, None)),
+            Event::Plain(EventKind::Ready) => return Some((State::Up, None)),
+            Event::Plain(EventKind::Done | EventKind::Declined) => return Some((State::Done, None)),
+            Event::Ended { .. } | Event::StartFailed { .. } | Event::Plain(EventKind::StoppedByHand) => {
+                return Some((State::Stopped, None));
+            }
+            Event::Asked { .. } | Event::Stopping { .. } => return Some((State::Stopping, None)),
+            Event::Backoff { until, .. } => return Some((State::Backoff, until)),
+            Event::Parked { until } => return Some((State::Parked, until)),
+            Event::DependencyDown { .. } if row.state == State::Stopped => {
+                row.restarts += 1;
+                return Some((State::Waiting, None));
+            }
+
+            Event::Started { pid, .. } => row.pid = pid,
+            Event::Restart { .. } | Event::DraggedAlong { .. } => row.restarts += 1,
+            Event::Held { until } => {
+                let who = fact.operator().unwrap_or_default();
+                row.held = Some(Held { by: who.by, text: who.text, until: until.map(format::rfc3339) });
+            }
+            Event::Plain(EventKind::Released) => row.held = None,
+            _ => {}
+        }
+
+        None
+    }
 }
 
 #[cfg(test)]

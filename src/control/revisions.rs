@@ -22,11 +22,12 @@ use super::server::{ConnectInfo, Peer, Response, ServerState, State, json};
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
+use crate::record::kinds::EventKind;
+use crate::record::typed::{Event, Notice};
 use crate::runtime::apply::{Operation, Refused};
-use crate::runtime::boot::INVALID_TREE;
 use crate::runtime::changes::machine::Stage;
-use crate::runtime::changes::{EVENT, Following, NOTICE, Outcome, Refusal, Terms, Update};
-use crate::runtime::{apply_first, busy};
+use crate::runtime::changes::{Following, Outcome, Refusal, Terms, Update};
+
 use crate::util::report::{Code, Failure};
 use crate::util::values::quantities::duration;
 
@@ -202,15 +203,16 @@ impl<H: DaemonApi> Relay<H> {
         let result = loop {
             match update {
                 Update::Event(event) => {
-                    if event.flag(NOTICE) {
+                    let notice: Notice<'_> = event.part();
+                    if notice.notice {
                         self.announced = Some(event.path.clone());
                     }
                     // A failed preview would keep the web console from applying the valid trees.
-                    self.left_out.extend(event.word(INVALID_TREE).filter(|_| !terms.dry).map(still_invalid));
-                    if event.flag(apply_first::KEY) {
+                    self.left_out.extend(notice.invalid_tree.filter(|_| !terms.dry).map(still_invalid));
+                    if event.marks().apply_first {
                         self.one_shot = Some((event.path.clone(), event.generation));
                     }
-                    if event.kind == busy::DEFERRED {
+                    if event.has_kind(EventKind::Deferred) {
                         self.deferred = event.path.split('/').next().map(str::to_owned);
                     }
 
@@ -331,10 +333,10 @@ impl<H: DaemonApi> Relay<H> {
 
     async fn forward(&mut self, fact: &FactLine) {
         // These events are sent to the client of their own change only.
-        let is_private = fact.flag(apply_first::KEY) || fact.flag(NOTICE);
+        let is_private = fact.marks().apply_first || fact.part::<Notice<'_>>().notice;
         if !is_private && self.trees.iter().any(|tree| is_within(&fact.path, tree)) {
             self.is_paused =
-                self.rolls_back && fact.kind == EVENT && fact.word("state") == Some(Stage::Failed.name());
+                self.rolls_back && matches!(fact.event(), Event::Revision { state: Some(Stage::Failed), .. });
             self.send(&Step::Fact(fact.clone())).await;
         }
     }

@@ -1,15 +1,17 @@
 //! Finds the output of services whose daemon is not running. The `started` events name the log files, and
 //! crash events have their last lines.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::offline::LastKnown;
 use super::places::Host;
+use crate::record::fact::FactLine;
 use crate::record::format::is_within;
-use crate::record::kinds::EventKind;
 use crate::record::stores::{Store, StoredFile};
+use crate::record::typed::Event;
 use crate::record::{JOURNAL, Line};
 
 /// Returns where the output at and below `paths` is stored, and the lines in the history, oldest first. No
@@ -26,12 +28,12 @@ pub(crate) fn find(
         Path::new(JOURNAL).exists().then(|| owner.unwrap_or_else(|| nix::unistd::geteuid().as_raw()));
 
     let facts = || known.iter().flat_map(|last| &last.all_events);
-    let starts = facts().filter(|fact| fact.has_kind(EventKind::Started) && fact.number("pid").is_some());
+    let starts = facts().filter(|fact| fact.started_pid().is_some());
     let last_starts: BTreeMap<_, _> = starts.map(|fact| (&fact.path, fact)).collect();
     let mut writers: HashMap<&str, usize> = HashMap::new();
     last_starts
         .values()
-        .filter_map(|fact| fact.word("log_file"))
+        .filter_map(|fact| Some(log_of(fact)?.0))
         .for_each(|name| *writers.entry(name).or_default() += 1);
 
     let selected = last_starts.values().filter(|fact| is_selected(&fact.path));
@@ -43,9 +45,9 @@ pub(crate) fn find(
             log.metadata().is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)
         };
         let detached_log = history.map(|dir| dir.join(crate::record::console::LOG)).filter(is_current);
-        let file = fact.word("log_file").map(|name| StoredFile {
+        let file = log_of(fact).map(|(name, stamp)| StoredFile {
             name: name.into(),
-            stamp: fact.word("log_stamp").unwrap_or_default().to_owned(),
+            stamp: stamp.to_owned(),
             writers: writers[name],
             ..StoredFile::default()
         });
@@ -69,4 +71,14 @@ pub(crate) fn find(
     let mut lines: Vec<Line> = by_generation.into_values().flatten().collect();
     lines.sort_by_key(|line| line.at);
     (stores, lines)
+}
+
+/// Returns the log file of a `started` event, and the format of its timestamps.
+fn log_of(start: &FactLine) -> Option<(&str, &str)> {
+    match start.event() {
+        Event::Started { log_file: Some(Cow::Borrowed(file)), log_stamp, .. } => {
+            Some((file, log_stamp.unwrap_or_default()))
+        }
+        _ => None,
+    }
 }

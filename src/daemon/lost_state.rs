@@ -152,17 +152,14 @@ fn services(
     history: Option<&Path>,
 ) -> Vec<Noted> {
     let last = last_events(history);
-    let by_pid: HashMap<i64, &FactLine> = last
-        .values()
-        .filter(|fact| fact.has_kind(EventKind::Started))
-        .filter_map(|fact| Some((i64::try_from(fact.number("pid")?).ok()?, fact)))
-        .collect();
+    let by_pid: HashMap<i32, &FactLine> =
+        last.values().filter_map(|fact| Some((fact.started_pid()?, fact))).collect();
     let pipes = fs::canonicalize(run).unwrap_or_else(|_| run.to_owned()).join("log");
     let booted = clock::wall().saturating_sub(clock::lasting().0);
 
     let mut best = HashMap::new();
     for &pid in leaders {
-        let start = by_pid.get(&i64::from(pid));
+        let start = by_pid.get(&pid);
         let owner = pipe_owner(pid, &pipes);
         if (start.is_none() && owner.is_none()) || !is_abandoned(pid) {
             continue;
@@ -204,9 +201,7 @@ fn services(
 /// Returns the last start or exit of each service in the last run.
 fn last_events(history: Option<&Path>) -> HashMap<String, FactLine> {
     let booted = clock::wall().saturating_sub(clock::lasting().0);
-    let mut is_first = |fact: &FactLine| {
-        fact.at < booted || fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows")
-    };
+    let mut is_first = |fact: &FactLine| fact.at < booted || fact.begins_run();
     let facts = history_tail::read_back_to(history, None, &mut is_first).unwrap_or_default().into_iter();
     let matters = |fact: &FactLine| {
         matches!(fact.event_kind(), EventKind::Started | EventKind::Ended | EventKind::StartFailed)

@@ -16,7 +16,7 @@ use crate::record::Who;
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
-use crate::runtime::busy::{Deferral, Interruption, Operation};
+use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation};
 use crate::runtime::verdict::{GRACE_BEFORE_REPLY, Goal, Judge, Phase, Retries, Unmet, Uptimes, Verdict};
 use crate::runtime::{Closed, Handle, Impact};
 
@@ -590,8 +590,10 @@ impl Control {
         let mut deferral =
             self.handle.defer(Interruption { operation, path: path.to_owned(), who: requester() }, now);
         deferral.over().await.map_err(|why| {
-            let why =
-                if why == crate::runtime::busy::STOPPING { "the tree is stopping".to_owned() } else { why };
+            let why = match why {
+                Cancellation::Stopping => "the tree is stopping".to_owned(),
+                Cancellation::Because(why) => why,
+            };
             Refused { verb, path: path.to_owned(), why }
         })?;
         Ok(deferral)
@@ -645,9 +647,8 @@ fn has_terminated(view: &View) -> bool {
 /// Returns the path and the reason if this event reports a child's own failed start, as opposed to a failure
 /// below a supervisor.
 pub(super) fn start_failure(fact: &Event) -> Option<(String, String)> {
-    let own = fact.has_kind(EventKind::StartFailed) && fact.word("why") != Some("child");
-    let why = fact.text.strip_prefix("start failed: ").unwrap_or(&fact.text);
-    own.then(|| (fact.path.clone(), why.to_owned()))
+    let is_own = fact.has_kind(EventKind::StartFailed) && fact.is_failure();
+    is_own.then(|| (fact.path.clone(), fact.outcome().to_owned()))
 }
 
 pub(super) fn requester() -> Who {

@@ -181,7 +181,7 @@ impl Running {
 fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
     let events = control.handle.record().facts(&control.root);
     let last = events.iter().rfind(|event| event.has_kind(EventKind::TreeEnded));
-    let cause = match (end, last.and_then(|event| event.word("cause"))) {
+    let cause = match (end, last.and_then(|event| event.give_up_text())) {
         (TreeEnd::Stopped | TreeEnd::Shutdown, _) | (TreeEnd::Essential(_), None) => return Ok(()),
         (_, cause) => cause.unwrap_or("a child failed").to_owned(),
     };
@@ -190,5 +190,5 @@ fn judge(control: &Control, end: TreeEnd) -> Result<(), TreeError> {
 
 /// Returns whether the event reports that the tree has terminated because of a failure.
 pub(super) fn is_failure(event: &Event) -> bool {
-    event.has_kind(EventKind::TreeEnded) && event.word("cause").is_some()
+    event.give_up_text().is_some()
 }

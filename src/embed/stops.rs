@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Mutex;
 
+use woodward_engine::{Exit, Reason};
+
 use super::{Control, Event};
 use crate::record::Observer;
 use crate::record::kinds::EventKind;
@@ -109,7 +111,8 @@ impl Ledger {
             EventKind::HookFailed => self.add(event, StopFailure::Hook(event.text.clone())),
             EventKind::Ended | EventKind::StartFailed => {
                 let root = event.path.split('/').next().unwrap_or_default();
-                let is_before_its_turn = !event.flag("asked") && self.stopping.contains(root);
+                let is_before_its_turn =
+                    event.exit().is_none_or(|end| !end.asked) && self.stopping.contains(root);
                 if (self.stopping.remove(&event.path) || is_before_its_turn)
                     && let Some(cause) = failure_of_exit(event)
                 {
@@ -146,13 +149,13 @@ impl Ledger {
 /// Returns how an exit falls short of a clean stop, or `None` if it does not or the event is not an exit.
 pub(super) fn failure_of_exit(event: &Event) -> Option<StopFailure> {
     // Shells and the JVM report an orderly exit at SIGINT or SIGTERM as 128 plus the signal.
-    if !event.has_kind(EventKind::Ended) || matches!(event.number("exit_code"), Some(130 | 143)) {
-        return None;
-    }
+    let end = event.exit().filter(|end| !matches!(end.exit, Some(Exit::Code(130 | 143))))?;
 
-    match event.word("reason")? {
-        "killed" => Some(StopFailure::Killed),
-        "crash" => Some(StopFailure::Crashed(event.word("error").or(event.word("exit"))?.to_owned())),
+    match end.reason? {
+        Reason::Killed => Some(StopFailure::Killed),
+        Reason::Crash => Some(StopFailure::Crashed(
+            end.error.map(str::to_owned).or(end.exit.map(crate::record::format::exit))?,
+        )),
         _ => None,
     }
 }

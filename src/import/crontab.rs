@@ -380,7 +380,7 @@ fn schedule(times: &[String], variables: &BTreeMap<&str, &str>) -> Result<String
     let set = |name| variables.get(name).copied().filter(|value| !value.is_empty());
     let zone = set("CRON_TZ").map(Zone::named).transpose()?;
     for one in times {
-        if Calendar::parse(one, zone.as_ref())?.next(0).is_none() {
+        if Calendar::parse(one, zone.as_ref()).map_err(|why| why.to_string())?.next(0).is_none() {
             return Err(format!("the schedule \"{one}\" matches no date; comment the line out"));
         }
     }

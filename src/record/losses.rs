@@ -11,7 +11,8 @@ use tokio::task::spawn_blocking;
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
-use super::{EventCallback, Record, SUBJECT, history};
+use super::typed::Marks;
+use super::{EventCallback, Record, history};
 use crate::os::clock;
 use crate::util::atomic_file::{self, ORDINARY};
 use crate::util::sync::Locked;
@@ -26,7 +27,8 @@ impl Record {
     pub(crate) fn report_loss(&self, data: &str, text: String) {
         let subject = format!("loss of {data}");
         let note = |kind: EventKind, subject: &str, text| {
-            FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with(SUBJECT, subject)
+            FactLine::note(clock::wall(), 0, "", 0, kind.name(), text)
+                .with_part(Marks { subject: Some(subject), ..Marks::default() })
         };
         self.fact(note(EventKind::NotKept, &subject, text));
         self.keep();

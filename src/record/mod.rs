@@ -32,7 +32,7 @@ pub(crate) use analysis::problems;
 pub use analysis::tally;
 pub use analysis::{availability, why};
 pub use destinations::console;
-pub(crate) use events::{external, history_tail, meaning, other_histories};
+pub(crate) use events::{external, history_tail, meaning, other_histories, typed};
 pub use events::{fact, history, kinds, recent, steady};
 pub(crate) use files::spans;
 /// The name of the `format` module in version 0.1.
@@ -82,6 +82,7 @@ use output::stream::{PipeReader, Source, StreamName};
 use recent::RecentEvents;
 #[cfg(feature = "full")]
 use tally::{Counts, Tally};
+use typed::{Event, Marks};
 use view::View;
 use why::{Known, Why};
 
@@ -89,8 +90,6 @@ use why::{Known, Why};
 const FOLLOWER_QUEUE: usize = 1024;
 /// The most events, and the most bytes of encoded events, for which a batch preallocates memory.
 const MAX_PREALLOCATION: (usize, usize) = (64, 16 << 10);
-/// The field of `not_kept` and `kept_again` that names the data, unless it is the run state.
-const SUBJECT: &str = "subject";
 /// The longest time that a request waits for the logger or the sinks.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -281,13 +280,9 @@ impl Record {
 
         let text =
             format!("daemon started, woodward {}, pid {}", crate::util::version::own(), std::process::id());
-        let started = FactLine::note(clock::wall(), 0, "", 0, EventKind::DaemonStarted.name(), text);
-        let started = match clock::boot() {
-            Some(boot) => started.with("boot", boot),
-            None => started,
-        };
-        // `follows` means that event and incident numbers continue from an earlier daemon.
-        inner.record_event(if follows { started.with("follows", true) } else { started });
+        let boot = clock::boot();
+        let started = Event::DaemonStarted { follows, boot: boot.as_deref() };
+        inner.record_event(FactLine::new(clock::wall(), 0, "", 0, started, text));
         inner.flush_events();
         Ok(Record(inner))
     }
@@ -323,7 +318,10 @@ impl Record {
             None if has_failed => (EventKind::KeptAgain, format!("writing {subject} works again")),
             _ => return,
         };
-        self.fact(FactLine::note(clock::wall(), 0, "", 0, kind.name(), text).with(SUBJECT, subject));
+        self.fact(
+            FactLine::note(clock::wall(), 0, "", 0, kind.name(), text)
+                .with_part(Marks { subject: Some(subject), ..Marks::default() }),
+        );
         self.keep();
     }
 
@@ -582,7 +580,10 @@ impl EventCallback {
 
     /// Records an event about the file `subject`.
     fn note_about(&self, subject: String, path: &str, kind: &str, text: String) {
-        self.record(FactLine::note(clock::wall(), 0, path, 0, kind, text).with(SUBJECT, subject));
+        self.record(
+            FactLine::note(clock::wall(), 0, path, 0, kind, text)
+                .with_part(Marks { subject: Some(&subject), ..Marks::default() }),
+        );
     }
 
     fn record(&self, event: FactLine) {
@@ -691,7 +692,7 @@ impl Inner {
                 ("history", line.has_kind(EventKind::HistoryLost))
             }
             EventKind::NotKept | EventKind::KeptAgain => {
-                (line.word(SUBJECT).unwrap_or_default(), line.has_kind(EventKind::NotKept))
+                (line.marks().subject.unwrap_or_default(), line.has_kind(EventKind::NotKept))
             }
             _ => return,
         };

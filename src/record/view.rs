@@ -126,6 +126,9 @@ struct Checks {
     /// The number of checks that woodward could not run since the last one that it could.
     #[serde(default, skip_serializing_if = "is_zero")]
     not_run: u32,
+    /// Why the last of those checks could not be run. Only its own daemon knows this.
+    #[serde(skip)]
+    why_not_run: Option<Box<str>>,
     /// The last reading of the memory mark, if it was above the mark.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     above_memory_mark: Option<String>,
@@ -152,7 +155,7 @@ impl From<HealthRecord> for Checks {
 
 impl From<Health> for HealthRecord {
     fn from(health: Health) -> HealthRecord {
-        Checks { health, failing: 0, not_run: 0, above_memory_mark: None }.into()
+        Checks { health, failing: 0, not_run: 0, why_not_run: None, above_memory_mark: None }.into()
     }
 }
 
@@ -225,6 +228,12 @@ impl HealthRecord {
         self.lock().not_run
     }
 
+    /// Returns why the last check could not be run.
+    pub(crate) fn why_not_run(&self) -> String {
+        let known = self.lock().why_not_run.clone();
+        known.map_or_else(|| self.why(), String::from)
+    }
+
     /// Describes the last reading of the memory mark, if it was above the mark.
     pub(crate) fn above_memory_mark(&self) -> Option<String> {
         self.lock().above_memory_mark.clone()
@@ -235,8 +244,9 @@ impl HealthRecord {
     }
 
     /// Counts a check that woodward could not run.
-    pub(crate) fn count_not_run(&self) {
+    pub(crate) fn count_not_run(&self, why: &str) {
         let mut checks = self.lock();
+        checks.why_not_run = Some(why.into());
         checks.not_run = checks.not_run.saturating_add(1);
     }
 

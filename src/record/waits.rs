@@ -2,11 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The field of an event that has the ID of its wait.
-pub(crate) const WAIT: &str = "wait";
-/// The field that marks an event about the wait of the client that receives it.
-pub(crate) const OWN: &str = "own";
-
 /// A planned operation that busy services delay, or have delayed.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]

@@ -1,5 +1,6 @@
 //! Derives from the facts of each path the cause of its state, and how long it has been failing. The records
-//! of the view are built from both ([`super::rows`]).
+//! of the view are built from both ([`super::rows`]). The cause is also recorded in the events, from which
+//! the views without a daemon read it.
 
 use std::iter::successors;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use super::worker::StartError;
 use crate::record::condition::PROBLEM_AFTER;
 use crate::record::format::parent;
 use crate::record::state::{Cause, older};
+use crate::record::typed::RestartReason;
 use crate::util::hash::FastMap;
 
 /// The details of each path's record that are derived from facts.
@@ -31,6 +33,8 @@ pub(super) struct Annotations {
 pub(super) struct Annotation {
     /// The cause of the last change.
     pub(super) cause: Option<Box<Cause>>,
+    /// Whether the cause has been set since an event last recorded it.
+    is_unrecorded: bool,
     /// The cause that [`Cause::Unkillable`] has replaced, which applies again when the child has exited.
     cause_before_stuck: Option<Box<Cause>>,
     /// The incident of that change, and the cause that descendants inherit from it.
@@ -75,6 +79,10 @@ pub(super) struct Circumstances<'a> {
 
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     successors(parent(path), |path| parent(path))
+}
+
+fn is_requested_restart(what: What) -> bool {
+    RestartReason::of(what) == Some(RestartReason::Requested)
 }
 
 /// Returns the cause of a supervisor that gave up for a reason that names no service.
@@ -182,7 +190,7 @@ impl Annotations {
             }
 
             What::DraggedAlong { with } => Cause::RestartedWith { path: known.engine.path(with) },
-            What::Restart { count: 0, own_limit: false, .. } => Cause::Restarted { operator: operator() },
+            what if is_requested_restart(what) => Cause::Restarted { operator: operator() },
             What::ByApply { what: ByApply::Stopped } => Cause::Removed,
             What::ByApply { .. } => Cause::Applied { detail: detail_or("by apply") },
             What::StoppedByHand => Cause::Stopped { operator: operator(), saved: false },
@@ -228,8 +236,8 @@ impl Annotations {
             | What::Declined
             | What::StoppedByHand
             | What::StartedByHand
-            | What::ByApply { .. }
-            | What::Restart { count: 0, own_limit: false, .. } => None,
+            | What::ByApply { .. } => None,
+            what if is_requested_restart(what) => None,
             _ => return,
         };
 
@@ -316,7 +324,12 @@ impl Annotations {
             let (incident, inheritance) = self.by_path.get(path)?.inheritance?;
             (incident == fact.incident).then_some(inheritance)
         };
-        if in_incident(path).is_some() || self.gave_up(path).is_some() {
+        if in_incident(path).is_some() {
+            return;
+        }
+        if self.gave_up(path).is_some() {
+            // Readers of the history take a stop without a cause to clear that of an earlier incident.
+            self.get_or_insert(path).is_unrecorded = true;
             return;
         }
 
@@ -345,6 +358,7 @@ impl Annotations {
 
     fn set_cause(&mut self, path: &str, cause: Option<Cause>) {
         let annotation = self.get_or_insert(path);
+        annotation.is_unrecorded |= cause.is_some() || annotation.cause.is_some();
         if annotation.cause.as_deref() != cause.as_ref() {
             annotation.cause = cause.map(Box::new);
             self.changed.push(path.into());
@@ -399,6 +413,11 @@ impl Annotations {
     /// Returns the cause of a path's last change.
     pub(super) fn cause(&self, path: &str) -> Option<&Cause> {
         self.by_path.get(path)?.cause.as_deref()
+    }
+
+    /// Returns whether the cause of `path` has been set since the last call.
+    pub(super) fn take_unrecorded(&mut self, path: &str) -> bool {
+        self.by_path.get_mut(path).is_some_and(|found| std::mem::take(&mut found.is_unrecorded))
     }
 
     /// Returns and clears the backoff delay that preceded the current start.

@@ -11,17 +11,15 @@ use woodward_engine::spec::{self, Status};
 
 use super::Who;
 use super::apply::{Applier, Forecast, PathForecast, Proposal, Purpose, Refused, What};
-use super::changes::{FOLLOWED, Update};
+use super::changes::Update;
 use super::inbox::{ApplyStep, Input};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::plan::diff::{self, Effect};
 use crate::record::fact::FactLine;
 use crate::record::format::{self, parent};
+use crate::record::typed::Marks;
 use crate::util::secrets::hide;
-
-/// The key in tree files, and the field that marks the events of such a run.
-pub(crate) const KEY: &str = "apply_first";
 
 /// How often a change checks whether an earlier run of a one-shot has exited.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -222,12 +220,20 @@ impl Applier<'_> {
         let generation = generation.await.map_err(|_| Refused::Closed)?;
 
         let record = |kind: &str, text: String| {
-            let mut fact = FactLine::note(clock::wall(), 0, path, generation.0, kind, text).wanted_by(who);
-            fact.fields.insert(KEY.to_owned(), true.into());
-            fact.fields.extend(revision.as_ref().map(|it| ("revision".to_owned(), it.number.into())));
+            let marks = Marks {
+                apply_first: true,
+                revision: revision.as_ref().map(|it| it.number),
+                ..Marks::default()
+            };
+            let fact = FactLine::note(clock::wall(), 0, path, generation.0, kind, text)
+                .wanted_by(who)
+                .with_part(marks);
             self.runtime.record().fact(fact.clone());
             self.runtime.record().keep();
-            self.progress.notify(id, Update::Event(fact.with(FOLLOWED, revision.is_some())));
+            self.progress.notify(
+                id,
+                Update::Event(fact.with_part(Marks { followed: revision.is_some(), ..Marks::default() })),
+            );
         };
         record("started_by_apply", "started before the apply changes anything (`apply_first`)".to_owned());
 

@@ -20,6 +20,7 @@ use crate::plan::{Plan, sockets, together};
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
 use crate::record::state::{Cause, ChildState};
+use crate::record::typed::{Event, TreeOutcome};
 use crate::record::view::{Kind, Row, blank};
 use crate::tree::{self, Files, Options, head};
 use crate::util::diagnostic::source::is_toml;
@@ -28,9 +29,6 @@ use crate::util::input;
 use crate::util::report::{Code, Failure, print_stderr};
 use crate::util::secrets::hide;
 use crate::util::values::shell_quote;
-
-/// The field of a notice that names a tree which an apply has left out because it is still invalid.
-pub(crate) const INVALID_TREE: &str = "invalid_tree";
 
 /// A tree that is configured to start, and cannot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -202,10 +200,11 @@ impl Handle {
         // come after all starts.
         self.inbox.request_turn();
         self.wait_for_new_view(0).await;
-        let event =
-            |tree: &InvalidTree, kind, text| FactLine::note(clock::wall(), 0, &tree.id, 0, kind, text);
+        let event = |tree: &InvalidTree, event: Event<'_>, text| {
+            FactLine::new(clock::wall(), 0, &tree.id, 0, event, text)
+        };
         for tree in &applied.invalid {
-            self.record.fact(event(tree, "starting", "starting".to_owned()));
+            self.record.fact(event(tree, Event::Starting { supervisor: false }, "starting".to_owned()));
         }
 
         let then = if applied.sources().is_empty() { "start woodward again" } else { "run woodward apply" };
@@ -214,9 +213,15 @@ impl Handle {
             print_stderr(format_args!("cannot run {}: {}\nhint: {hint}", tree.id, tree.error));
 
             let cause = tree.cause();
-            let end = event(tree, "tree_ended", format!("not started: {cause}")).with("how", "gave_up");
-            let end = end.with("cause", cause.to_string()).with("failure", serde_json::json!(cause));
-            self.record.fact(end.with("hint", hint));
+            let text = cause.to_string();
+            let end = Event::TreeEnded {
+                how: Some(TreeOutcome::GaveUp),
+                exit: None,
+                cause: Some(&text),
+                failure: Some(cause),
+                hint: Some(&hint),
+            };
+            self.record.fact(event(tree, end, format!("not started: {text}")));
         }
         self.record.keep();
     }

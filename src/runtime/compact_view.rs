@@ -221,11 +221,11 @@ impl CompactView {
         let mut count = Count::default();
         let mut settled = true;
         for row in self.chunks.iter().flat_map(|chunk| chunk.iter()) {
-            let (kind, state, manual) = match row {
-                CompactRow::Plain(row) => (row.kind, row.state, false),
-                CompactRow::Full(row) => (row.kind, row.state, row.manual),
+            let (own, state) = match row {
+                CompactRow::Plain(row) => (Count::for_state(row.kind, row.state, false), row.state),
+                CompactRow::Full(row) => (Count::for_row(row), row.state),
             };
-            count += Count::for_row(kind, state, manual);
+            count += own;
             settled &= !matches!(state, State::Waiting | State::Starting | State::Backoff | State::Stopping);
         }
         (count.up, count.total, settled)

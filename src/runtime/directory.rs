@@ -192,7 +192,7 @@ pub(crate) enum Update {
 impl Handle {
     /// Makes the dispatcher use the directory.
     pub(super) fn join_directory(&self, node: &str) {
-        let trees = self.plans.load().iter().map(|plan| plan.tree.id.to_string()).collect();
+        let trees = self.plans.load().iter().map(|plan| plan.id().to_owned()).collect();
 
         self.directory.send_modify(|wanted| wanted.protected = trees);
         self.update_directory(Update::Joined(node.to_owned()));

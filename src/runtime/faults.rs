@@ -31,6 +31,7 @@ use crate::os::{Members, Os, Role, Scope, SpawnError, clock};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::span;
+use crate::record::typed;
 use crate::record::view::{Row, State};
 use crate::util::atomic_file;
 use crate::util::sync::Locked;
@@ -418,9 +419,15 @@ impl Faults {
 
     fn record_injection(&self, fault: &Fault, generation: u64, text: String) -> Done {
         let (seed, n) = fault.origin;
-        let fact =
-            FactLine::note(clock::wall(), 0, &fault.path, generation, "chaos", format!("chaos: {text}"));
-        self.0.record.fact(fact.with("fault", fault.kind.name()).with("seed", seed).with("n", n));
+        let event = typed::Event::Chaos { fault: Some(fault.kind.name()), seed: Some(seed), n: Some(n) };
+        self.0.record.fact(FactLine::new(
+            clock::wall(),
+            0,
+            &fault.path,
+            generation,
+            event,
+            format!("chaos: {text}"),
+        ));
         // Flush now, because no turn of the dispatcher may follow.
         self.0.record.keep();
         Done { generation, text }

@@ -76,7 +76,7 @@ impl Handle {
     /// Returns a plan with only the child at `path` and the supervisors above it.
     pub(crate) fn plan_excerpt(&self, path: &str) -> Option<Arc<Plan>> {
         let plans = self.plans.load();
-        Some(Arc::new(plans.iter().find(|plan| is_within(path, &plan.tree.id))?.excerpt(path)))
+        Some(Arc::new(plans.iter().find(|plan| is_within(path, plan.id()))?.excerpt(path)))
     }
 
     /// Explains the state of `path`. `zone` is the UTC offset in seconds.

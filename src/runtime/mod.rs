@@ -468,7 +468,7 @@ impl Handle {
     /// Returns the plan of the tree that contains `path`.
     pub(crate) fn plan_of(&self, path: &str) -> Option<Arc<Plan>> {
         let plans = self.plans.load();
-        let plan = plans.iter().find(|plan| crate::record::format::is_within(path, &plan.tree.id))?;
+        let plan = plans.iter().find(|plan| crate::record::format::is_within(path, plan.id()))?;
         Some(Arc::new(plan.to_plan()))
     }
 

@@ -165,8 +165,8 @@ impl Handle {
 
     fn operator(&self, path: &str, who: Who) -> Operator {
         let plans = self.plans.load();
-        let plan = plans.iter().find(|plan| is_within(path, &plan.tree.id));
-        let secrets = plan.map(|plan| plan.secrets.clone()).unwrap_or_default();
+        let plan = plans.iter().find(|plan| is_within(path, plan.id()));
+        let secrets = plan.map(|plan| plan.secrets().to_vec()).unwrap_or_default();
         Operator { record: self.record.clone(), path: path.into(), who, secrets }
     }
 }

@@ -61,7 +61,8 @@ fn in_file(applied: &Applied, source: &Source) -> Result<Programs, Refused> {
     let options = Options { vars: source.vars.clone(), ..applied.options() };
     if let Err(diagnostics) = tree::load(&source.file, &options) {
         let errors = diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
-        return Err(Refused::Broken(errors.map(ToString::to_string).collect::<Vec<_>>().join("\n")));
+        let errors: String = errors.map(|error| format!("{error}\n")).collect();
+        return Err(Refused::Broken(format!("{errors}cannot use {}: it is invalid", source.file.display())));
     }
     let text = Files::as_seen(options.files.seen()).read(&source.file).unwrap_or_default();
     Programs::from_text(&text).ok_or_else(|| not_supervisord(&source.id))

@@ -15,6 +15,7 @@ use super::view::{Exhausted, HealthRecord, Held, Kind, Limit, Row, State};
 use crate::record::fact::{probe, strategy};
 use crate::record::format::{exit, rfc3339};
 use crate::record::state::{Cause, ChildState, Moment, Wanted};
+use crate::record::typed::Standing;
 
 /// The details of a running generation that the engine does not know.
 #[derive(Default)]
@@ -40,6 +41,15 @@ impl RuntimeDetails {
 }
 
 impl Annotations {
+    /// Returns the cause and what is wanted, as the record of a child shows them. A dynamic child has no row
+    /// when its last events are recorded.
+    pub(super) fn standing(&self, path: &str, row: Option<&view::Row>, table: &WorkerTable) -> Standing {
+        let Some(row) = row else { return Standing { cause: self.cause(path).cloned(), wanted: None } };
+        let is_task = row.key.and_then(|key| table.worker(key)).is_some_and(|worker| worker.plan.task);
+
+        standing(row, shown_state(row, path, is_task), self.get(path), table)
+    }
+
     /// Builds the published form of a row. `hide` takes a path and a text, and masks the secrets in the text.
     pub(super) fn build_row(
         &self,
@@ -64,12 +74,7 @@ impl Annotations {
             Some(worker) if worker.plan.oneshot => Kind::Oneshot,
             Some(_) => Kind::Service,
         };
-        let state = match state(row.state) {
-            State::Stopped if kind == Kind::Task && has_completed(row) => State::Done,
-            // The engine keeps the child parked, but an operator has decided that it is no longer wanted.
-            State::Parked if row.stopped_by_hand && path.contains('/') => State::Stopped,
-            state => state,
-        };
+        let state = shown_state(row, &path, kind == Kind::Task);
 
         let condition = worker.and_then(|worker| worker.plan.ready.as_ref());
         let external = worker.and_then(|worker| worker.plan.external());
@@ -120,28 +125,16 @@ impl Annotations {
         let held = row
             .hold
             .map(|hold| held(hold, annotation.and_then(|annotation| annotation.operator.as_ref()), moment));
-        let change = last_change(row, state, annotation);
-        let is_success = state == State::Stopped
-            && table.has_completed(row)
-            && matches!(change, Some(Cause::Exited { .. } | Cause::Killed { .. } | Cause::Ended { .. }));
-        let wanted =
-            if row.manual || is_stopped_by_operator(row, state) || matches!(change, Some(Cause::Removed)) {
-                Wanted::Down
-            } else if is_success {
-                Wanted::Completed
-            } else if is_listening {
-                Wanted::Idle
-            } else {
-                Wanted::usual(kind, state)
-            };
+        let Standing { cause: change, wanted } = standing(row, state, annotation, table);
+        let is_success = wanted == Some(Wanted::Completed);
+        let wanted = wanted.unwrap_or(if is_listening { Wanted::Idle } else { Wanted::usual(kind, state) });
 
         let reason = match &change {
             // While an external child is up, where its provider runs matters more than why it last went down.
             _ if external.is_some() && state == State::Up => None,
-            Some(cause) if is_success && row.exit != Some(Exit::Code(0)) => {
-                Some(format!("{cause} (a normal exit)"))
+            change => {
+                change.as_ref().map(|cause| cause.describe(is_success && row.exit != Some(Exit::Code(0))))
             }
-            change => change.as_ref().map(Cause::to_string),
         };
 
         let obstacle = match (state, external.map(|external| &external.device)) {
@@ -199,6 +192,26 @@ impl Annotations {
             ..ChildState::new(whole)
         }))
     }
+}
+
+fn shown_state(row: &view::Row, path: &str, is_task: bool) -> State {
+    match state(row.state) {
+        State::Stopped if is_task && has_completed(row) => State::Done,
+        // The engine keeps the child parked, but an operator has decided that it is no longer wanted.
+        State::Parked if row.stopped_by_hand && path.contains('/') => State::Stopped,
+        state => state,
+    }
+}
+
+fn standing(row: &view::Row, state: State, annotation: Option<&Annotation>, table: &WorkerTable) -> Standing {
+    let cause = last_change(row, state, annotation);
+
+    let is_down = row.manual || is_stopped_by_operator(row, state) || matches!(cause, Some(Cause::Removed));
+    let is_success = state == State::Stopped
+        && table.has_completed(row)
+        && matches!(cause, Some(Cause::Exited { .. } | Cause::Killed { .. } | Cause::Ended { .. }));
+
+    Standing { cause, wanted: is_down.then_some(Wanted::Down).or(is_success.then_some(Wanted::Completed)) }
 }
 
 fn is_stopped_by_operator(row: &view::Row, state: State) -> bool {

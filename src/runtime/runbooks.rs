@@ -29,7 +29,7 @@ pub(super) fn find<'a>(
     view: &CompactView,
 ) -> HashMap<String, String> {
     let link = |(plan, worker): (&RunningPlan, &WorkerRef)| {
-        worker.runbook.as_ref().map(|link| (worker.path.to_string(), hide(&plan.secrets, link)))
+        worker.runbook.as_ref().map(|link| (worker.path.to_string(), hide(plan.secrets(), link)))
     };
     let mut links: HashMap<String, String> = workers.into_iter().filter_map(link).collect();
     if links.is_empty() {

@@ -11,7 +11,7 @@ use woodward_engine::{Key, share};
 
 use super::path_index::{PathIndex, Paths};
 use crate::plan::external::External;
-use crate::plan::{Output, Plan, WorkerPlan};
+use crate::plan::{Failover, Output, Plan, WorkerPlan};
 
 /// A plan in compact form. `plan` has no workers and its root has no children, because both are stored
 /// separately.
@@ -31,6 +31,26 @@ impl RunningPlan {
         workers.extend(whole.into_iter().map(|worker| WorkerRef::sharing_with(worker, &mut neighbours)));
         let children = take_children(&mut plan.tree.root);
         RunningPlan { plan: Arc::new(plan), workers, worker_index: PathIndex::default(), children }
+    }
+
+    pub(super) fn id(&self) -> &str {
+        &self.plan.tree.id
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.plan.name()
+    }
+
+    pub(super) fn secrets(&self) -> &[String] {
+        &self.plan.secrets
+    }
+
+    pub(super) fn failover(&self) -> Option<&Failover> {
+        self.plan.failover.as_ref()
+    }
+
+    pub(super) fn is_placed_by_pacemaker(&self) -> bool {
+        self.plan.pacemaker.is_some()
     }
 
     /// Returns the plan without its workers and without the children of its root.
@@ -84,14 +104,14 @@ impl RunningPlan {
         Plan {
             tree,
             workers,
-            supervisors: self.supervisors.iter().filter(|it| it.path == path).cloned().collect(),
+            supervisors: self.plan.supervisors.iter().filter(|it| it.path == path).cloned().collect(),
             left_out: Vec::new(),
-            failover: self.failover.clone(),
-            pacemaker: self.pacemaker.clone(),
-            before_apply: self.before_apply.clone(),
-            secrets: self.secrets.clone(),
-            at: self.at.clone(),
-            version: self.version,
+            failover: self.plan.failover.clone(),
+            pacemaker: self.plan.pacemaker.clone(),
+            before_apply: self.plan.before_apply.clone(),
+            secrets: self.plan.secrets.clone(),
+            at: self.plan.at.clone(),
+            version: self.plan.version,
         }
     }
 
@@ -111,14 +131,6 @@ impl RunningPlan {
             count: self.workers.len(),
             path_at: |at: usize| &*self.workers[at].path,
         }
-    }
-}
-
-impl Deref for RunningPlan {
-    type Target = Plan;
-
-    fn deref(&self) -> &Plan {
-        &self.plan
     }
 }
 
@@ -203,14 +215,19 @@ pub(super) struct WorkerRef {
 
 /// A worker's plan, split into its own fields and the part that it shares with others.
 ///
-/// It dereferences to `common`, in which the fields that are stored here are empty. Use
-/// [`WorkerRef::to_plan`] to get a complete [`WorkerPlan`].
+/// It dereferences to `common`, in which the fields that differ between services are empty. Each of those is
+/// hidden by a field of the same name here. Use [`WorkerRef::to_plan`] to get a complete [`WorkerPlan`].
 pub(super) struct CompactWorker {
     pub(super) path: Arc<str>,
     pub(super) command: Command,
+    pub(super) description: InLabels,
+    pub(super) output: InLabels,
     labels: Option<Box<Labels>>,
     common: Arc<WorkerPlan>,
 }
+
+/// Stands for a field that is in [`Labels`], so that reading the empty one does not compile.
+pub(super) struct InLabels;
 
 /// The optional fields that usually differ between services, and would therefore prevent sharing.
 struct Labels {
@@ -264,12 +281,23 @@ impl WorkerRef {
         let is_any = labels.description.is_some() || labels.output.is_some() || labels.external.is_some();
         let labels = is_any.then(|| Box::new(labels));
         let common = share(plan, neighbours);
-        WorkerRef { worker: Arc::new(CompactWorker { path, command, labels, common }), users: None }
+        WorkerRef {
+            worker: Arc::new(CompactWorker {
+                path,
+                command,
+                description: InLabels,
+                output: InLabels,
+                labels,
+                common,
+            }),
+            users: None,
+        }
     }
 
     /// Rebuilds the complete plan.
     pub(super) fn to_plan(&self) -> WorkerPlan {
-        let CompactWorker { path, command, labels, common } = &*self.worker;
+        let CompactWorker { path, command, description: InLabels, output: InLabels, labels, common } =
+            &*self.worker;
         let mut whole =
             WorkerPlan { path: path.to_string(), command: command.to_argv(), ..(**common).clone() };
         if let Some(labels) = labels {

@@ -182,7 +182,7 @@ impl WorkerTable {
     /// Makes this the current plan of its tree.
     pub(super) fn commit(&mut self, renewal: KeyedPlan) {
         let KeyedPlan { plan, keys } = &renewal;
-        let before = self.unplan(&plan.tree.id);
+        let before = self.unplan(plan.id());
         for (worker, key) in plan.workers.iter().zip(keys) {
             let at = key.0 as usize;
             while self.workers.len() <= at {
@@ -200,7 +200,7 @@ impl WorkerTable {
         self.index_supervisor(&tree.id, &tree.root, &mut Vec::new());
         let gone: Vec<Unplanned> = before.into_iter().filter(|old| !self.is_planned(&old.path)).collect();
         self.unplanned.extend(gone);
-        match self.plans.iter_mut().find(|old| old.plan.tree.id == tree.id) {
+        match self.plans.iter_mut().find(|old| old.plan.id() == &*tree.id) {
             Some(old) => *old = renewal,
             None => self.plans.push(renewal),
         }
@@ -210,7 +210,7 @@ impl WorkerTable {
     pub(super) fn remove(&mut self, tree: &str) {
         let gone = self.unplan(tree);
         self.unplanned.extend(gone);
-        self.plans.retain(|old| *old.plan.tree.id != *tree);
+        self.plans.retain(|old| old.plan.id() != tree);
     }
 
     /// Takes all paths of a tree out of the current plans, and returns them.

@@ -18,7 +18,7 @@ use crate::control::target::invalid_response;
 use crate::os::clock;
 use crate::os::signal_pipe::SignalPipe;
 use crate::record::kinds::EventKind;
-use crate::record::waits::{OWN, OpenWait, WAIT};
+use crate::record::waits::OpenWait;
 use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 
@@ -57,8 +57,8 @@ pub(crate) fn stream(
             first_refusal = None;
 
             match &step {
-                Step::Fact(fact) if fact.has_kind(EventKind::Deferred) && fact.flag(OWN) => {
-                    own = fact.word(WAIT).map(str::to_owned);
+                Step::Fact(fact) if fact.has_kind(EventKind::Deferred) && fact.marks().own => {
+                    own = fact.marks().wait.map(str::to_owned);
                     own.iter().for_each(|id| cancel_on_interrupt(&endpoint.socket, id));
                 }
                 // A change that has taken effect is followed through its revisions.

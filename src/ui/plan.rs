@@ -109,6 +109,12 @@ impl PlanFormatter<'_> {
 
     /// Writes one row of the table. `depth` determines the indentation of the ID.
     fn write_row(&mut self, [wave, child, ready, within, restarts]: [&str; 5], depth: usize) {
+        let room = if within.is_empty() { READY_WIDTH + 2 + WITHIN } else { READY_WIDTH };
+        self.write_cells([wave, child, &shorten(ready, room, self.style), within, restarts], depth);
+    }
+
+    /// Like [`Self::write_row`], but lets the third cell overflow.
+    fn write_cells(&mut self, [wave, child, ready, within, restarts]: [&str; 5], depth: usize) {
         let label = match depth {
             0 => format!("{wave:>4}  {child}"),
             _ => format!("{}{wave} {child}", blanks(WAVE_WIDTH + 2 * (depth - 1))),
@@ -117,9 +123,9 @@ impl PlanFormatter<'_> {
             |text: &str, columns: usize| format!("{text}{}  ", blanks(columns.saturating_sub(width(text))));
         let mut line = pad(&label, WAVE_WIDTH + self.child_width);
         if within.is_empty() {
-            line += &pad(&shorten(ready, READY_WIDTH + 2 + WITHIN, self.style), READY_WIDTH + 2 + WITHIN);
+            line += &pad(ready, READY_WIDTH + 2 + WITHIN);
         } else {
-            line += &pad(&shorten(ready, READY_WIDTH, self.style), READY_WIDTH);
+            line += &pad(ready, READY_WIDTH);
             line += &pad(&format!("{within:>WITHIN$}"), WITHIN);
         }
         let room = WIDTH.saturating_sub(width(&line)).max(10);
@@ -188,7 +194,7 @@ impl PlanFormatter<'_> {
             .map(|left| (left.path.clone(), left.reason.clone()))
             .collect();
         for (path, reason) in left_out {
-            self.write_row(["-", format::leaf(&path), &format!("left out: {reason}"), "", ""], depth);
+            self.write_cells(["-", format::leaf(&path), &format!("left out: {reason}"), "", ""], depth);
         }
     }
 
@@ -450,7 +456,7 @@ fn ready_timeout_label(child: &Child) -> String {
 
 /// Truncates `text` to `columns` characters. A quoted text keeps its closing quote.
 fn shorten(text: &str, columns: usize, style: Style) -> String {
-    if width(text) <= columns || text.starts_with("left out") {
+    if width(text) <= columns {
         return text.to_owned();
     }
     let tail = format!("{}{}", style.ellipsis(), if text.ends_with('"') { "\"" } else { "" });

@@ -14,11 +14,12 @@ use http::Method;
 
 use crate::control::client;
 use crate::control::message::{Problem, Step};
-use crate::control::waiting::{Blocker, RowIndex, is_in_transition, next_change};
+use crate::control::waiting::{is_in_transition, next_change};
 use crate::record::condition::Report;
+use crate::record::condition::Roots;
 use crate::record::format::{is_within, parent, printable, span};
-use crate::record::kinds::EventKind;
 use crate::record::state::ChildState;
+use crate::record::typed::Event;
 use crate::record::waits::OpenWait;
 use crate::runtime::view::State;
 use crate::util::report::{self, Code, Failure};
@@ -105,10 +106,10 @@ impl WaitMonitor {
     /// Takes note of a line of the response, in which the daemon may report what it is waiting for.
     pub(crate) fn note(&self, step: &Step) {
         if let Step::Fact(fact) = step
-            && fact.has_kind(EventKind::Awaiting)
+            && let Event::Awaiting { awaited } = fact.event()
             && let Some(Subject::Paths(_, _, reported)) = &mut *self.subject.locked()
         {
-            *reported = fact.word("awaited").map(str::to_owned);
+            *reported = awaited.map(str::to_owned);
         }
     }
 
@@ -288,17 +289,15 @@ fn describe_remote_delay(socket: &Path) -> Option<Awaited> {
 
 /// Describes what the children at and below `paths` are waiting for.
 fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
-    let index = RowIndex::new(rows.iter().map(|child| &child.row));
+    let roots = Roots::new(rows);
     let is_meant =
         |row: &&ChildState| paths.is_empty() || paths.iter().any(|path| is_within(&row.path, path));
     let busy =
         rows.iter().filter(is_meant).filter(|row| is_in_transition(row) || row.state == State::Waiting);
     // A request also waits while the supervisor is busy with a sibling.
-    let siblings = paths.iter().filter_map(|path| index.child_in_transition(parent(path)?));
-    let cause = busy.map(|child| &child.row).chain(siblings).find_map(|row| match index.find_blocker(row) {
-        Blocker::InTransition(cause) => Some(Awaited::Other(next_change(cause))),
-        Blocker::Stuck(_) => None,
-    });
+    let siblings = paths.iter().filter_map(|path| roots.active_child(parent(path)?));
+    let cause = busy.chain(siblings).map(|row| roots.root_of(row)).find(|root| is_in_transition(root));
+    let cause = cause.map(|root| Awaited::Other(next_change(root)));
     let is_in_tree =
         |row: &&ChildState| paths.iter().any(|path| path.split('/').next() == row.path.split('/').next());
     // Other services of the tree may be delaying other operations.

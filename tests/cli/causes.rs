@@ -1,5 +1,7 @@
 //! `status --json` has typed causes, which survive a crash of the daemon, and `status` lists the problems.
 
+use std::collections::BTreeMap;
+
 use serde_json::{Value, json};
 
 use super::check;
@@ -129,4 +131,76 @@ fn a_hung_one_shot_keeps_its_age_across_a_crash_of_the_daemon() {
     wait_for(&bed, "t/migrate", "/state", &json!("starting"));
 
     assert!(since(&bed) < crashed, "{}", bed.row("t/migrate"));
+}
+
+#[test]
+fn status_as_json_has_the_problems_in_its_top_row() {
+    let bed = outage();
+
+    for arguments in [&["status", "--json"][..], &["status", "app", "--json"], &["status", "t/a*", "--json"]]
+    {
+        let rows: Value = serde_json::from_str(&bed.client_ok(arguments)).expect("it is JSON");
+        let problem = &rows[0]["problems"][0];
+
+        assert_eq!((&problem["path"], &problem["kind"]), (&json!("t/db"), &json!("parked")), "{rows}");
+    }
+}
+
+#[test]
+fn a_job_whose_last_run_has_failed_does_not_count_as_up() {
+    let bed = Bed::up(&format!(
+        "{TREE}[[child]]\nid = 'job'\nkind = 'oneshot'\ncommand = 'false'\nschedule = {{ at = '0 0 29 2 *' }}\n"
+    ));
+    assert_eq!(bed.row("t")["services"], json!({"up": 3, "total": 3}));
+
+    assert!(!bed.client(&["start", "job"]).status.success());
+    wait_for(&bed, "t", "/services", &json!({"up": 2, "total": 3}));
+    check(&bed, &["status"], 0, &["2 of 3 up"]);
+}
+
+#[test]
+fn status_gives_the_same_causes_once_woodward_is_dead() {
+    let mut bed = Bed::started(
+        r#"id = "t"
+        order = "dependencies"
+        child = [
+            { id = "limit", command = "false", limit = { intensity = 1, period = "10m", exhausted = "park" } },
+            { id = "sick", command = "sleep 1000", restart = "temporary", health = { exec = "false", every = "50ms", misses = 1 } },
+            { id = "declared", command = "sh -c 'exit 3'", restart = "transient", success_exit_status = [3] },
+            { id = "crashed", command = "sh -c 'exit 4'", restart = "temporary" },
+            { id = "missing", command = "./missing", limit = { intensity = 0, exhausted = "park" } },
+            { id = "stopped", command = "sleep 1000" },
+            { id = "saved", command = "sleep 1000" },
+            { id = "job", kind = "oneshot", command = "false", schedule = { at = "0 0 29 2 *" } },
+            { id = "group", child = [{ id = "member", command = "sleep 1000" }] },
+            { id = "quitter", intensity = 0, exhausted = "park", child = [
+                { id = "bystander", command = "sleep 1000" },
+                { id = "culprit", command = "sleep 1000" },
+            ] },
+        ]"#,
+    );
+    for path in ["t/stopped", "t/saved", "t/group", "t/quitter"] {
+        wait_for(&bed, path, "/state", &json!("up"));
+    }
+    bed.client_ok(&["stop", "t/stopped", "t/group", "-m", "new disk"]);
+    bed.client_ok(&["stop", "t/saved", "--save"]);
+    assert!(!bed.client(&["start", "job"]).status.success());
+    kill(bed.pid("t/quitter/culprit"), libc::SIGKILL);
+    bed.wait("every service to be down", |bed| {
+        bed.status()[1..].iter().all(|row| ["stopped", "parked", "done"].iter().any(|it| row["state"] == *it))
+    });
+
+    let standings = |rows: &[Value]| -> BTreeMap<String, Value> {
+        let standing = |row: &Value| (row["path"].to_string(), json!([row["cause"], row["wanted"]]));
+        rows.iter().map(standing).collect()
+    };
+    let live = standings(&bed.status());
+    bed.kill_keeper();
+
+    let state = bed.path().join("state").display().to_string();
+    let status = |bed: &Bed| bed.client(&["status", "--json", "--state", &state]);
+    bed.wait("the daemon to exit", |bed| status(bed).status.code() == Some(69));
+    let output = status(&bed);
+    let rows: Vec<Value> = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    assert_eq!(standings(&rows), live);
 }

@@ -156,9 +156,35 @@ fn the_alert_for_a_failed_deploy_advises_a_rollback_and_is_repeated() {
     assert_eq!(alert["problems"][0]["command"], "woodward rollback t");
     assert!(!alert["text"].to_string().contains("woodward start"), "{alert}");
     assert_eq!(message(&bed, "Still open: t/web")["severity"], "critical");
+    let why = bed.client_ok(&["why", "t/web"]);
+    assert!(why.contains("woodward rollback t") && !why.contains("woodward start"), "{why}");
 
     bed.client_ok(&["rollback", "t"]);
     assert_eq!(bed.state("t/web"), "up");
+    bed.stop();
+}
+
+#[test]
+fn a_failure_while_an_apply_waits_is_not_blamed_on_the_deploy() {
+    let tree = TREE
+        .replace("\"sleep 1000\"", "\"sleep 1000\"\nbusy = { file = 'working', max = '1h', every = '50ms' }");
+    let bed = Bed::up(&tree);
+    bed.write("working", "");
+    bed.wait("db to be busy", |bed| bed.row("t/db")["busy"] == true);
+
+    bed.write("tree.toml", &tree.replace("sleep 1000", "sleep 1002").replace("\"sleep 1001\"", "\"false\""));
+    bed.client_ok(&["apply", "--no-wait"]);
+    bed.wait("the apply to wait", |bed| bed.row("t/db")["delayed"].is_object());
+    bed.client_ok(&["signal", "t/web", "KILL"]);
+    bed.wait("the problem", |bed| list(bed)["problems"][0]["kind"] == "parked");
+
+    std::fs::remove_file(bed.path().join("working")).expect("the file exists");
+    bed.wait("the new revision to fail", |bed| bed.client_ok(&["revisions"]).contains("failed"));
+    bed.wait("web to be parked", |bed| bed.row("t/web")["state"] == "parked");
+
+    let problem = &list(&bed)["problems"][0];
+    assert_eq!(problem["summary"], "t/web is parked");
+    assert_eq!(problem["next_step"], "woodward why t/web");
     bed.stop();
 }
 

@@ -2,15 +2,17 @@
 //! runs of jobs, and the deploy behind a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::iter::successors;
+
+use woodward_engine::{Exit, Reason};
 
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::{FAILED_FOR, Tracker};
 use crate::record::condition::{Condition, Fault, ProblemKind, tree_failure_cause};
 use crate::record::fact::FactLine;
-use crate::record::format::{is_within, parent, range_within};
+use crate::record::format::{is_within, range_within, with_ancestors};
 use crate::record::kinds::EventKind;
-use crate::record::meaning::{Failure, Meaning};
+use crate::record::meaning::Meaning;
+use crate::record::typed::{Event, External, RevisionCause, RevisionState};
 
 /// A service that exits sooner than this after it was ready, in milliseconds, has not been of use.
 const USEFUL_RUN: u64 = 10_000;
@@ -56,7 +58,10 @@ pub(super) struct EventReader {
     lost_runs: Vec<Finding>,
     /// The applied revision of each tree, unless it has become live.
     deploys: BTreeMap<String, u64>,
-    /// The paths that those revisions have added or changed.
+    /// The paths that those revisions add or change.
+    changed: BTreeSet<String>,
+    /// Those of the paths that have been started since. Until then, a child runs the
+    /// previous revision, for example while the apply waits for it because it is busy.
     deployed: BTreeSet<String>,
     /// The trees of those revisions that have no other revision to go back to.
     without_rollback: BTreeSet<String>,
@@ -71,14 +76,20 @@ impl EventReader {
         self.last_seq = event.seq;
 
         let kind = event.event_kind();
+        // This comes first, because a start resets the notes about the previous run.
+        self.read_change(kind, event, tracker);
         self.read_run(kind, event, now, tracker);
         self.read_job(kind, event, now, tracker);
-        self.read_change(kind, event, tracker);
         self.read_host(kind, event);
     }
 
     fn notes(&mut self, path: &str) -> &mut Notes {
         self.services.entry(path.to_owned()).or_default()
+    }
+
+    /// Returns whether the last run of a child at or below `top` has failed.
+    fn is_failing(&self, top: &str) -> bool {
+        range_within(&self.services, top).any(|(path, notes)| is_within(path, top) && notes.failure.is_some())
     }
 
     fn read_run(&mut self, kind: EventKind, event: &FactLine, now: u64, tracker: &mut Tracker) {
@@ -118,7 +129,9 @@ impl EventReader {
                 tracker.note_crash(now, restarts_often(path, "it keeps growing past its memory mark"));
             }
             // Work that was cut on another host is a problem of that host.
-            (EventKind::OutOfMemory | EventKind::BusyExpired, _) if !event.flag("elsewhere") => {
+            (EventKind::OutOfMemory | EventKind::BusyExpired, _)
+                if event.event() != (Event::BusyExpired { elsewhere: true }) =>
+            {
                 let kind = if kind == EventKind::OutOfMemory {
                     ProblemKind::OutOfMemory
                 } else {
@@ -135,7 +148,7 @@ impl EventReader {
         let path = &event.path;
 
         match kind {
-            EventKind::JobMissed if !event.flag("planned") => {
+            EventKind::JobMissed if matches!(event.event(), Event::JobMissed { planned: false, .. }) => {
                 tracker.note_event(
                     now,
                     Fault::new(path, ProblemKind::JobMissed, false, format!("It {}.", event.text)).into(),
@@ -169,16 +182,23 @@ impl EventReader {
             EventKind::Restart if !is_unplanned(event) => tracker.note_repair(path),
             EventKind::StartedByApply | EventKind::RestartedByApply => {
                 tracker.note_repair(path);
+                self.changed.insert(path.clone());
+            }
+            // A child that was failing before it got the new revision would fail after a rollback too.
+            EventKind::Starting if self.changed.contains(path) && !self.is_failing(path) => {
                 self.deployed.insert(path.clone());
             }
-            EventKind::Applied => {
-                match event.number("revision").filter(|_| event.word("cause") == Some("apply")) {
-                    Some(number) => drop(self.deploys.insert(path.clone(), number)),
-                    None => drop(self.deploys.remove(path)),
+            EventKind::Applied => match event.event() {
+                Event::Applied { revision: Some(number), cause: Some(RevisionCause::Apply), .. } => {
+                    self.deploys.insert(path.clone(), number);
                 }
-            }
-            EventKind::Revision if event.word("state") == Some("live") => {
+                _ => _ = self.deploys.remove(path),
+            },
+            EventKind::Revision
+                if matches!(event.event(), Event::Revision { state: Some(RevisionState::Live), .. }) =>
+            {
                 self.deploys.remove(path);
+                self.changed.retain(|changed| !is_within(changed, path));
                 self.deployed.retain(|changed| !is_within(changed, path));
             }
             _ => {}
@@ -188,7 +208,7 @@ impl EventReader {
     fn read_host(&mut self, kind: EventKind, event: &FactLine) {
         let path = &event.path;
         // Services may share a log file, so the path does not identify what cannot be written.
-        let key = |kind: ProblemKind| (kind, event.word("subject").unwrap_or_default().to_owned());
+        let key = |kind: ProblemKind| (kind, event.marks().subject.unwrap_or_default().to_owned());
 
         match kind {
             EventKind::DaemonStarted => {
@@ -248,7 +268,7 @@ impl EventReader {
     /// Names the deploy in a fault of a service that it has changed. Starting that service again would not
     /// help.
     fn with_deploy(&self, mut finding: Finding) -> Finding {
-        let paths = || successors(Some(finding.culprit.as_str()), |path| parent(path));
+        let paths = || with_ancestors(&finding.culprit);
         let deploy = paths().last().and_then(|tree| self.deploys.get_key_value(tree));
         let Some((tree, number)) = deploy.filter(|_| paths().any(|path| self.deployed.contains(path))) else {
             return finding;
@@ -260,6 +280,7 @@ impl EventReader {
         finding.headline = Some(format!("{} after the deploy of revision {number}", finding.summary()));
         if !self.without_rollback.contains(tree) {
             finding.advice = Some(Advice { command, text });
+            finding.fault.needs_rollback = true;
         }
 
         finding
@@ -294,8 +315,8 @@ impl Notes {
     fn fail(&mut self, event: &FactLine, now: u64) {
         self.failure = Some(event.outcome().to_owned());
         self.is_bug =
-            event.number("exit_signal").is_some_and(|signal| BUG_SIGNALS.contains(&(signal as i32)));
-        self.is_remote = event.word("provider").is_some();
+            matches!(event.exit_status(), Some(Exit::Signal(signal)) if BUG_SIGNALS.contains(&signal));
+        self.is_remote = event.part::<External<'_>>().provider.is_some();
 
         let was_useful = self.ready.is_some_and(|at| now >= at + USEFUL_RUN);
         self.useless_since = self.useless_since.filter(|_| !was_useful).or(Some(now));
@@ -351,13 +372,13 @@ fn lost_run(path: &str, cause: &str) -> Finding {
     }
 }
 
-/// Returns whether a process has exited successfully, or because it was stopped on request.
-fn is_orderly(end: &FactLine) -> bool {
-    match end.meaning() {
-        Meaning::Stopped => true,
-        Meaning::Failure(Failure::Unhealthy | Failure::TimedOut) => false,
-        _ => end.has_exited_successfully(),
-    }
+/// Returns whether an exit is no failure. A supervisor that gives up exits with the normal reason `shutdown`,
+/// so that reason counts only on request or with a status of 0.
+fn is_orderly(event: &FactLine) -> bool {
+    event.exit().is_some_and(|end| {
+        end.failure().is_none()
+            && (end.asked || end.reason == Some(Reason::Normal) || end.exit == Some(Exit::Code(0)))
+    })
 }
 
 fn is_unplanned(restart: &FactLine) -> bool {
@@ -367,6 +388,39 @@ fn is_unplanned(restart: &FactLine) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::typed::End;
+
+    #[test]
+    fn only_a_fault_that_began_with_the_new_revision_is_blamed_on_the_deploy() {
+        let applied =
+            || Event::Applied { revision: Some(2), cause: Some(RevisionCause::Apply), pending: false };
+        let changed = || Event::RestartedByApply { changed: None };
+        let start = || Event::Starting { supervisor: false };
+        let crash = || Event::Ended { end: End { exit: Some(Exit::Code(1)), ..End::default() } };
+
+        for (events, is_blamed) in [
+            (vec![changed(), start(), crash()], true),
+            (vec![changed(), start(), crash(), start(), crash()], true),
+            (vec![changed(), crash()], false),
+            (vec![crash(), changed(), start(), crash()], false),
+            (vec![crash(), start(), changed(), start(), crash()], true),
+        ] {
+            let mut reader = EventReader::default();
+            for (path, event) in
+                [("t", applied())].into_iter().chain(events.iter().map(|it| ("t/a", it.clone())))
+            {
+                let line = FactLine {
+                    seq: reader.last_seq + 1,
+                    ..FactLine::new(0, 1, path, 1, event, String::new())
+                };
+                reader.read(&line, 0, &mut Tracker::default());
+            }
+
+            let finding =
+                reader.with_deploy(Fault::new("t/a", ProblemKind::Parked, true, String::new()).into());
+            assert_eq!(finding.needs_rollback, is_blamed, "{events:?}");
+        }
+    }
 
     #[test]
     fn notes_about_a_removed_service_are_dropped() {

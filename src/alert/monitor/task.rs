@@ -27,6 +27,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::{is_within, span};
 use crate::record::kinds::EventKind;
 use crate::record::problems::{ProblemList, Severity, Silence};
+use crate::record::typed::{Event, ProblemEntry};
 use crate::runtime::Handle;
 
 /// The interval between surveys while something is changing, and the longest delay after an event.
@@ -265,7 +266,11 @@ impl Task {
 
         let expired = self.state.silences.expire(now, wall);
         for silence in &expired {
-            self.record(note(EventKind::SilenceEnded, &silence.path, "the silence has expired".to_owned()));
+            self.record(note(
+                Event::Plain(EventKind::SilenceEnded),
+                &silence.path,
+                "the silence has expired".to_owned(),
+            ));
         }
         for event in self.events.take_lost_runs(&self.cluster.groups) {
             self.announce(event);
@@ -305,24 +310,28 @@ impl Task {
         let mut entry = problem.fault.entry(self.wall(problem.since));
         entry.affected.truncate(MAX_RECORDED_PATHS);
 
-        let event = match problem.resolution() {
-            None => note(EventKind::ProblemOpened, &entry.path, format!("problem opened: {}", entry.summary)),
+        let recorded = ProblemEntry {
+            problem: Some(problem.label.kind.clone()),
+            severity: Some(problem.label.severity),
+            since: Some(entry.since),
+            root: Some(&entry.root),
+            cause: Some(&entry.cause),
+            affected: Some(entry.affected.iter().map(String::as_str).collect()),
+        };
+
+        match problem.resolution() {
+            None => {
+                let text = format!("problem opened: {}", entry.summary);
+                note(Event::ProblemOpened { entry: recorded }, &entry.path, text)
+            }
             Some((at, _)) => {
                 let text = format!(
                     "problem closed after {}",
                     span(Duration::from_millis(at.saturating_sub(problem.since)))
                 );
-                note(EventKind::ProblemClosed, &entry.path, text).with("until", self.wall(at))
+                note(Event::ProblemClosed { entry: recorded, until: Some(self.wall(at)) }, &entry.path, text)
             }
-        };
-
-        event
-            .with("problem", problem.label.kind.name())
-            .with("severity", problem.label.severity.name())
-            .with("since", entry.since)
-            .with("root", entry.root)
-            .with("cause", entry.cause)
-            .with("affected", entry.affected)
+        }
     }
 
     fn record(&self, event: FactLine) {
@@ -352,7 +361,7 @@ impl Task {
             let since = clock::wall();
             let until = since + lasts.as_millis() as u64;
             let text = format!("alerts silenced for {} by {who}", span(lasts));
-            self.record(note(EventKind::Silenced, &path, text).wanted_by(who).with("until", until));
+            self.record(note(Event::Silenced { until: Some(until) }, &path, text).wanted_by(who));
 
             let silence = Silence { path, by: who.by.clone(), text: who.text.clone(), since, until };
             self.state.silences.add(now, silence.clone());
@@ -361,7 +370,7 @@ impl Task {
             let ended = self.state.silences.end(&path);
             for silence in &ended {
                 let text = format!("the silence was ended by {who}");
-                self.record(note(EventKind::SilenceEnded, &silence.path, text).wanted_by(who));
+                self.record(note(Event::Plain(EventKind::SilenceEnded), &silence.path, text).wanted_by(who));
             }
             ended
         };
@@ -451,6 +460,6 @@ impl Task {
     }
 }
 
-fn note(kind: EventKind, path: &str, text: String) -> FactLine {
-    FactLine::note(clock::wall(), 0, path, 0, kind.name(), text)
+fn note(event: Event<'_>, path: &str, text: String) -> FactLine {
+    FactLine::new(clock::wall(), 0, path, 0, event, text)
 }

@@ -466,9 +466,9 @@ fn after_a_repair_the_next_failure_is_news() {
 #[test]
 fn unplanned_restarts_that_recur_are_a_problem_whether_or_not_they_are_counted() {
     let crash = json!({ "exit_code": 1 });
-    let success = json!({ "exit_code": 0 });
+    let success = json!({ "exit_code": 0, "reason": "normal" });
     let counted = json!({ "count": 1, "period": 5 });
-    let long_run = json!({ "count": 0, "period": 0 });
+    let long_run = json!({ "count": 0, "period": 0, "own_limit": true });
     let external = json!({ "count": 0, "period": 5, "own_limit": true });
 
     for (uptime, end, restart, expected) in [

@@ -10,7 +10,7 @@ use crate::control::client::{Client, Endpoint};
 use crate::control::target::warn_if_silent;
 use crate::record::format::parent;
 use crate::runtime::view::Row;
-use crate::util::report::Failure;
+use crate::util::report::{Code, Failure};
 
 /// Makes `*` match only within one component of a path.
 const MATCH_OPTIONS: MatchOptions = MatchOptions {
@@ -31,6 +31,20 @@ pub struct Selection {
     pub all: bool,
 }
 
+/// Why a selection cannot be resolved.
+pub(in crate::cli) enum LocateError {
+    /// An argument matches nothing on this host.
+    Missing(Failure),
+    Other(Failure),
+}
+
+impl From<LocateError> for Failure {
+    fn from(error: LocateError) -> Failure {
+        let (LocateError::Missing(failure) | LocateError::Other(failure)) = error;
+        failure
+    }
+}
+
 impl Selection {
     /// Selects the given paths.
     #[cfg(feature = "full")]
@@ -41,6 +55,14 @@ impl Selection {
     /// Resolves the selection to full paths and their daemons, in the order given. Duplicates and paths below
     /// another selected path are dropped. Fails if any argument matches nothing.
     pub fn locate<'c>(&self, client: &'c Client) -> Result<Vec<(&'c Endpoint, String)>, Failure> {
+        Ok(self.find(client)?)
+    }
+
+    /// Like [`Selection::locate`], for a caller that looks on other hosts for what is missing here.
+    pub(in crate::cli) fn find<'c>(
+        &self,
+        client: &'c Client,
+    ) -> Result<Vec<(&'c Endpoint, String)>, LocateError> {
         let mut found: Vec<(&Endpoint, String)> = Vec::new();
         if self.all || self.paths.iter().any(|asked| is_pattern(asked)) {
             warn_if_silent(client, "its services are not affected by this command");
@@ -54,20 +76,30 @@ impl Selection {
         for asked in &self.paths {
             if !is_pattern(asked) {
                 let located = client.locate_to_change(asked);
-                found.push(located.map_err(|problem| explain_not_found(client, asked, problem))?);
+                found.push(located.map_err(|problem| {
+                    let is_missing = problem.code == Code::Usage.number() && problem.paths.is_empty();
+                    let failure = explain_not_found(client, asked, problem);
+                    if is_missing { LocateError::Missing(failure) } else { LocateError::Other(failure) }
+                })?);
                 continue;
             }
 
             let before = found.len();
             for endpoint in client.endpoints() {
-                let rows: Vec<Row> = client.get(endpoint, "/v1/status")?;
+                let rows: Vec<Row> =
+                    client.get(endpoint, "/v1/status").map_err(|it| LocateError::Other(it.into()))?;
                 let paths = rows.iter().map(|row| row.path.as_str());
-                found.extend(matching(asked, paths)?.into_iter().map(|path| (endpoint, path.to_owned())));
+                found.extend(
+                    matching(asked, paths)
+                        .map_err(LocateError::Other)?
+                        .into_iter()
+                        .map(|path| (endpoint, path.to_owned())),
+                );
             }
 
             if found.len() == before {
                 let failure = Failure::usage(format!("cannot find {asked}: no path matches this pattern"));
-                return Err(failure.hint("woodward status --all shows all paths"));
+                return Err(LocateError::Missing(failure.hint("woodward status --all shows all paths")));
             }
         }
 

@@ -395,7 +395,7 @@ pub(super) fn hint_for(host: &str, problem: &Problem) -> Option<String> {
     let hint = printable(problem.hint.as_ref()?).into_owned();
     let command = hint.strip_prefix("woodward ").and_then(|rest| rest.split(' ').next());
     Some(match command {
-        _ if names_host(host, problem) || hint.contains(" -H ") => hint,
+        _ if problem.connection.is_some() || hint.contains(" -H ") => hint,
         Some(command)
             if super::supports(command)
                 && hint.split(' ').count() <= 3 + usize::from(command == super::CLUSTER) =>
@@ -406,16 +406,9 @@ pub(super) fn hint_for(host: &str, problem: &Problem) -> Option<String> {
     })
 }
 
-/// Returns whether the problem is about the connection, in which case its message names the host.
-fn names_host(host: &str, problem: &Problem) -> bool {
-    ["cannot reach", "lost the connection to", "cannot read the response of"]
-        .iter()
-        .any(|start| problem.error.starts_with(&format!("{start} {host}:")))
-}
-
 /// Returns a host's problem as a failure that names the host.
 pub(super) fn failure_of(host: &str, problem: &Problem) -> Failure {
-    let message = if names_host(host, problem) {
+    let message = if problem.connection.is_some() {
         problem.error.clone()
     } else {
         prefixed(host, &problem.error).trim_end().to_owned()

@@ -70,10 +70,7 @@ fn by_urgency(hosts: &[Surveyed]) -> Vec<(&Surveyed, Verdict)> {
     let verdict = |host: &Surveyed| match &host.answer {
         Ok((_, survey)) => survey.verdict.clone(),
         Err(problem) => {
-            let reason = problem
-                .error
-                .strip_prefix(&format!("cannot reach {}: ", host.name))
-                .unwrap_or(&problem.error);
+            let reason = problem.connection.as_deref().unwrap_or(&problem.error);
             Some(Verdict::new(Condition::Unknown, reason.to_owned()))
         }
     };

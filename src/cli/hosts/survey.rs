@@ -7,7 +7,7 @@ use std::os::unix::net::UnixStream;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::cli::control::selection::Selection;
+use crate::cli::control::selection::{LocateError, Selection};
 use crate::control::client::Client;
 use crate::control::cluster::condition::{ClusterReport, Failsafe};
 use crate::control::hosts::preview;
@@ -175,7 +175,7 @@ fn read_daemons(
 }
 
 fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) -> Match {
-    let (paths, failure) = match Selection::from_paths(vec![asked.to_owned()]).locate(client) {
+    let (paths, failure) = match Selection::from_paths(vec![asked.to_owned()]).find(client) {
         Ok(found) => (found.into_iter().map(|(_, path)| path).collect(), None),
         Err(failure) => (Vec::new(), Some(failure)),
     };
@@ -196,9 +196,11 @@ fn find(client: &Client, survey: &mut Survey, asked: &str, only_groups: bool) ->
         }
     }
 
-    if let Some(failure) = failure {
+    if let Some(error) = failure {
+        let is_missing = matches!(error, LocateError::Missing(_));
+        let failure = crate::util::report::Failure::from(error);
         let problem = Problem { hint: failure.hint, ..Problem::with_code(failure.code, failure.message) };
-        if problem.error.starts_with("cannot find") || !found.elsewhere.is_empty() {
+        if is_missing || !found.elsewhere.is_empty() {
             found.missing = Some(problem);
         } else {
             survey.problem = Some(problem);

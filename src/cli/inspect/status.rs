@@ -112,10 +112,11 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
                     let whole = client.status(endpoint, if let [only] = &paths[..] { only } else { "" })?;
                     for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
                         let report = whole.subtree(&path);
-                        let text = if args.json {
-                            String::new()
+                        let (report, text) = if args.json {
+                            (with_problems(client, endpoint, &path, report), String::new())
                         } else {
-                            details(args, client, endpoint, &path, &report)?
+                            let text = details(args, client, endpoint, &path, &report)?;
+                            (report, text)
                         };
                         parts.push((path, report, text));
                     }
@@ -124,7 +125,7 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
             ResolvedScope::Stored { known, paths, failure: absent } => {
                 for path in paths.into_iter().filter(|path| seen.insert(path.clone())) {
                     let (last, path) = offline::locate(&known, &path)?;
-                    let report = last.report().subtree(&path);
+                    let report = last.report().subtree(&path).with_problems(last.problems());
                     let text = draw_last_known(args, last, &report, true);
                     parts.push((path, report, text));
                 }
@@ -157,7 +158,7 @@ fn show_path(args: &Args, path: Option<&str>) -> Result<StatusOutput, Failure> {
             }
 
             let text = if args.json {
-                json(&merged(absent.iter().map(LastKnown::report)))?
+                json(&merged(absent.iter().map(last_known_json)))?
             } else {
                 absent.iter().filter_map(|last| absent_tree_note(last, true)).collect()
             };
@@ -199,7 +200,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
         }
         let report = client.status(endpoint, "")?;
         if args.json {
-            everything.extend(report);
+            everything.extend(with_problems(client, endpoint, "", report));
         } else {
             let away = cluster::remote_group_lines(client, endpoint);
             if away.is_empty() || !report.rows.is_empty() {
@@ -223,7 +224,7 @@ fn show_all(args: &Args, client: &Client, is_installed: impl Fn(&str) -> bool) -
     absent.retain(|last| !last.rows.first().is_some_and(|root| is_installed(&root.path)));
     if args.json {
         let is_reported = |last: &&LastKnown| last.is_lost() || silent && last.end_event().is_none();
-        everything.extend(merged(absent.iter().filter(is_reported).map(LastKnown::report)));
+        everything.extend(merged(absent.iter().filter(is_reported).map(last_known_json)));
         return json(&everything);
     }
     pages.extend(absent.iter().filter_map(|last| absent_tree_note(last, silent)));
@@ -278,7 +279,7 @@ fn show_one(args: &Args, client: &Client, asked: &str) -> Result<String, Failure
         client.locate(asked).map_err(|problem| cluster::explain_not_found(client, asked, problem))?;
     let report = client.status(endpoint, &path)?;
     if args.json {
-        return json(&report);
+        return json(&with_problems(client, endpoint, &path, report));
     }
     details(args, client, endpoint, &path, &report)
 }
@@ -386,6 +387,15 @@ fn draw_problems(args: &Args, list: &ProblemList) -> Option<String> {
     problems::format(list, None, layout)
 }
 
+fn with_problems(client: &Client, endpoint: &Endpoint, top: &str, report: Report) -> Report {
+    let list = client.problems_beside(endpoint, top, &report);
+    report.with_problems(list)
+}
+
+fn last_known_json(last: &LastKnown) -> Report {
+    last.report().with_problems(last.problems())
+}
+
 fn json(report: &Report) -> Result<String, Failure> {
     match serde_json::to_string_pretty(report) {
         Ok(text) => Ok(text + "\n"),
@@ -411,7 +421,7 @@ fn show_last_known(
     let text = match path {
         Some(asked) => {
             let Ok((last, path)) = offline::locate(&known, asked) else { return Err(unknown) };
-            let report = last.report().subtree(&path);
+            let report = last.report().subtree(&path).with_problems(last.problems());
             if args.json {
                 json(&report)?
             } else {
@@ -420,7 +430,7 @@ fn show_last_known(
                 pages.join("\n")
             }
         }
-        None if args.json => json(&merged(known.iter().map(LastKnown::report)))?,
+        None if args.json => json(&merged(known.iter().map(last_known_json)))?,
         None => summarize_last_known(args, &known, clock::wall()),
     };
 

@@ -180,14 +180,12 @@ fn choose_subject(report: &Report, facts: &[FactLine]) -> Option<Subject> {
     }
 
     let there = |path: &str| rows.is_empty() || rows.iter().any(|row| row.path == path);
-    let happened = |fact: &&FactLine| match fact.event_kind() {
-        EventKind::Ended => !fact.flag("asked") && fact.number("exit_code") != Some(0),
-        EventKind::Restart
-        | EventKind::StartFailed
-        | EventKind::Sick
-        | EventKind::StoppedByHand
-        | EventKind::LimitExceeded => true,
-        _ => false,
+    let happened = |fact: &&FactLine| {
+        fact.is_failure()
+            || matches!(
+                fact.event_kind(),
+                EventKind::Restart | EventKind::StoppedByHand | EventKind::LimitExceeded
+            )
     };
     let last = facts.iter().filter(|fact| there(&fact.path)).rfind(happened);
     let subject = |at, path: &str| Subject { urgency: 0, at, path: path.to_owned() };

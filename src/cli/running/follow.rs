@@ -10,10 +10,9 @@ use crate::control::waiting::describe;
 use crate::os::clock;
 use crate::plan::diff::Effect;
 use crate::record::format::printable;
+use crate::record::typed::{Marks, Notice};
 use crate::runtime::apply::{Forecast, PathForecast, What};
-use crate::runtime::apply_first;
-use crate::runtime::boot::INVALID_TREE;
-use crate::runtime::changes::{FOLLOWED, Listed, NOTICE};
+use crate::runtime::changes::Listed;
 use crate::runtime::values::ChangedValue;
 use crate::runtime::view::{Kind, Row, State};
 use crate::ui::own_wait;
@@ -105,15 +104,16 @@ impl<'a> Follower<'a> {
     fn step(&mut self, step: Step) -> String {
         self.wait.note(&step);
         self.has_outcome |= matches!(step, Step::Outcome { .. });
-        self.has_invalid_tree |= matches!(&step, Step::Fact(fact) if fact.word(INVALID_TREE).is_some());
+        self.has_invalid_tree |=
+            matches!(&step, Step::Fact(fact) if fact.part::<Notice<'_>>().invalid_tree.is_some());
         if let Step::Fact(fact) = &step
-            && let (true, Some(number)) = (fact.flag(FOLLOWED), fact.number("revision"))
+            && let Marks { followed: true, revision: Some(number), .. } = fact.marks()
         {
             self.revisions.insert(fact.path.split('/').next().unwrap_or_default().to_owned(), number);
         }
         match step {
             Step::Forecast(forecast) => self.forecast(forecast),
-            Step::Fact(fact) if fact.flag(apply_first::KEY) => {
+            Step::Fact(fact) if fact.marks().apply_first => {
                 self.wait.waiting_for(format!("{} to finish", fact.path));
                 self.style.for_locale(&format!("{}  {}\n", fact.path, fact.text))
             }
@@ -122,9 +122,9 @@ impl<'a> Follower<'a> {
                 let open = self.close_line();
                 self.style.for_locale(&format!("{open}{}  {}\n", fact.path, printable(&fact.text)))
             }
-            Step::Fact(fact) if fact.flag(FOLLOWED) || fact.flag(NOTICE) => {
+            Step::Fact(fact) if fact.marks().followed || fact.part::<Notice<'_>>().notice => {
                 let open = self.close_line();
-                let label = if fact.flag(NOTICE) { "note: " } else { "" };
+                let label = if fact.part::<Notice<'_>>().notice { "note: " } else { "" };
                 self.style.for_locale(&format!("{open}{label}{}\n", printable(&fact.text)))
             }
             step => self.progress(step),
@@ -157,6 +157,7 @@ impl<'a> Follower<'a> {
         let path = self.endpoint.daemon.trees.first().map(String::as_str).unwrap_or_default();
         let printer =
             self.printer.get_or_insert_with(|| ProgressPrinter::new("apply", path, output.wait, style));
+        printer.leaves_out_up = true;
 
         // Without a heading, the lines would appear to come from the release that was just restored.
         let heading = match &step {
@@ -170,7 +171,6 @@ impl<'a> Follower<'a> {
         match step {
             Step::Outcome { path, row: Some(row), problem, .. } if output.wait && row.state == State::Up => {
                 // A running root does not mean that its services are up, so the summary is made later.
-                let text = text.strip_suffix(&format!("{path} is up\n")).unwrap_or(&text).to_owned();
                 self.running.push((path, problem.is_none()));
                 text
             }

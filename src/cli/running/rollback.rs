@@ -11,7 +11,7 @@ use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
 use crate::control::target::Target;
 use crate::record::format::printable;
-use crate::runtime::changes::OLDER_VARIABLES;
+use crate::record::typed::Notice;
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
 
@@ -96,8 +96,9 @@ fn question_about_environment(client: &Client, endpoint: &Endpoint, uri: &str) -
     let mut names = None;
     let previewed = client.stream(&Method::POST, vec![(endpoint, format!("{uri}&dry_run=true"))], |json| {
         if let Ok(Step::Fact(fact)) = serde_json::from_str(json) {
-            number = number.or(fact.number("rollback_to"));
-            names = names.take().or(fact.word(OLDER_VARIABLES).map(str::to_owned));
+            let notice: Notice<'_> = fact.part();
+            number = number.or(notice.rollback_to);
+            names = names.take().or(notice.older_variables.map(str::to_owned));
         }
         Ok(())
     });

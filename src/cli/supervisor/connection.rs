@@ -14,6 +14,7 @@ use crate::import::supervisord::own::OwnSettings;
 use crate::os::clock;
 use crate::record::format::from_rfc3339;
 use crate::record::state::{Cause, ChildState};
+use crate::record::typed::{Event, ProgramError};
 use crate::runtime::programs::Listing;
 use crate::runtime::view::State;
 use crate::util::report::Code;
@@ -86,6 +87,13 @@ fn state_of(process: &Process, row: Option<&ChildState>) -> &'static str {
     }
 }
 
+/// Why a command has failed for one process.
+pub enum CommandError {
+    Program(ProgramError),
+    /// The daemon's message.
+    Other(String),
+}
+
 impl Connection {
     /// Connects to `socket`, or to the socket that `file` names, or to the daemon that runs `file`. Unless
     /// the file `is_given`, the only daemon that runs any supervisord configuration will do.
@@ -151,19 +159,33 @@ impl Connection {
         &self,
         command: &str,
         processes: &[&Info<'_>],
-    ) -> Result<HashMap<String, String>, Problem> {
+    ) -> Result<HashMap<String, CommandError>, Problem> {
         let request =
             |info: &&Info<'_>| (&self.endpoint, format!("/v1/{command}path={}", encode(&info.process.path)));
-        let unanswered =
-            |info: &&Info<'_>| (info.process.path.clone(), "the daemon did not answer".to_owned());
-        let mut errors: HashMap<String, String> = processes.iter().map(unanswered).collect();
+        let unanswered = |info: &&Info<'_>| {
+            (info.process.path.clone(), CommandError::Other("the daemon did not answer".to_owned()))
+        };
+        let mut errors: HashMap<String, CommandError> = processes.iter().map(unanswered).collect();
+        let mut program_errors = HashMap::new();
+
         // The batches stay below the usual limit on open files, and below the daemon's limit on connections.
         let batch_size = if nix::unistd::geteuid().is_root() { 500 } else { 100 };
         for batch in processes.chunks(batch_size) {
             self.client.stream(&Method::POST, batch.iter().map(request).collect(), |line| {
-                if let Ok(Step::Outcome { path, problem, .. }) = serde_json::from_str(line) {
-                    errors.remove(&path);
-                    errors.extend(problem.map(|problem| (path, problem.error)));
+                match serde_json::from_str(line) {
+                    Ok(Step::Fact(fact)) => {
+                        if let Event::StartFailed { program, .. } = fact.event() {
+                            program_errors.insert(fact.path.clone(), program);
+                        }
+                    }
+                    Ok(Step::Outcome { path, problem, .. }) => {
+                        errors.remove(&path);
+                        let program = program_errors.remove(&path).flatten().map(CommandError::Program);
+                        errors.extend(
+                            problem.map(|it| (path, program.unwrap_or(CommandError::Other(it.error)))),
+                        );
+                    }
+                    _ => {}
                 }
                 Ok(())
             })?;

@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 
 use http::Method;
 
-use super::connection::{Connection, Info, age, full_name};
+use super::connection::{CommandError, Connection, Info, age, full_name};
 use super::print_line;
 use crate::control::client::encode;
 use crate::control::message::Problem;
@@ -14,6 +14,7 @@ use crate::os::clock;
 use crate::record::Line;
 use crate::record::format::from_rfc3339;
 use crate::record::state::Cause;
+use crate::record::typed::ProgramError;
 use crate::util::report;
 use crate::util::values::quantities;
 
@@ -28,8 +29,17 @@ struct Selection<'a, 'c> {
     is_many: bool,
 }
 
-/// Resolves `all`, `GROUP:*`, `GROUP:PROCESS` or `PROCESS`. The error is the line to print.
-fn select<'a, 'c>(all: &'a [Info<'c>], name: &str) -> Result<Selection<'a, 'c>, String> {
+/// A name that matches nothing. It displays as the line that supervisorctl prints.
+#[derive(Debug, thiserror::Error)]
+enum Unknown {
+    #[error("{0}: ERROR (no such group)")]
+    Group(String),
+    #[error("{0}: ERROR (no such process)")]
+    Process(String),
+}
+
+/// Resolves `all`, `GROUP:*`, `GROUP:PROCESS` or `PROCESS`.
+fn select<'a, 'c>(all: &'a [Info<'c>], name: &str) -> Result<Selection<'a, 'c>, Unknown> {
     let (group, process) = name.split_once(':').unwrap_or((name, name));
     let is_many = name == "all" || name.contains(':') && matches!(process, "" | "*");
     let is_meant =
@@ -37,8 +47,8 @@ fn select<'a, 'c>(all: &'a [Info<'c>], name: &str) -> Result<Selection<'a, 'c>, 
     let processes: Vec<&Info<'_>> = all.iter().filter(is_meant).collect();
     match (processes.is_empty() && name != "all", is_many) {
         (false, _) => Ok(Selection { processes, is_many }),
-        (true, true) => Err(format!("{group}: ERROR (no such group)")),
-        (true, false) => Err(format!("{}: ERROR (no such process)", full_name(group, process))),
+        (true, true) => Err(Unknown::Group(group.to_owned())),
+        (true, false) => Err(Unknown::Process(full_name(group, process))),
     }
 }
 
@@ -113,11 +123,20 @@ struct Command<'a> {
     inapplicable: (&'a str, u8),
     /// The exit code for an unknown group.
     unknown_group: u8,
-    /// Translates an error of the daemon.
+    /// Translates an error of the daemon that is not about the program.
     failure: fn(&str) -> (&str, u8),
 }
 
 impl Command<'_> {
+    /// Returns supervisorctl's words and exit code for an error.
+    fn describe<'e>(&self, error: &'e CommandError) -> (&'e str, u8) {
+        match error {
+            CommandError::Program(ProgramError::NotFound) => ("no such file", 1),
+            CommandError::Program(ProgramError::NotExecutable) => ("file is not executable", 1),
+            CommandError::Other(message) => (self.failure)(message),
+        }
+    }
+
     fn run(&self, connection: &Connection, names: &[&str]) -> Result<u8, Problem> {
         let mut code = 0;
         for name in or_all(names) {
@@ -125,7 +144,7 @@ impl Command<'_> {
             let Selection { mut processes, is_many } = match select(&all, name) {
                 Ok(selection) => selection,
                 Err(line) => {
-                    code = if line.ends_with("group)") { self.unknown_group } else { 1 };
+                    code = if matches!(line, Unknown::Group(_)) { self.unknown_group } else { 1 };
                     print_line(line);
                     continue;
                 }
@@ -146,7 +165,7 @@ impl Command<'_> {
             // supervisorctl reports errors that it finds at once before those that take a failed run.
             let mut results: Vec<_> = processes
                 .iter()
-                .map(|info| (info, errors.get(&info.process.path).map(|it| (self.failure)(it))))
+                .map(|info| (info, errors.get(&info.process.path).map(|error| self.describe(error))))
                 .collect();
             results.sort_by_key(|(_, failure)| failure.is_some_and(|(_, status)| status == 7));
             for (info, failure) in results {
@@ -174,11 +193,7 @@ pub(super) fn start(connection: &Connection, names: &[&str]) -> Result<u8, Probl
         done: "started",
         inapplicable: ("already started", 0),
         unknown_group: 2,
-        failure: |error| match error {
-            _ if error.contains(": not found") => ("no such file", 1),
-            _ if error.contains(": not executable") => ("file is not executable", 1),
-            _ => ("spawn error", 7),
-        },
+        failure: |_| ("spawn error", 7),
     };
     command.run(connection, names)
 }

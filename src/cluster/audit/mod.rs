@@ -22,6 +22,7 @@ use serde::Serialize;
 
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
+use crate::record::typed::{Event, OrNull};
 
 /// The event log of one node.
 #[derive(Clone, Debug)]
@@ -146,10 +147,10 @@ impl Auditor<'_> {
             let open = lives.last_mut().filter(|life| life.until.is_none() && life.at_the_latest.is_none());
             match (fact.event_kind(), open) {
                 (EventKind::GroupStarting, _) if own => {
-                    let Some(epoch) = fact.number("epoch") else { continue };
+                    let Some(epoch) = fact.epoch() else { continue };
                     lives.push(EpochRun {
                         epoch,
-                        node: fact.word("node").unwrap_or(&record.node).to_owned(),
+                        node: fact.marks().node.unwrap_or(&record.node).to_owned(),
                         record: of,
                         from: fact.at,
                         until: None,
@@ -161,7 +162,7 @@ impl Auditor<'_> {
                 // This event names its epoch, so it overrides an end that was inferred from other events. Two
                 // machines may have shared this node name.
                 (EventKind::GroupDown, _) if own => {
-                    let epoch = fact.number("epoch");
+                    let epoch = fact.epoch();
                     let ended = |life: &&mut EpochRun| Some(life.epoch) == epoch && life.until.is_none();
                     if let Some(life) = lives.iter_mut().rfind(ended) {
                         (life.until, life.lines.1, life.how) = (Some(fact.at), Some(n), fact.text.clone());
@@ -176,7 +177,7 @@ impl Auditor<'_> {
                     life.how = "has no recorded stop, but its node rejoined later".to_owned();
                 }
                 (EventKind::DaemonStarted, open) => {
-                    let now = fact.word("boot").map(str::to_owned);
+                    let now = fact.boot().map(str::to_owned);
                     if let Some(life) = open.filter(|_| boot.is_some() && now.is_some() && boot != now) {
                         (life.at_the_latest, life.lines.1) = (Some(fact.at), Some(n));
                         life.how = "has no recorded stop, but its node rebooted later".to_owned();
@@ -244,10 +245,9 @@ impl Auditor<'_> {
     fn was_handed_over(&self, a: &EpochRun, b: &EpochRun) -> bool {
         let Some(end) = a.lines.1 else { return false };
         self.records[a.record].facts[end..].iter().any(|fact| {
-            let epoch = fact.number("epoch").unwrap_or_default();
-            fact.has_kind(EventKind::GroupGiven)
+            let epoch = fact.epoch().unwrap_or_default();
+            matches!(fact.event(), Event::GroupGiven { from: OrNull(Some(from)), .. } if from == a.node)
                 && fact.path == self.group
-                && fact.word("from") == Some(&a.node)
                 && epoch > a.epoch
                 && epoch <= b.epoch
         })
@@ -257,12 +257,10 @@ impl Auditor<'_> {
     /// empty string.
     fn describe_silence(&self, a: &EpochRun, b: &EpochRun) -> String {
         let facts = &self.records[b.record].facts[..=b.lines.0];
-        let dead = facts.iter().rev().find(|fact| {
-            fact.has_kind(EventKind::NodeDead)
-                && fact.word("about") == Some(&a.node)
-                && fact.number("silent").is_some()
+        let silent = facts.iter().rev().find_map(|fact| match fact.event() {
+            Event::NodeDead { about, silent } if about == Some(&a.node) => silent,
+            _ => None,
         });
-        let silent = dead.and_then(|fact| fact.number("silent"));
         silent.map_or(String::new(), |ms| {
             format!(
                 "; {} had seen no heartbeat from {} for {ms} ms, which is longer than the lease",
@@ -316,9 +314,7 @@ impl Clocks {
             for (b, of_b) in records.iter().enumerate().filter(|(b, _)| *b != a) {
                 let given = |record: &NodeLog| -> BTreeMap<(String, u64), u64> {
                     let given = record.facts.iter().filter(|fact| fact.has_kind(EventKind::GroupGiven));
-                    given
-                        .filter_map(|fact| Some(((fact.path.clone(), fact.number("epoch")?), fact.at)))
-                        .collect()
+                    given.filter_map(|fact| Some(((fact.path.clone(), fact.epoch()?), fact.at))).collect()
                 };
                 let (of_a, of_b) = (given(of_a), given(of_b));
                 let mut ahead: Vec<i64> = of_a

@@ -14,6 +14,7 @@ use std::collections::{HashMap, HashSet};
 use super::NodeLog;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
+use crate::record::typed::Event;
 
 /// Merges `sources` into one log per node. A source may repeat events of other sources or of itself.
 pub fn merge_by_node(sources: Vec<Vec<FactLine>>) -> Vec<NodeLog> {
@@ -48,7 +49,7 @@ struct KeyedEvent {
 
 /// Splits a source wherever another log begins in it. Returns nothing if the source has no cluster events.
 fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
-    let name = |fact: &FactLine| fact.word("node").filter(|_| is_cluster_event(fact)).map(str::to_owned);
+    let name = |fact: &FactLine| fact.marks().node.filter(|_| is_cluster_event(fact)).map(str::to_owned);
     let Some(node) = source.iter().rev().find_map(name) else { return Vec::new() };
     let mut parts = Vec::new();
     let mut part = Vec::<FactLine>::new();
@@ -58,7 +59,7 @@ fn split_into_segments(source: Vec<FactLine>) -> Vec<Segment> {
     let mut back = None;
     for fact in source {
         let before = part.last().filter(|last| last.at > fact.at);
-        let numbers = before.is_some_and(|last| last.seq > fact.seq) && !begins_a_boot(&fact);
+        let numbers = before.is_some_and(|last| last.seq > fact.seq) && !fact.begins_run();
         back = before.map(|_| part.len()).or(back);
         let again = tracker.is_repeat(&fact);
         if again || back.is_some() && (numbers || tracker.is_out_of_order(&fact)) {
@@ -104,15 +105,11 @@ impl SegmentTracker {
 }
 
 fn epoch_or_term(fact: &FactLine) -> Option<u64> {
-    match fact.event_kind() {
-        EventKind::GroupStarting | EventKind::GroupDown => fact.number("epoch"),
-        EventKind::ClusterJoined => fact.number("term"),
+    match fact.event() {
+        Event::GroupStarting { epoch } | Event::GroupDown { epoch, .. } => epoch,
+        Event::ClusterJoined { term } => term,
         _ => None,
     }
-}
-
-fn begins_a_boot(fact: &FactLine) -> bool {
-    fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows")
 }
 
 /// Returns whether the event comes from the daemon's cluster task.
@@ -123,14 +120,16 @@ fn is_cluster_event(fact: &FactLine) -> bool {
 /// Returns whether the event can occur only once: terms and epochs are numbered, and each daemon numbers its
 /// events.
 fn is_unique(fact: &FactLine) -> bool {
-    is_cluster_event(fact) && (fact.number("epoch").is_some() || fact.number("term").is_some())
+    fact.epoch().is_some()
+        || matches!(
+            fact.event(),
+            Event::ClusterJoined { term: Some(_) } | Event::TermOver { term: Some(_), .. }
+        )
 }
 
 fn identity_key(fact: &FactLine) -> String {
-    let mut timeless = FactLine { at: 0, ..fact.clone() };
-    timeless.fields.remove("until");
     // Serializing plain values cannot fail.
-    serde_json::to_string(&timeless).unwrap_or_default()
+    serde_json::to_string(&fact.without_times()).unwrap_or_default()
 }
 
 impl Segment {
@@ -138,7 +137,7 @@ impl Segment {
         let mut boot = None;
         let note = |fact: FactLine| {
             if fact.has_kind(EventKind::DaemonStarted) {
-                boot = fact.word("boot").map(str::to_owned);
+                boot = fact.boot().map(str::to_owned);
             }
             KeyedEvent { key: identity_key(&fact), fact, boot: boot.clone() }
         };
@@ -180,7 +179,7 @@ impl Segment {
         let mut by = common.iter().max().map_or(0, |(_, by)| *by);
         let mut behind = Vec::new();
         for (mut noted, place) in other.facts.into_iter().zip(places).rev() {
-            let begins_a_boot = begins_a_boot(&noted.fact);
+            let begins_a_boot = noted.fact.begins_run();
             match place {
                 Some(place) => {
                     if let Some(ahead) = common.get(&place) {

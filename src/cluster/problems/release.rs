@@ -6,10 +6,9 @@ use woodward_engine::cluster::{Fact, Group, Name, Register, View};
 
 use super::{GENERAL, after, is_alive, texts};
 use crate::alert::monitor::finding::{Finding, Survey, key_of};
-use crate::record::condition::Condition;
-use crate::record::condition::ProblemKind;
+use crate::record::condition::{Condition, ProblemKind};
 use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
+use crate::record::typed::Event;
 use crate::runtime::applied::Source;
 use crate::util::secrets::hide_value;
 
@@ -47,8 +46,7 @@ impl ReleaseChange {
         let ReleaseChange { group, from, to, .. } = self;
         let text = format!("changes its release: {to} has {} than {from}", self.release());
 
-        let event = FactLine::note(at, 0, group, 0, EventKind::ReleaseChanged.name(), text);
-        event.with("from", &**from).with("to", &**to)
+        FactLine::new(at, 0, group, 0, Event::ReleaseChanged { from: Some(from), to: Some(to) }, text)
     }
 
     /// Adds the change to the alert about a failover. Other moves get one too, unless an operator chose the

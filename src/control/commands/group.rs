@@ -19,6 +19,7 @@ use crate::control::message::{Problem, Step};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
+use crate::record::typed::Marks;
 use crate::runtime::Impact;
 use crate::runtime::verdict::{Goal, Judge, Phase};
 use crate::runtime::view::State;
@@ -142,7 +143,7 @@ impl<H: DaemonApi> CommandTask<H> {
                     );
                     let event =
                         FactLine::note(clock::wall(), 0, &self.path, 0, EventKind::GroupActive.name(), text);
-                    self.send(&Step::Fact(event.with("remote", true))).await;
+                    self.send(&Step::Fact(event.with_part(Marks { remote: true, ..Marks::default() }))).await;
                     return Ok(Placement::Elsewhere);
                 }
                 Some(_) if is_retained(part) => return Err(cannot("an operator has stopped it again")),

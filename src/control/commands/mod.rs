@@ -27,7 +27,7 @@ use crate::record::Line;
 use crate::record::format::parent;
 use crate::record::kinds::EventKind;
 use crate::record::waits::{OpenWait, WaitKind};
-use crate::runtime::busy::{Deferral, Interruption, Operation, STOPPING, Update};
+use crate::runtime::busy::{Cancellation, Deferral, Interruption, Operation, Update};
 use crate::runtime::verdict::{Goal, Judge, Phase, Proof, Uptimes};
 use crate::runtime::{Closed, Impact, InstanceError, ServiceAction, ServiceActionError, Who};
 use crate::util::report::{Code, Failure};
@@ -225,7 +225,7 @@ enum CommandError {
     ServiceAction(ServiceActionError),
     Saving(Failure),
     /// Its wait for busy services has ended for this reason.
-    Cancelled(String),
+    Cancelled(Cancellation),
     /// The task that sent the request has panicked.
     Lost,
 }
@@ -256,7 +256,7 @@ impl CommandError {
             }
             CommandError::Saving(failure) => super::revisions::problem(failure),
             CommandError::Cancelled(why) => {
-                let code = if why == STOPPING { Code::TryAgain } else { Code::Failed };
+                let code = if why == Cancellation::Stopping { Code::TryAgain } else { Code::Failed };
                 Problem::with_code(code, format!("cannot {verb} {about}: {why}"))
             }
             CommandError::Lost => refusal::cannot(verb, about, "the daemon lost the request"),
@@ -357,7 +357,7 @@ impl<H: DaemonApi> CommandTask<H> {
         };
         if starts
             && plan.as_deref().is_some_and(is_job)
-            && let Some(problem) = refusal::of_job(verb, &self.path, &self.daemon.view())
+            && let Some(problem) = refusal::of_job(verb, &self.path, &self.daemon.states_around(""))
         {
             return self.send(&self.outcome(&self.path, Some(problem), Vec::new())).await;
         }

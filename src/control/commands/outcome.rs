@@ -16,9 +16,10 @@ use crate::control::api::DaemonApi;
 use crate::control::message::{Problem, Step};
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
-use crate::record::waits::{OWN, WAIT};
+use crate::record::typed::Marks;
 use crate::runtime::dynamic::AddedChild;
 use crate::runtime::verdict::{Announcer, EndedEarly, Judge, Phase, Target, Unmet, Verdict, is_below_any};
+use woodward_engine::Exit;
 
 /// How long a `no_wait` request waits for a refusal, which normally comes at once. After this time the
 /// request counts as accepted.
@@ -51,8 +52,8 @@ pub(super) struct Concern {
 
 impl Concern {
     fn select(&self, fact: &FactLine) -> Option<Step> {
-        if self.wait_id.is_some() && fact.word(WAIT) == self.wait_id.as_deref() {
-            return Some(Step::Fact(fact.clone().with(OWN, true)));
+        if self.wait_id.is_some() && fact.marks().wait == self.wait_id.as_deref() {
+            return Some(Step::Fact(fact.clone().with_part(Marks { own: true, ..Marks::default() })));
         }
         is_below_any(&fact.path, &self.paths).then(|| Step::Fact(fact.clone()))
     }
@@ -188,12 +189,18 @@ impl<H: DaemonApi> Follower<'_, H> {
 
         let problem: Option<Problem> = match ending {
             Ending::Abandoned => return None,
-            Ending::Done if verb == "release" => refusal::of_release(about, &task.daemon.view()),
+            Ending::Done if verb == "release" => {
+                refusal::of_release(about, &task.daemon.states_around(about))
+            }
             Ending::Done => None,
             Ending::NotCarriedOut(error) => Some(error.into_problem(verb, about, &task.path)),
-            Ending::Refused(kind) => {
-                Some(refusal::of_engine(verb, about, kind, failure.as_deref(), &task.daemon.view()))
-            }
+            Ending::Refused(kind) => Some(refusal::of_engine(
+                verb,
+                about,
+                kind,
+                failure.as_deref(),
+                &task.daemon.states_around(""),
+            )),
             Ending::EndedEarly(early) => {
                 failed = Some((about.to_owned(), early.run.generation));
                 Some(refusal::cannot(verb, about, &early.to_string()).hint(format!("woodward why {about}")))
@@ -276,7 +283,7 @@ impl SeenEvents {
             EventKind::Parked if self.exited.contains(&fact.generation) => {
                 self.failed = Some((fact.path.clone(), fact.generation));
             }
-            EventKind::Ended if fact.number("exit_code").or(fact.number("exit_signal")).is_some() => {
+            EventKind::Ended if matches!(fact.exit_status(), Some(Exit::Code(_) | Exit::Signal(_))) => {
                 self.exited.insert(fact.generation);
             }
             EventKind::StartFailed => {

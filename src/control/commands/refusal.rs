@@ -3,10 +3,11 @@
 use woodward_engine::effect::ErrorKind;
 
 use crate::control::message::Problem;
-use crate::control::waiting::{Blocker, RowIndex, describe};
-use crate::record::format::{is_within, parent};
+use crate::control::waiting::describe;
+use crate::record::condition::Roots;
+use crate::record::format::{is_within, parent, with_ancestors};
 use crate::record::state::{Cause, ChildState};
-use crate::runtime::view::{Row, State, View};
+use crate::runtime::view::{Row, State};
 use crate::util::report::Code;
 
 /// Returns the error of a command.
@@ -20,35 +21,35 @@ pub(super) fn of_engine(
     path: &str,
     kind: ErrorKind,
     failure: Option<&str>,
-    view: &View,
+    rows: &[ChildState],
 ) -> Problem {
-    let rows = RowIndex::new(view.rows());
     match kind {
         ErrorKind::StartFailed => {
-            let why = failure.or_else(|| rows.get(path)?.reason.as_deref());
+            let why = failure.or_else(|| find(rows, path)?.reason.as_deref());
             cannot(verb, path, why.unwrap_or(kind.clause())).hint(format!("woodward why {path}"))
         }
-        ErrorKind::Held => of_hold(verb, path, view, &rows),
+        ErrorKind::Held => of_hold(verb, path, rows),
         ErrorKind::Noproc if !path.contains('/') => cannot(verb, path, "the tree is not running"),
-        _ => Problem { hint: hint(kind, path, &rows), ..cannot(verb, path, kind.clause()) },
+        _ => Problem { hint: hint(kind, path, rows), ..cannot(verb, path, kind.clause()) },
     }
 }
 
 /// Explains [`ErrorKind::Held`], which stands for any decision that keeps a child down.
-fn of_hold(verb: &str, path: &str, view: &View, rows: &RowIndex<'_>) -> Problem {
+fn of_hold(verb: &str, path: &str, rows: &[ChildState]) -> Problem {
     // A deploy script's restart must not undo an operator's stop.
-    if verb == "restart" && rows.get(path).is_some_and(|row| !is_running(row)) {
+    if verb == "restart" && find(rows, path).is_some_and(|row| !is_running(row)) {
         return cannot(verb, path, "it is stopped").hint(format!("woodward start {path}"));
     }
 
-    let running = rows.get(path).filter(|row| is_running(row) && matches!(verb, "start" | "restart"));
+    let running = find(rows, path).filter(|row| is_running(row) && matches!(verb, "start" | "restart"));
     if let Some(cause) = running.and_then(|row| stuck_dependency(row, rows)) {
-        let why = format!("it could not start again, because its dependency {}", describe(cause));
+        let why = format!("it could not start again, because its dependency {}", describe(&cause));
         return cannot(verb, path, &why).hint(format!("woodward start {}", cause.path));
     }
 
-    let is_held_below = |row: &&Row| row.held.is_some() && is_running(row) && is_within(&row.path, path);
-    let held = rows.nearest_held(path).or_else(|| view.rows().find(is_held_below));
+    let is_held_below =
+        |row: &&ChildState| row.held.is_some() && is_running(row) && is_within(&row.path, path);
+    let held = nearest_held(rows, path).or_else(|| rows.iter().find(is_held_below));
     let held = held.map_or(path, |row| &row.path);
     let name = if held == path { "it" } else { held };
     cannot(verb, path, &format!("{name} is held")).hint(format!("woodward release {held}"))
@@ -56,14 +57,13 @@ fn of_hold(verb: &str, path: &str, view: &View, rows: &RowIndex<'_>) -> Problem 
 
 /// Refuses to run a job whose dependency is stopped or parked. The engine would queue the run, which would
 /// then start at some later time although the request has failed.
-pub(super) fn of_job(verb: &str, path: &str, view: &View) -> Option<Problem> {
-    let rows = RowIndex::new(view.rows());
-    let row = rows.get(path).filter(|row| matches!(row.state, State::Done | State::Stopped))?;
-    rows.get(parent(path)?).filter(|above| is_running(above))?;
+pub(super) fn of_job(verb: &str, path: &str, rows: &[ChildState]) -> Option<Problem> {
+    let row = find(rows, path).filter(|row| matches!(row.state, State::Done | State::Stopped))?;
+    find(rows, parent(path)?).filter(|above| is_running(above))?;
 
-    let cause = stuck_dependency(row, &rows)?;
+    let cause = stuck_dependency(row, rows)?;
     Some(
-        cannot(verb, path, &format!("its dependency {}", describe(cause)))
+        cannot(verb, path, &format!("its dependency {}", describe(&cause)))
             .hint(format!("woodward start {}", cause.path)),
     )
 }
@@ -77,8 +77,8 @@ pub(super) fn of_invalid_tree(verb: &str, records: &[ChildState]) -> Option<Prob
 }
 
 /// Returns an error if a hold further up keeps restarts suspended after a release.
-pub(super) fn of_release(path: &str, view: &View) -> Option<Problem> {
-    let held = &RowIndex::new(view.rows()).nearest_held(parent(path)?)?.path;
+pub(super) fn of_release(path: &str, rows: &[ChildState]) -> Option<Problem> {
+    let held = &nearest_held(rows, parent(path)?)?.path;
     Some(cannot("release", path, &format!("{held} is still held")).hint(format!("woodward release {held}")))
 }
 
@@ -86,25 +86,32 @@ fn is_running(row: &Row) -> bool {
     matches!(row.state, State::Up | State::Starting)
 }
 
+fn find<'a>(rows: &'a [ChildState], path: &str) -> Option<&'a ChildState> {
+    rows.iter().find(|row| row.path == path)
+}
+
+fn nearest_held<'a>(rows: &'a [ChildState], path: &str) -> Option<&'a ChildState> {
+    with_ancestors(path).filter_map(|path| find(rows, path)).find(|row| row.held.is_some())
+}
+
 /// Returns a direct or indirect dependency of `row` that will not come up without an operator.
-fn stuck_dependency<'a>(row: &Row, rows: &RowIndex<'a>) -> Option<&'a Row> {
+fn stuck_dependency(row: &Row, rows: &[ChildState]) -> Option<ChildState> {
     let above = parent(&row.path)?;
-    let mut needed = row.after.iter().filter_map(|id| rows.get(&format!("{above}/{id}")));
-    needed.find_map(|needed| match (needed.state, rows.find_blocker(needed)) {
-        (State::Stopped, _) => Some(needed),
-        (_, Blocker::Stuck(cause)) => Some(cause),
-        (_, Blocker::InTransition(_)) => None,
-    })
+    let roots = Roots::new(rows);
+
+    let needed = row.after.iter().filter_map(|id| roots.get(&format!("{above}/{id}")));
+    let mut causes = needed.map(|needed| roots.root_of(needed));
+    causes.find(|cause| matches!(cause.state, State::Parked | State::Stopped | State::Waiting)).cloned()
 }
 
 /// Returns the command that helps after an error from the engine.
-fn hint(kind: ErrorKind, path: &str, rows: &RowIndex<'_>) -> Option<String> {
+fn hint(kind: ErrorKind, path: &str, rows: &[ChildState]) -> Option<String> {
     match kind {
         ErrorKind::Overtaken => Some(format!("woodward why {path}")),
         ErrorKind::Noproc => {
             // Only the topmost supervisor that is down can be started.
             let is_down = |path: &&str| {
-                rows.get(path).is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
+                find(rows, path).is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
             };
             let down = std::iter::successors(parent(path), |path| parent(path)).take_while(is_down);
             let above = down.last().or(parent(path))?;

@@ -137,19 +137,17 @@ impl Transport {
         };
 
         timeout(self.timeout, ask).await.unwrap_or_else(|_| {
-            let error = format!("cannot reach {host}: no answer within {}", span(self.timeout));
-            Err(Problem::with_code(Code::TryAgain, error)
+            let why = format!("no answer within {}", span(self.timeout));
+            Err(Problem::of_connection(Code::TryAgain, &format!("cannot reach {host}"), &why)
                 .hint(format!("check the host with ssh {host} woodward status, or raise --host-timeout")))
         })
     }
 
     async fn connect(&self, host: &str) -> Result<Link, Problem> {
         let (mut ssh, stream) = self.spawn(host).map_err(|error| {
-            Problem::with_code(
-                Code::NoDaemon,
-                format!("cannot reach {host}: cannot run {}: {error}", self.ssh[0]),
-            )
-            .hint("install an ssh client, or change the setting ssh_command")
+            let why = format!("cannot run {}: {error}", self.ssh[0]);
+            Problem::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why)
+                .hint("install an ssh client, or change the setting ssh_command")
         })?;
 
         let (reader, writer) = stream.into_split();
@@ -246,7 +244,7 @@ impl Transport {
                 (why, format!("check that this works without a prompt: {command} --version"))
             }
         };
-        Problem::with_code(Code::NoDaemon, format!("cannot reach {host}: {why}")).hint(hint)
+        Problem::of_connection(Code::NoDaemon, &format!("cannot reach {host}"), &why).hint(hint)
     }
 }
 
@@ -331,12 +329,16 @@ impl Link {
     pub(crate) fn problem(&self, error: &io::Error) -> Problem {
         let host = &self.host;
         match self.lost.get() {
-            Some(why) => Problem::with_code(Code::TryAgain, format!("lost the connection to {host}: {why}"))
-                .hint(format!("woodward status -H {host}")),
-            None => {
-                Problem::with_code(Code::TryAgain, format!("cannot read the response of {host}: {error}"))
-                    .hint("install the same release of woodward on both hosts")
+            Some(why) => {
+                Problem::of_connection(Code::TryAgain, &format!("lost the connection to {host}"), why)
+                    .hint(format!("woodward status -H {host}"))
             }
+            None => Problem::of_connection(
+                Code::TryAgain,
+                &format!("cannot read the response of {host}"),
+                &error.to_string(),
+            )
+            .hint("install the same release of woodward on both hosts"),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The wrapper has a recognizable name, and keeps `/proc/PID/cgroup` of the container's first process open.
 //! Any daemon can find the container from that, even one that has adopted the wrapper, and a service without
-//! a container costs one small read.
+//! a container costs one small read. A wrapper whose container is not on this host takes another name.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,9 @@ use crate::os::cgroups::cgroup::directory_of;
 
 /// The process name of a wrapper.
 const WRAPPER_NAME: &str = "woodward-ctr";
+/// The process name of a wrapper that has no container to show.
+#[cfg(feature = "full")]
+const REMOTE_WRAPPER_NAME: &str = "woodward-remote";
 
 /// What the main process of a service stands for.
 pub(crate) enum Wrapped {
@@ -39,10 +42,10 @@ pub(crate) fn wrapped_by(main: i32) -> Wrapped {
         let (pid, name) = file.to_str()?.strip_prefix("/proc/")?.split_once('/')?;
         Some((pid.parse::<i32>().ok()?, name.to_owned()))
     });
-    // The wrapper also opens its own `cgroup` file for a moment, so another file means that it has found
-    // nothing.
+    // The wrapper also opens its own `cgroup` file for a moment.
     let found = pids.find_map(|(pid, name)| match (pid == main, name.as_str()) {
         (false, "cgroup") => Some(Wrapped::Running(ContainerProcess { pid, wrapper: main })),
+        // This is how the wrappers of earlier releases show that the container is not on this host.
         (true, "limits") => Some(Wrapped::Nothing),
         _ => None,
     });
@@ -61,10 +64,11 @@ pub(crate) fn name_wrapper() {
 #[cfg(feature = "full")]
 pub(crate) fn announce(first: Option<i32>) -> Option<ContainerProcess> {
     let found = first.and_then(|pid| Some((pid, fs::File::open(format!("/proc/{pid}/cgroup")).ok()?)));
-    let Some((pid, file)) = found else {
-        std::mem::forget(fs::File::open("/proc/self/limits"));
-        return None;
-    };
+    // Unlike `prctl`, this file names the process whichever thread writes it. If that fails, the service only
+    // lacks its figures.
+    let _ = fs::write("/proc/self/comm", if found.is_some() { WRAPPER_NAME } else { REMOTE_WRAPPER_NAME });
+
+    let (pid, file) = found?;
     std::mem::forget(file);
     Some(ContainerProcess { pid, wrapper: std::process::id().cast_signed() })
 }

@@ -92,19 +92,29 @@ pub(crate) struct Calendar {
     pub(super) text: String,
 }
 
+/// The part of a calendar that cannot be used, with the message.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CalendarError {
+    #[error("{0}")]
+    Expression(String),
+    #[error("{0}")]
+    Zone(String),
+}
+
 impl Calendar {
     /// Parses an expression. A zone at its end takes precedence over `zone`, and the default is the host's.
-    pub(crate) fn parse(text: &str, zone: Option<&Zone>) -> Result<Calendar, String> {
-        let (expression, own_zone) =
-            Expression::parse(text).map_err(|why| format!("cannot read the schedule \"{text}\": {why}"))?;
+    pub(crate) fn parse(text: &str, zone: Option<&Zone>) -> Result<Calendar, CalendarError> {
+        let (expression, own_zone) = Expression::parse(text).map_err(|why| {
+            CalendarError::Expression(format!("cannot read the schedule \"{text}\": {why}"))
+        })?;
         let mut text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         let zone = match (own_zone, zone) {
-            (Some(name), _) => Zone::named(name)?,
+            (Some(name), _) => Zone::named(name).map_err(CalendarError::Zone)?,
             (None, Some(zone)) => {
                 text.extend(zone.name.iter().map(|name| format!(" {name}")));
                 zone.clone()
             }
-            (None, None) => Zone::of_host()?,
+            (None, None) => Zone::of_host().map_err(CalendarError::Zone)?,
         };
         Ok(Calendar { expression, zone, text })
     }

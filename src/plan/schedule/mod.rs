@@ -19,7 +19,7 @@ mod tests;
 
 use std::time::Duration;
 
-pub(crate) use calendar::{Calendar, Zone};
+pub(crate) use calendar::{Calendar, CalendarError, Zone};
 #[cfg(feature = "full")]
 pub(crate) use expression::Expression;
 

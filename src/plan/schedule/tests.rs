@@ -100,7 +100,7 @@ fn an_invalid_expression_is_explained() {
         ("03:00 Mars/Olympus", "cannot load the time zone \"Mars/Olympus\""),
         ("03:00 ../../../etc/passwd", "cannot load the time zone"),
     ] {
-        let error = Calendar::parse(expression, None).expect_err(expression);
+        let error = Calendar::parse(expression, None).expect_err(expression).to_string();
         assert!(error.contains(why), "{expression}: {error}");
     }
     assert_eq!(at("*-02-30", "Europe/Berlin").next(0), None);

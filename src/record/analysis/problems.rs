@@ -101,6 +101,9 @@ pub(crate) struct OpenProblem {
     pub failures: u32,
     /// The command that an operator should run next.
     pub next_step: String,
+    /// Whether that command is a rollback. Only its own daemon knows this.
+    #[serde(skip)]
+    pub needs_rollback: bool,
     pub runbook: Option<String>,
     /// Whether the fault is gone, but has not yet stayed away for long enough.
     pub recovering: bool,
@@ -127,6 +130,7 @@ impl OpenProblem {
                 "" => "woodward events".to_owned(),
                 path => format!("woodward why {path}"),
             },
+            needs_rollback: fault.needs_rollback,
             ..OpenProblem::default()
         }
     }

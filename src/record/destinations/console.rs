@@ -15,6 +15,7 @@ use super::supervisord::Entry;
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::{printable, rfc3339};
+use crate::record::kinds::EventKind;
 use crate::record::output::raw_lines::RawLines;
 use crate::record::output::stream::Batch;
 use crate::settings::Format;
@@ -66,8 +67,7 @@ const MAX_LOG: u64 = 4 << 20;
 const PIECE: usize = 8 << 10;
 
 /// The kinds of events that the console omits, because an adjacent event reports the same thing better.
-const HIDDEN_KINDS: [&str; 5] =
-    ["starting", "dragged_along", "report_child_terminated", "report_start_error", "report_shutdown_error"];
+const HIDDEN_KINDS: [EventKind; 2] = [EventKind::Starting, EventKind::DraggedAlong];
 
 /// Returns the log file of a detached woodward, if standard error points to it.
 pub(in crate::record) fn detached_log() -> Option<PathBuf> {
@@ -75,7 +75,7 @@ pub(in crate::record) fn detached_log() -> Option<PathBuf> {
 }
 
 fn is_shown(line: &FactLine) -> bool {
-    !HIDDEN_KINDS.contains(&line.kind.as_str())
+    !line.is_report() && !HIDDEN_KINDS.into_iter().any(|kind| line.has_kind(kind))
 }
 
 impl Console {

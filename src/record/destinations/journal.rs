@@ -201,12 +201,11 @@ fn encode_event(line: &FactLine) -> Vec<u8> {
     record
 }
 
-/// Returns the priority of an event. An exit is a warning only if it was neither requested nor normal.
+/// Returns the priority of an event. An exit is a warning only if it was a failure.
 pub(crate) fn severity(line: &FactLine) -> Weight {
-    let crash =
-        line.has_kind(EventKind::Ended) && !line.flag("asked") && line.word("reason") != Some("normal");
+    let has_failed = line.has_kind(EventKind::Ended) && line.is_failure();
     match kinds::find(&line.kind) {
-        _ if crash => Weight::Warning,
+        _ if has_failed => Weight::Warning,
         Some(kind) => kind.weight,
         None => Weight::Info,
     }

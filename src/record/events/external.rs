@@ -4,6 +4,7 @@ use woodward_engine::What;
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
+use super::typed::External;
 
 /// Starts the `status_text` of an external child whose provider cannot be observed. The reason follows it.
 pub(crate) const STATE_UNKNOWN: &str = "external, state unknown: ";
@@ -36,51 +37,31 @@ pub(crate) enum Change {
     Lost,
 }
 
-impl Change {
-    const ALL: [Change; 5] = [Change::Stopped, Change::Down, Change::Restarted, Change::Moved, Change::Lost];
-
-    fn name(self) -> &'static str {
-        match self {
-            Change::Stopped => "stopped",
-            Change::Down => "down",
-            Change::Restarted => "restarted",
-            Change::Moved => "moved",
-            Change::Lost => "lost",
-        }
-    }
-}
-
 impl Link {
     /// Adds the link to the fields of an event.
     fn add_to(&self, line: &mut FactLine) {
-        let mut put = |name: &str, value: serde_json::Value| drop(line.fields.insert(name.to_owned(), value));
-        put("provider", self.provider.as_str().into());
-        put("provider_node", self.node.as_str().into());
-        if self.incident != 0 {
-            put("provider_incident", self.incident.into());
-        }
-        if let Some(cause) = &self.cause {
-            put("provider_cause", cause.as_str().into());
-        }
-        if self.planned {
-            put("planned", true.into());
-        }
-        if let Some((change, previous)) = &self.change {
-            put("provider_change", change.name().into());
-            put("previous_node", previous.as_str().into());
-        }
+        line.add_part(External {
+            provider: Some(&self.provider),
+            provider_node: Some(&self.node),
+            provider_incident: Some(self.incident).filter(|incident| *incident != 0),
+            provider_cause: self.cause.as_deref(),
+            provider_change: self.change.as_ref().map(|(change, _)| *change),
+            previous_node: self.change.as_ref().map(|(_, previous)| previous.as_str()),
+            planned: self.planned,
+            ..External::default()
+        });
     }
 
     fn read(line: &FactLine) -> Option<Link> {
-        let change =
-            Change::ALL.into_iter().find(|change| Some(change.name()) == line.word("provider_change"));
+        let data: External<'_> = line.part();
+
         Some(Link {
-            provider: line.word("provider")?.to_owned(),
-            node: line.word("provider_node")?.to_owned(),
-            incident: line.number("provider_incident").unwrap_or(0),
-            cause: line.word("provider_cause").map(str::to_owned),
-            change: change.zip(line.word("previous_node").map(str::to_owned)),
-            planned: line.flag("planned"),
+            provider: data.provider?.to_owned(),
+            node: data.provider_node?.to_owned(),
+            incident: data.provider_incident.unwrap_or(0),
+            cause: data.provider_cause.map(str::to_owned),
+            change: data.provider_change.zip(data.previous_node.map(str::to_owned)),
+            planned: data.planned,
         })
     }
 
@@ -112,14 +93,11 @@ impl Link {
 
 /// Rewords an event of an external child, which has no process. `link` is what made it ready or made it exit.
 pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
-    line.fields.insert("external".to_owned(), true.into());
+    line.add_part(External { external: true, ..External::default() });
     line.text = match (what, link) {
         (What::Started, _) => "waiting for the external service".to_owned(),
         (What::Adopted, _) => "the new daemon continues to watch the external service".to_owned(),
-        (What::Asked { .. }, _) => {
-            line.fields.remove("signal");
-            "asked to stop watching".to_owned()
-        }
+        (What::Asked { .. }, _) => "asked to stop watching".to_owned(),
         (What::Ended { asked: true, .. }, _) => "ended: the external service is no longer watched".to_owned(),
         (What::Ended { .. }, Some(link)) if link.change.is_some() => {
             link.add_to(line);
@@ -137,14 +115,14 @@ pub(crate) fn reword(line: &mut FactLine, what: What, link: Option<&Link>) {
 /// Rewords an event of an external child that stands for a device. `change` says why the device no longer
 /// counts as present.
 pub(crate) fn reword_for_device(line: &mut FactLine, what: What, device: &str, change: Option<&str>) {
-    line.fields.insert("device".to_owned(), device.into());
+    line.add_part(External { device: Some(device), ..External::default() });
     line.text = match (what, change) {
         (What::Started, _) => format!("waiting for the device {device}"),
         (What::Ready, _) => format!("ready: the device {device} exists"),
         (What::Adopted, _) => format!("the new daemon continues to watch the device {device}"),
         (What::Ended { asked: true, .. }, _) => "ended: the device is no longer watched".to_owned(),
         (What::Ended { .. }, Some(change)) => {
-            line.fields.insert("device_change".to_owned(), change.into());
+            line.add_part(External { device_change: Some(change), ..External::default() });
             format!("ended: {change}")
         }
         _ => return,
@@ -157,7 +135,7 @@ pub(crate) fn reword_for_device(line: &mut FactLine, what: What, device: &str, c
 /// A provider that is stopped for a move is only known to have moved when it is ready again, so the later
 /// events of the incident are taken into account.
 pub(in crate::record) fn explain(cause: &FactLine, events: &[&FactLine]) -> Option<String> {
-    if let Some(change) = cause.word("device_change") {
+    if let Some(change) = cause.part::<External<'_>>().device_change {
         return Some(change.to_owned());
     }
     let ended = Link::read(cause)?;

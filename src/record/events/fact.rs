@@ -2,9 +2,11 @@
 //!
 //! This is the only module that puts the engine's events into words. A [`Fact`] has numeric paths and the
 //! engine's clock, and [`FactContext`] translates both. [`Extras`] adds what only the dispatcher knows, such
-//! as the PID, the probe, a spawn error or the requester. Events that do not come from the engine are created
-//! with [`FactLine::note`].
+//! as the PID, the probe, a spawn error or the requester. The fields are encoded from, and decoded into, the
+//! private types of `typed`.
 
+use std::borrow::Cow;
+use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,7 @@ use woodward_engine::spec::{Exhausted, Strategy};
 use woodward_engine::{ByApply, Exit, Fact, FailedStart, Incident, PathId, Reason, Time, What};
 
 use super::kinds::{EventKind, FactKind};
+use super::typed::{End, Event, Marks, ProgramError, Restart, RestartReason, StartFailure, TreeOutcome};
 use crate::plan::{Probe, WorkerPlan, container};
 use crate::record::Who;
 use crate::record::format::{self, leaf, span};
@@ -84,37 +87,54 @@ pub struct Extras<'a> {
     pub by_hand: Option<i32>,
 }
 
+/// The details that the released [`Extras`] lacks.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Observed<'a> {
+    /// For `Started`: the log file, and the name of the format of its timestamps.
+    pub log: Option<(&'a Path, &'a str)>,
+    /// For a failure: whether the OOM killer has caused it.
+    pub is_out_of_memory: bool,
+    /// For `StartFailed`: why the program could not be executed.
+    pub program: Option<ProgramError>,
+    /// Whether the child stands for a service elsewhere, and so gets no signal.
+    pub is_external: bool,
+}
+
 impl FactLine {
     /// Converts an engine event into its recorded form. `seq` is assigned when it is recorded.
     pub fn of(fact: &Fact, scene: &FactContext<'_>, extras: &Extras<'_>) -> FactLine {
+        FactLine::of_observed(fact, scene, extras, Observed::default())
+    }
+
+    pub(crate) fn of_observed(
+        fact: &Fact,
+        scene: &FactContext<'_>,
+        extras: &Extras<'_>,
+        observed: Observed<'_>,
+    ) -> FactLine {
         let path = (scene.path)(fact.path);
         // The released `Engine::handle` reports blame as a fact.
         if let Some(dependency) = fact.blamed_dependency() {
             return FactLine::of_blame(scene.at, fact.incident, &path, &(scene.path)(dependency));
         }
 
-        let mut writer = FactWriter { fact, scene, extras, path: &path, fields: Map::new() };
-        let (kind, text) = writer.describe();
-        let fields = writer.fields;
-        let kind = kind.name().to_owned();
-        FactLine {
-            seq: 0,
-            at: scene.at,
-            incident: fact.incident.0,
-            generation: fact.generation.0,
-            path,
-            kind,
-            text,
-            fields,
+        let with =
+            if let What::DraggedAlong { with } = fact.what { (scene.path)(with) } else { String::new() };
+        let writer = FactWriter { fact, scene, extras, observed, path: &path, with: &with };
+        let (event, text) = writer.describe();
+        let mut line = FactLine::new(scene.at, fact.incident.0, "", fact.generation.0, event, text);
+        if let Some(who) = writer.requester() {
+            line = line.wanted_by(who);
         }
+
+        FactLine { path, ..line }
     }
 
     /// Creates the event that charges the failure of `path` to a dependency. It belongs to the dependency's
     /// incident, and can stand for the failures of several generations.
     pub(crate) fn of_blame(at: u64, incident: Incident, path: &str, dependency: &str) -> FactLine {
         let text = format!("its dependency {} went down, so the failure is not counted", leaf(dependency));
-        FactLine::note(at, incident.0, path, 0, EventKind::DependencyDown.name(), text)
-            .with("dependency", dependency)
+        FactLine::new(at, incident.0, path, 0, Event::DependencyDown { dependency }, text)
     }
 
     /// Creates an event that does not come from the engine, such as a failed hook, killed leftover processes
@@ -173,7 +193,8 @@ impl FactLine {
 
     /// Returns whether the event is one of the steps of a successful start or takeover.
     pub(in crate::record) fn is_routine(&self) -> bool {
-        matches!(self.kind.as_str(), "adopted" | "starting" | "started" | "ready")
+        use EventKind::{Adopted, Ready, Started, Starting};
+        [Adopted, Starting, Started, Ready].into_iter().any(|kind| self.has_kind(kind))
     }
 
     /// Returns whether the event charges the child's last failure to one of its dependencies.
@@ -204,17 +225,12 @@ impl FactLine {
 
     /// Adds the operator who made the request, and their comment.
     pub fn wanted_by(self, who: &Who) -> FactLine {
-        let fact = self.with("by", who.by.clone());
-        match &who.text {
-            Some(text) => fact.with("text", text.clone()),
-            None => fact,
-        }
+        self.with_part(Marks { by: Some(&who.by), text: who.text.as_deref(), ..Marks::default() })
     }
 
     /// Returns the requester and their comment, such as `by ana: "mirror is being moved"`.
     pub fn by_whom(&self) -> String {
-        let who = |by: &str| Who { by: by.to_owned(), text: self.word("text").map(str::to_owned) };
-        self.word("by").map_or_else(|| "by an operator".to_owned(), |by| format!("by {}", who(by)))
+        self.operator().map_or_else(|| "by an operator".to_owned(), |who| format!("by {who}"))
     }
 
     /// Returns a string field.
@@ -258,202 +274,210 @@ pub fn strategy(strategy: Strategy) -> &'static str {
     strategy.name()
 }
 
-/// Returns the value of the `exhausted` key as it is written in a tree file.
-fn exhausted_name(then: Exhausted) -> &'static str {
-    match then {
-        Exhausted::Escalate => "escalate",
-        Exhausted::Park => "park",
-        Exhausted::Exit => "exit",
-        Exhausted::Failover => "failover",
-        Exhausted::Reboot => "reboot",
-    }
-}
-
 /// Describes a restart decision in one clause. `along` names the siblings that also restart.
-pub(in crate::record) fn restart_clause(line: &FactLine, along: &str) -> String {
-    let count = line.number("count").unwrap_or(0);
-    let account = if line.number("period") == Some(0) {
-        "it ran for at least `min_uptime`, so the restart does not count toward the limit".to_owned()
-    } else if count == 0 && line.flag("own_limit") {
-        "an external child does not count toward the limit on restarts".to_owned()
-    } else if count == 0 {
-        let by = line.word("by").map(|_| format!(" {}", line.by_whom())).unwrap_or_default();
-        format!("requested{by}, does not count toward the limit")
-    } else {
-        let period = span(Duration::from_secs(line.number("period").unwrap_or(0)));
-        let own = if line.flag("own_limit") { " (its own limit)" } else { "" };
-        format!("restart {count} of {} in {period}{own}", line.number("intensity").unwrap_or(0))
+pub(in crate::record) fn restart_clause(restart: Restart, operator: Option<&Who>, along: &str) -> String {
+    let budget = match restart.reason {
+        RestartReason::AfterLongRun => {
+            "it ran for at least `min_uptime`, so the restart does not count toward the limit".to_owned()
+        }
+        RestartReason::External => "an external child does not count toward the limit on restarts".to_owned(),
+        RestartReason::Requested => {
+            let by = operator.map(|who| format!(" by {who}")).unwrap_or_default();
+            format!("requested{by}, does not count toward the limit")
+        }
+        RestartReason::Counted { count, own_limit } => {
+            let period = span(Duration::from_secs(restart.period.into()));
+            let own = if own_limit { " (its own limit)" } else { "" };
+            format!("restart {count} of {} in {period}{own}", restart.intensity)
+        }
     };
-    let strategy = line.word("strategy").unwrap_or("restart");
-    if along.is_empty() {
-        format!("{strategy}: {account}")
-    } else {
-        format!("{strategy}: {along}; {account}")
+
+    let strategy = restart.strategy.map_or("restart", strategy);
+    if along.is_empty() { format!("{strategy}: {budget}") } else { format!("{strategy}: {along}; {budget}") }
+}
+
+/// Describes how many siblings restart too, or returns an empty string if none does.
+pub(in crate::record) fn count_siblings(restart: Restart) -> String {
+    match restart.others {
+        0 => String::new(),
+        1 => "also restarts 1 sibling".to_owned(),
+        n => format!("also restarts {n} siblings"),
     }
 }
 
-/// Builds the text and the fields of one event.
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Builds the typed form and the text of one event of the engine.
 struct FactWriter<'a> {
     fact: &'a Fact,
     scene: &'a FactContext<'a>,
     extras: &'a Extras<'a>,
+    observed: Observed<'a>,
     path: &'a str,
-    fields: Map<String, Value>,
+    /// For `DraggedAlong`: the path of the sibling.
+    with: &'a str,
 }
 
-impl FactWriter<'_> {
-    fn put(&mut self, name: &str, value: impl Into<Value>) {
-        self.fields.insert(name.to_owned(), value.into());
-    }
+impl<'a> FactWriter<'a> {
+    /// Returns a deadline on the wall clock, and the remaining time as text.
+    fn until(&self, until: Option<Time>) -> (Option<u64>, Option<String>) {
+        let Some(left) = until.map(|until| until.since(self.scene.now)) else { return (None, None) };
+        let ms = millis(left);
 
-    /// Stores the `until` field and returns the remaining time as text.
-    fn put_until(&mut self, until: Option<Time>) -> Option<String> {
-        let left = until?.since(self.scene.now);
-        let ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-        self.put("until", self.scene.at.saturating_add(ms));
         // Round to seconds, so that a duration set by an operator is shown as it was given although a moment
         // has passed.
-        let rounded = if ms < 10_000 { left } else { Duration::from_secs((ms + 500) / 1000) };
-        Some(span(rounded))
+        let rounded = if ms < 10_000 { left } else { Duration::from_secs(ms.saturating_add(500) / 1000) };
+        (Some(self.scene.at.saturating_add(ms)), Some(span(rounded)))
     }
 
-    fn put_exit(&mut self, exit: Exit) -> String {
-        let text = format::exit(exit);
-        self.put("exit", text.clone());
-        match exit {
-            Exit::Code(code) => self.put("exit_code", code),
-            Exit::Signal(number) => self.put("exit_signal", number),
-            Exit::Unknown => self.put("unobserved", true),
-            Exit::Reason(_) => {}
-        }
-        text
+    /// Returns the operator, if the event is a request.
+    fn requester(&self) -> Option<&'a Who> {
+        let is_request = match self.fact.what {
+            What::Held { .. } | What::Released | What::StoppedByHand | What::StartedByHand => true,
+            what => RestartReason::of(what) == Some(RestartReason::Requested),
+        };
+        self.extras.who.filter(|who| is_request && !who.by.is_empty())
     }
 
-    /// Stores the requester, if there is one, and returns a suffix such as
-    /// ` by ana: "mirror is being moved"`.
-    fn put_requester(&mut self) -> String {
-        let Some(who) = self.extras.who.filter(|who| !who.by.is_empty()) else { return String::new() };
-        self.put("by", who.by.clone());
-        if let Some(text) = &who.text {
-            self.put("text", text.clone());
-        }
-        format!(" by {who}")
+    /// Returns a suffix such as ` by ana: "mirror is being moved"`, or nothing.
+    fn by(&self) -> String {
+        self.requester().map(|who| format!(" by {who}")).unwrap_or_default()
     }
 
     fn supervisor(&self) -> &str {
         format::parent(self.path).unwrap_or(self.path)
     }
 
-    fn describe(&mut self) -> (EventKind, String) {
+    fn describe(&self) -> (Event<'a>, String) {
+        let plain = |kind, text: &str| (Event::Plain(kind), text.to_owned());
+
         match self.fact.what {
             What::Starting => {
-                if self.extras.worker.is_none() {
-                    self.put("supervisor", true);
-                }
-                (EventKind::Starting, "starting".to_owned())
+                (Event::Starting { supervisor: self.extras.worker.is_none() }, "starting".to_owned())
             }
-            What::Adopted => (EventKind::Adopted, "already running, taken over by the new daemon".to_owned()),
-            What::Started => (EventKind::Started, self.started()),
-            What::Ready => (EventKind::Ready, self.ready()),
-            What::Declined => (EventKind::Declined, "declined to start".to_owned()),
-            What::Done => (EventKind::Done, "done".to_owned()),
-            What::StartFailed { why } => (EventKind::StartFailed, self.start_failed(why)),
-            What::Ended { exit, reason, asked } => (EventKind::Ended, self.ended(exit, reason, asked)),
-            What::Sick => (EventKind::Sick, self.sick()),
-            What::Restart { .. } => (EventKind::Restart, self.restart()),
-            What::DraggedAlong { with } => {
-                let with = (self.scene.path)(with);
-                let text = format!("restarts together with {}", leaf(&with));
-                self.put("with", with);
-                (EventKind::DraggedAlong, text)
+            What::Adopted => plain(EventKind::Adopted, "already running, taken over by the new daemon"),
+            What::Started => self.started(),
+            What::Ready => (Event::Plain(EventKind::Ready), self.ready()),
+            What::Declined => plain(EventKind::Declined, "declined to start"),
+            What::Done => plain(EventKind::Done, "done"),
+            What::StartFailed { why } => self.start_failed(why),
+            What::Ended { exit, reason, asked } => self.ended(exit, reason, asked),
+            What::Sick => {
+                let why = self.extras.error.map(|why| format!(": {why}")).unwrap_or_default();
+                (Event::Sick { error: self.extras.error }, format!("its health check failed{why}"))
             }
+            What::Restart { strategy, others, count, intensity, period, own_limit } => {
+                let reason = super::codec::restart_reason(count, period, own_limit);
+                let restart = Restart { reason, strategy: Some(strategy), others, intensity, period };
+                (
+                    Event::Restart { restart },
+                    restart_clause(restart, self.requester(), &count_siblings(restart)),
+                )
+            }
+            What::DraggedAlong { .. } => (
+                Event::DraggedAlong { with: self.with },
+                format!("restarts together with {}", leaf(self.with)),
+            ),
             What::ByApply { what } => self.by_apply(what),
             What::Backoff { until, n } => {
-                let left = self.put_until(Some(until)).unwrap_or_default();
-                self.put("n", n);
-                (EventKind::Backoff, format!("backing off, restart in {left}"))
+                let (until, left) = self.until(Some(until));
+                let text = format!("backing off, restart in {}", left.unwrap_or_default());
+                (Event::Backoff { until, n: Some(n) }, text)
             }
-            What::Asked { within } => (EventKind::Asked, self.stop_requested(within)),
+            What::Asked { within } => self.stop_requested(within),
             What::Killed if self.extras.worker.is_some_and(|worker| worker.task) => {
-                (EventKind::Killed, "killed: the task is cancelled".to_owned())
+                plain(EventKind::Killed, "killed: the task is cancelled")
             }
-            What::Killed => (EventKind::Killed, "killed: SIGKILL to all its processes".to_owned()),
-            What::Stuck => (EventKind::Stuck, "killed, but has not exited".to_owned()),
-            What::ReportChildTerminated { reason } => {
-                self.report(EventKind::ReportChildTerminated, Some(reason), None)
-            }
-            What::ReportStartError => self.report(EventKind::ReportStartError, None, None),
+            What::Killed => plain(EventKind::Killed, "killed: SIGKILL to all its processes"),
+            What::Stuck => plain(EventKind::Stuck, "killed, but has not exited"),
+            What::ReportChildTerminated { reason } => (
+                Event::ReportChildTerminated { reason: Some(reason) },
+                format!("report: child_terminated, {reason}"),
+            ),
+            What::ReportStartError => plain(EventKind::ReportStartError, "report: start_error"),
             What::ReportShutdownError { reason, count } => {
-                self.report(EventKind::ReportShutdownError, Some(reason), count)
+                let instances = count.map(|count| format!(", {count} instances")).unwrap_or_default();
+                let text = format!("report: shutdown_error, {reason}{instances}");
+                (Event::ReportShutdownError { reason: Some(reason), count }, text)
             }
-            What::LimitExceeded { then, own_limit } => {
-                (EventKind::LimitExceeded, self.limit_exceeded(then, own_limit))
-            }
+            What::LimitExceeded { then, own_limit } => (
+                Event::LimitExceeded { then: Some(then), own_limit: Some(own_limit) },
+                self.limit_exceeded(then, own_limit),
+            ),
             What::AutoShutdown => {
                 let text = format!(
                     "a child marked `significant` exited, so supervisor {} shuts down",
                     leaf(self.supervisor())
                 );
-                (EventKind::AutoShutdown, text)
+                (Event::Plain(EventKind::AutoShutdown), text)
             }
             What::Parked { until } => {
-                let text = match self.put_until(until) {
+                let (until, left) = self.until(until);
+                let text = match left {
                     Some(left) => format!("parked, next retry in {left}"),
                     None => "parked until started manually".to_owned(),
                 };
-                (EventKind::Parked, text)
+                (Event::Parked { until }, text)
             }
             What::Held { until } => {
-                let left = self.put_until(until).map(|left| format!(" for {left}")).unwrap_or_default();
-                (EventKind::Held, format!("held{left}{}", self.put_requester()))
+                let (until, left) = self.until(until);
+                let left = left.map(|left| format!(" for {left}")).unwrap_or_default();
+                (Event::Held { until }, format!("held{left}{}", self.by()))
             }
-            What::Released => (EventKind::Released, format!("released{}", self.put_requester())),
-            What::StoppedByHand => (EventKind::StoppedByHand, format!("stopped{}", self.put_requester())),
-            What::StartedByHand => (EventKind::StartedByHand, format!("started{}", self.put_requester())),
+            What::Released => (Event::Plain(EventKind::Released), format!("released{}", self.by())),
+            What::StoppedByHand => (Event::Plain(EventKind::StoppedByHand), format!("stopped{}", self.by())),
+            What::StartedByHand => (Event::Plain(EventKind::StartedByHand), format!("started{}", self.by())),
             What::Stopping { reason } => {
-                self.put("reason", reason.to_string());
-                (EventKind::Stopping, format!("stopping: {reason}"))
+                (Event::Stopping { reason: Some(reason) }, format!("stopping: {reason}"))
             }
-            What::TreeEnded { how } => (EventKind::TreeEnded, self.tree_ended(how)),
+            What::TreeEnded { how } => tree_ended(how),
         }
     }
 
     /// Describes the effect of an apply, such as `restarted by apply: command changed`.
-    fn by_apply(&mut self, what: ByApply) -> (EventKind, String) {
+    fn by_apply(&self, what: ByApply) -> (Event<'a>, String) {
         let keys = self.extras.changed;
-        if !keys.is_empty() {
-            self.put("changed", keys.to_vec());
-        }
+        let changed = (!keys.is_empty()).then(|| keys.iter().map(String::as_str).collect());
+
         match what {
             ByApply::Started => {
-                (EventKind::StartedByApply, "started by apply: new in the tree file".to_owned())
+                (Event::StartedByApply { changed }, "started by apply: new in the tree file".to_owned())
             }
             ByApply::Stopped => {
-                (EventKind::StoppedByApply, "stopped by apply: no longer in the tree".to_owned())
+                (Event::StoppedByApply { changed }, "stopped by apply: no longer in the tree".to_owned())
             }
             ByApply::Restarted if keys.is_empty() => {
-                (EventKind::RestartedByApply, "restarted by apply".to_owned())
+                (Event::RestartedByApply { changed }, "restarted by apply".to_owned())
             }
-            ByApply::Restarted => {
-                (EventKind::RestartedByApply, format!("restarted by apply: {} changed", keys.join(", ")))
-            }
+            ByApply::Restarted => (
+                Event::RestartedByApply { changed },
+                format!("restarted by apply: {} changed", keys.join(", ")),
+            ),
         }
     }
 
-    fn started(&mut self) -> String {
+    fn started(&self) -> (Event<'a>, String) {
+        let backoff = self.extras.backoff.filter(|time| !time.is_zero());
         let mut text = "started".to_owned();
         if let Some(pid) = self.extras.pid {
-            self.put("pid", pid);
             text.push_str(&format!(", pid {pid}, generation {}", self.fact.generation.0));
         }
-        if let Some(backoff) = self.extras.backoff.filter(|time| !time.is_zero()) {
-            self.put("backoff_ms", u64::try_from(backoff.as_millis()).unwrap_or(u64::MAX));
+        if let Some(backoff) = backoff {
             text.push_str(&format!("; backoff was {}", span(backoff)));
         }
-        text
+
+        let event = Event::Started {
+            pid: self.extras.pid,
+            backoff_ms: backoff.map(millis),
+            log_file: self.observed.log.map(|(file, _)| file.to_string_lossy()),
+            log_stamp: self.observed.log.map(|(_, stamp)| stamp),
+        };
+        (event, text)
     }
 
-    fn ready(&mut self) -> String {
+    fn ready(&self) -> String {
         let condition = self.extras.worker.and_then(|worker| worker.ready.as_ref()).map(probe);
         let held = Some(self.extras.settle).filter(|time| !time.is_zero());
         let held = held.map(|time| format!("stable for {}", span(time)));
@@ -464,130 +488,78 @@ impl FactWriter<'_> {
         }
     }
 
-    fn start_failed(&mut self, why: FailedStart) -> String {
-        let (word, text) = match why {
+    fn start_failed(&self, why: FailedStart) -> (Event<'a>, String) {
+        let error = self.extras.error;
+        let (why, exit, text) = match why {
             FailedStart::Error => {
-                ("error", self.extras.error.unwrap_or("it could not be started").to_owned())
+                (StartFailure::Error, None, error.unwrap_or("it could not be started").to_owned())
             }
-            FailedStart::Ended(exit) => {
-                self.put_exit(exit);
-                ("ended", exit_before_ready(exit, self.extras.error))
-            }
+            FailedStart::Ended(exit) => (StartFailure::Ended, Some(exit), exit_before_ready(exit, error)),
             FailedStart::TooLate => {
                 let within = self.extras.within.map(|time| format!("within {}", span(time)));
-                let cause = self.extras.error.map(|error| format!(": {error}")).unwrap_or_default();
-                ("too_late", format!("not ready {}{cause}", within.as_deref().unwrap_or("in time")))
+                let cause = error.map(|error| format!(": {error}")).unwrap_or_default();
+                let text = format!("not ready {}{cause}", within.as_deref().unwrap_or("in time"));
+                (StartFailure::TooLate, None, text)
             }
-            FailedStart::Child => ("child", "one of its children could not be started".to_owned()),
+            FailedStart::Child => {
+                (StartFailure::Child, None, "one of its children could not be started".to_owned())
+            }
         };
-        self.put("why", word);
-        if let Some(error) = self.extras.error {
-            self.put("error", error);
-        }
-        format!("{START_FAILED}{text}")
+
+        let Observed { is_out_of_memory: out_of_memory, program, .. } = self.observed;
+        (
+            Event::StartFailed { why: Some(why), exit, error, out_of_memory, program },
+            format!("{START_FAILED}{text}"),
+        )
     }
 
-    fn ended(&mut self, exit: Exit, reason: Reason, asked: bool) -> String {
-        let how = self.put_exit(exit);
-        self.put("reason", reason.to_string());
-        self.put("asked", asked);
-        if let Some(error) = self.extras.error.filter(|_| !matches!(reason, Reason::NotReady | Reason::Sick))
-        {
-            self.put("error", error);
-            return format!("{ENDED}{how}, {error}");
-        }
-        match (exit, reason) {
-            (_, Reason::NotReady) => format!("{ENDED}{how}; it was not ready in time"),
-            (_, Reason::Sick) => format!("{ENDED}{how}; its health check had failed"),
-            (Exit::Reason(_), _) => format!("{ENDED}{how}"),
-            (Exit::Unknown, _) => "exited unobserved: status unknown".to_owned(),
+    fn ended(&self, exit: Exit, reason: Reason, asked: bool) -> (Event<'a>, String) {
+        let is_explained = matches!(reason, Reason::NotReady | Reason::Sick);
+        let error = self.extras.error.filter(|_| !is_explained);
+        let is_unexplained = !is_explained && error.is_none() && !asked;
+        let by_operator = is_unexplained && self.extras.by_hand.map(Exit::Signal) == Some(exit);
+
+        let how = format::exit(exit);
+        let text = match (exit, reason, error) {
+            (.., Some(error)) => format!("{ENDED}{how}, {error}"),
+            (_, Reason::NotReady, _) => format!("{ENDED}{how}; it was not ready in time"),
+            (_, Reason::Sick, _) => format!("{ENDED}{how}; its health check had failed"),
+            (Exit::Reason(_), ..) => format!("{ENDED}{how}"),
+            (Exit::Unknown, ..) => "exited unobserved: status unknown".to_owned(),
             _ if asked => format!("{ENDED}{how}; no processes left"),
-            (Exit::Signal(number), _) if self.extras.by_hand == Some(number) => {
-                self.put("by_operator", true);
-                format!("{ENDED}{how}, sent by an operator")
-            }
-            (Exit::Signal(_), _) => format!("{ENDED}{how}, not sent by woodward"),
-            (Exit::Code(_), _) => format!("{ENDED}{how}"),
-        }
+            _ if by_operator => format!("{ENDED}{how}, sent by an operator"),
+            (Exit::Signal(_), ..) => format!("{ENDED}{how}, not sent by woodward"),
+            (Exit::Code(_), ..) => format!("{ENDED}{how}"),
+        };
+
+        let out_of_memory = self.observed.is_out_of_memory;
+        let end = End { exit: Some(exit), reason: Some(reason), asked, error, by_operator, out_of_memory };
+        (Event::Ended { end }, text)
     }
 
-    fn sick(&mut self) -> String {
-        let Some(why) = self.extras.error else { return "its health check failed".to_owned() };
-        self.put("error", why);
-        format!("its health check failed: {why}")
-    }
-
-    fn restart(&mut self) -> String {
-        let What::Restart { strategy: by, others, count, intensity, period, own_limit } = self.fact.what
+    fn stop_requested(&self, within: Option<Duration>) -> (Event<'a>, String) {
+        let time = within.map_or_else(|| "none".to_owned(), span);
+        let within_ms = within.map(millis);
+        let Some(worker) = self.extras.worker.filter(|worker| !worker.task && !self.observed.is_external)
         else {
-            return String::new();
+            let text =
+                within.map_or("asked to stop".to_owned(), |_| format!("asked to stop: timeout {time}"));
+            return (Event::Asked { within_ms, signal: None }, text);
         };
-        self.put("strategy", strategy(by));
-        self.put("others", others);
-        self.put("count", count);
-        self.put("intensity", intensity);
-        self.put("period", period);
-        self.put("own_limit", own_limit);
-        if count == 0 && !own_limit {
-            self.put_requester();
-        }
-        let along = match others {
-            0 => String::new(),
-            1 => "also restarts 1 sibling".to_owned(),
-            n => format!("also restarts {n} siblings"),
-        };
-        let fields = std::mem::take(&mut self.fields);
-        let line = FactLine::note(0, 0, "", 0, "restart", String::new());
-        let line = FactLine { fields, ..line };
-        let text = restart_clause(&line, &along);
-        self.fields = line.fields;
-        text
-    }
 
-    fn stop_requested(&mut self, within: Option<Duration>) -> String {
-        let time = match within {
-            Some(time) => span(time),
-            None => "none".to_owned(),
-        };
-        if let Some(within) = within {
-            self.put("within_ms", u64::try_from(within.as_millis()).unwrap_or(u64::MAX));
-        }
-        let Some(worker) = self.extras.worker.filter(|worker| !worker.task) else {
-            // Supervisors and tasks get no signal.
-            return within.map_or("asked to stop".to_owned(), |_| format!("asked to stop: timeout {time}"));
-        };
         let signal = format::signal(worker.stop.signal);
-        self.put("signal", signal.clone());
-        if worker.stop_input().is_some() {
-            return format!("asked to stop: console input, then {signal}, timeout {time}");
-        }
         let wait = worker.stop_wait.map(|wait| format!(" after {}", span(wait))).unwrap_or_default();
-        match worker.stop.command.as_ref().and_then(|command| command.first()) {
+        let text = match worker.stop.command.as_ref().and_then(|command| command.first()) {
+            _ if worker.stop_input().is_some() => {
+                format!("asked to stop: console input, then {signal}, timeout {time}")
+            }
             Some(program) => format!("asked to stop: command {program}, then {signal}{wait}, timeout {time}"),
             None => format!("asked to stop: {signal}, timeout {time}"),
-        }
-    }
-
-    fn report(&mut self, kind: EventKind, reason: Option<Reason>, count: Option<u32>) -> (EventKind, String) {
-        let subject = kind.name().strip_prefix("report_").unwrap_or_default();
-        let mut text = match reason {
-            Some(reason) => {
-                self.put("reason", reason.to_string());
-                format!("report: {subject}, {reason}")
-            }
-            None => format!("report: {subject}"),
         };
-
-        if let Some(count) = count {
-            self.put("count", count);
-            text.push_str(&format!(", {count} instances"));
-        }
-        (kind, text)
+        (Event::Asked { within_ms, signal: Some(Cow::Owned(signal)) }, text)
     }
 
-    fn limit_exceeded(&mut self, then: Exhausted, own_limit: bool) -> String {
-        self.put("then", exhausted_name(then));
-        self.put("own_limit", own_limit);
+    fn limit_exceeded(&self, then: Exhausted, own_limit: bool) -> String {
         let limit = if own_limit { "its own limit is exceeded" } else { "limit exceeded" };
         if own_limit && then == Exhausted::Park {
             return format!("{limit}: it is parked");
@@ -603,28 +575,29 @@ impl FactWriter<'_> {
         };
         format!("{limit}: {name} {what}")
     }
+}
 
-    fn tree_ended(&mut self, how: TreeEnd) -> String {
-        let (word, text) = match how {
-            TreeEnd::Stopped => ("stopped", "stopped on request".to_owned()),
-            TreeEnd::Essential(exit) => {
-                let ended = self.put_exit(exit);
-                let text = match exit {
-                    Exit::Reason(Reason::FailedStart) => "could not be started".to_owned(),
-                    Exit::Reason(Reason::NotReady) => "was not ready in time".to_owned(),
-                    Exit::Reason(Reason::Sick) => "failed its health check".to_owned(),
-                    _ => format!("ended with {ended}"),
-                };
-                ("essential", format!("its essential child {text}"))
-            }
-            TreeEnd::GaveUp => ("gave_up", "it gave up".to_owned()),
-            TreeEnd::Shutdown => ("shutdown", "it shut itself down".to_owned()),
-            TreeEnd::Failover => ("failover", "it gave up, failing over to another node".to_owned()),
-            TreeEnd::Reboot => ("reboot", "it gave up, rebooting the host".to_owned()),
-        };
-        self.put("how", word);
-        format!("{TREE_ENDED}{text}")
-    }
+fn tree_ended(how: TreeEnd) -> (Event<'static>, String) {
+    let (outcome, text) = match how {
+        TreeEnd::Stopped => (TreeOutcome::Stopped, "stopped on request".to_owned()),
+        TreeEnd::Essential(exit) => {
+            let text = match exit {
+                Exit::Reason(Reason::FailedStart) => "could not be started".to_owned(),
+                Exit::Reason(Reason::NotReady) => "was not ready in time".to_owned(),
+                Exit::Reason(Reason::Sick) => "failed its health check".to_owned(),
+                _ => format!("ended with {}", format::exit(exit)),
+            };
+            (TreeOutcome::Essential, format!("its essential child {text}"))
+        }
+        TreeEnd::GaveUp => (TreeOutcome::GaveUp, "it gave up".to_owned()),
+        TreeEnd::Shutdown => (TreeOutcome::Shutdown, "it shut itself down".to_owned()),
+        TreeEnd::Failover => (TreeOutcome::Failover, "it gave up, failing over to another node".to_owned()),
+        TreeEnd::Reboot => (TreeOutcome::Reboot, "it gave up, rebooting the host".to_owned()),
+    };
+
+    let exit = if let TreeEnd::Essential(exit) = how { Some(exit) } else { None };
+    let event = Event::TreeEnded { how: Some(outcome), exit, cause: None, failure: None, hint: None };
+    (event, format!("{TREE_ENDED}{text}"))
 }
 
 #[cfg(test)]

@@ -588,7 +588,6 @@ mod tests {
             for start in ["back.note(", "::note(", "WorkerEvent::Note(", "Outcome::Fact("] {
                 for (at, _) in text.match_indices(start) {
                     let call = text[at..].split(");").next().unwrap_or_default();
-                    let call = call.split(".with(").next().unwrap_or_default();
                     let first = call.split('"').skip(1).step_by(2).find(is_kind);
                     missing.extend(first.filter(|word| find(word).is_none()).map(str::to_owned));
                 }

@@ -1,17 +1,18 @@
 //! Classifies events. `why`, incidents, availability and the restart counters all decide from [`Meaning`], so
 //! they agree on what is a failure and what an operator has requested.
 //!
-//! Only the kind and the fields of an event are read here. [`super::older`] fills in what earlier releases
-//! recorded only as text.
+//! [`End::failure`] is the one answer to whether an exit was a failure.
 
 // The small build has no incidents and no counters, which read some of the details.
 #![cfg_attr(not(feature = "full"), allow(dead_code))]
 
-use woodward_engine::ByApply;
+use woodward_engine::{ByApply, Exit, Reason};
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
-use super::older;
+use super::typed::{End, Event, External, RestartReason, StartFailure, TreeOutcome};
+use crate::record::condition::ProblemKind;
+use crate::record::{Who, format};
 
 /// The longest time between a failure and the event that charges it to a dependency, in milliseconds.
 pub(crate) const BLAME_DELAY: u64 = 2000;
@@ -87,17 +88,20 @@ pub(crate) enum Meaning<'a> {
 /// An entry of the list of problems, as it was when it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Opened<'a> {
-    pub kind: &'a str,
+    /// The kind of event that usually starts such a problem.
+    pub kind: EventKind,
+    /// Whether the root should be up and is not, as opposed to being impaired or having crashed once.
+    pub is_outage: bool,
     /// The path of the root cause, and the sentence that describes it.
     pub root: &'a str,
     pub cause: &'a str,
     pub since: u64,
 }
 
-impl Opened<'_> {
-    /// Returns whether the root should be up and is not, as opposed to being impaired or having crashed once.
-    pub(crate) fn is_outage(&self) -> bool {
-        matches!(self.kind, "down" | "parked" | "ended")
+impl<'a> Opened<'a> {
+    pub(crate) fn new(kind: &ProblemKind, root: &'a str, cause: &'a str, since: u64) -> Opened<'a> {
+        let is_outage = matches!(kind, ProblemKind::Down | ProblemKind::Parked | ProblemKind::Ended);
+        Opened { kind: EventKind::named(kind.name()), is_outage, root, cause, since }
     }
 }
 
@@ -173,7 +177,9 @@ impl Failure {
             Failure::Signal { by_operator: true } => {
                 format!("{}, sent by an operator", self.summarize(event))
             }
-            Failure::Signal { .. } if event.word("error").is_none() => self.summarize(event),
+            Failure::Signal { .. } if event.exit().is_none_or(|end| end.error.is_none()) => {
+                self.summarize(event)
+            }
             _ if event.has_kind(EventKind::Ended) => event.outcome().to_owned(),
             _ => event.text.clone(),
         }
@@ -181,13 +187,14 @@ impl Failure {
 
     /// Like [`Failure::describe`], but without the details that differ from one occurrence to the next.
     pub(crate) fn summarize(self, event: &FactLine) -> String {
-        let exit = event.word("exit").unwrap_or("not known");
+        let exit = format::exit(event.exit_status().unwrap_or(Exit::Unknown));
+        let external: External<'_> = event.part();
         let text = match self {
             Failure::Exit if event.is_planned_exit() => "an operator has stopped the external service",
-            Failure::Exit if event.flag("external") => {
-                event.word("device_change").unwrap_or("the external service went down")
+            Failure::Exit if external.external => {
+                external.device_change.unwrap_or("the external service went down")
             }
-            Failure::Exit => exit,
+            Failure::Exit => return exit,
             Failure::Signal { .. } => return format!("killed by {exit}"),
             Failure::OutOfMemory => "out of memory",
             Failure::Unobserved => "unknown: its exit was not observed",
@@ -199,113 +206,156 @@ impl Failure {
     }
 }
 
+impl End<'_> {
+    /// Returns how the child has failed, or `None` if it has exited normally or as it was asked to.
+    pub(crate) fn failure(&self) -> Option<Failure> {
+        Some(match (self.reason, self.exit) {
+            (Some(Reason::Sick), _) => Failure::Unhealthy,
+            (Some(Reason::NotReady), _) => Failure::TimedOut,
+            _ if self.asked => return None,
+            (Some(Reason::Normal | Reason::Shutdown | Reason::ShutdownTerm), _) => return None,
+            _ if self.out_of_memory => Failure::OutOfMemory,
+            (_, Some(Exit::Signal(_))) => Failure::Signal { by_operator: self.by_operator },
+            (_, Some(Exit::Unknown)) => Failure::Unobserved,
+            _ => Failure::Exit,
+        })
+    }
+}
+
 impl FactLine {
     /// Classifies the event.
     pub(crate) fn meaning(&self) -> Meaning<'_> {
-        let word = |name| self.word(name).unwrap_or_default();
-        let time = |name| self.number(name).map_or(self.at, |at| at.min(self.at));
+        let time = |at: Option<u64>| at.map_or(self.at, |at| at.min(self.at));
 
-        match self.event_kind() {
-            EventKind::DaemonStarted => Meaning::DaemonStart { follows: self.flag("follows") },
-            EventKind::Starting => Meaning::Starting,
-            EventKind::Adopted => Meaning::Adopted,
-            EventKind::Ready => Meaning::Ready,
-            EventKind::Done | EventKind::Declined => Meaning::Completed,
-            EventKind::Rests => Meaning::Resting,
+        match self.event() {
+            Event::DaemonStarted { follows, .. } => Meaning::DaemonStart { follows },
+            Event::Starting { .. } => Meaning::Starting,
 
-            EventKind::Ended => self.meaning_of_exit(),
-            EventKind::Sick => Meaning::Failure(Failure::Unhealthy),
-            EventKind::StartFailed if word("why") == "child" => Meaning::ChildNotStarted,
-            EventKind::StartFailed if self.is_out_of_memory() => Meaning::Failure(Failure::OutOfMemory),
-            EventKind::StartFailed => Meaning::Failure(Failure::Start),
-            EventKind::HealthFailing | EventKind::JobSkipped => Meaning::Impaired,
-            EventKind::HealthRestored => Meaning::Restored,
+            Event::Ended { end } => match end.failure() {
+                Some(failure) => Meaning::Failure(failure),
+                None if end.asked => Meaning::Stopped,
+                None => Meaning::NormalExit,
+            },
+            Event::Sick { .. } => Meaning::Failure(Failure::Unhealthy),
+            Event::StartFailed { why: Some(StartFailure::Child), .. } => Meaning::ChildNotStarted,
+            Event::StartFailed { out_of_memory: true, .. } => Meaning::Failure(Failure::OutOfMemory),
+            Event::StartFailed { .. } => Meaning::Failure(Failure::Start),
+            Event::JobSkipped { .. } => Meaning::Impaired,
 
-            EventKind::Asked => Meaning::StopRequest { has_signal: self.word("signal").is_some() },
-            EventKind::Restart if self.is_requested_restart() => Meaning::Command(Command::Restart),
-            EventKind::Restart => Meaning::Restart,
-            EventKind::Backoff => Meaning::Backoff,
-            EventKind::LimitExceeded | EventKind::Parked => Meaning::GaveUp,
-            EventKind::DraggedAlong => Meaning::WithSibling,
-            EventKind::DependencyDown => Meaning::Blame { dependency: word("dependency") },
-            EventKind::AutoShutdown => Meaning::AutoShutdown,
-            EventKind::Killed
-            | EventKind::Stuck
-            | EventKind::OutOfMemory
-            | EventKind::CoreDump
-            | EventKind::HookFailed
-            | EventKind::BackgroundKilled => Meaning::Complication,
+            Event::Asked { signal, .. } => Meaning::StopRequest { has_signal: signal.is_some() },
+            Event::Restart { restart } if restart.reason == RestartReason::Requested => {
+                Meaning::Command(Command::Restart)
+            }
+            Event::Restart { .. } => Meaning::Restart,
+            Event::Backoff { .. } => Meaning::Backoff,
+            Event::LimitExceeded { .. } | Event::Parked { .. } => Meaning::GaveUp,
+            Event::DraggedAlong { .. } => Meaning::WithSibling,
+            Event::DependencyDown { dependency } => Meaning::Blame { dependency },
+            Event::CoreDump { .. } => Meaning::Complication,
 
-            EventKind::StartedByHand => Meaning::Command(Command::Start),
-            EventKind::StoppedByHand => Meaning::Command(Command::Stop),
-            EventKind::Held => Meaning::Command(Command::Hold),
-            EventKind::Released => Meaning::Command(Command::Release),
-            EventKind::Signalled => Meaning::Command(Command::Signal),
-            EventKind::Reloaded => Meaning::Command(Command::Reload),
-            EventKind::ExecStarted => Meaning::Command(Command::Exec),
-            EventKind::ConsoleInput => Meaning::Command(Command::Input),
-            EventKind::Silenced => Meaning::Command(Command::Silence),
-            EventKind::ProviderStopped => Meaning::ProviderStopped,
+            Event::Held { .. } => Meaning::Command(Command::Hold),
+            Event::Silenced { .. } => Meaning::Command(Command::Silence),
 
-            EventKind::Applied => Meaning::Applied,
-            EventKind::StartedByApply => Meaning::Changed(ByApply::Started),
-            EventKind::StoppedByApply => Meaning::Changed(ByApply::Stopped),
-            EventKind::RestartedByApply => Meaning::Changed(ByApply::Restarted),
-            EventKind::TreeEnded => Meaning::TreeEnd { is_failure: self.has_tree_failed() },
-            EventKind::Evicted => Meaning::Evicted,
+            Event::Applied { .. } => Meaning::Applied,
+            Event::StartedByApply { .. } => Meaning::Changed(ByApply::Started),
+            Event::StoppedByApply { .. } => Meaning::Changed(ByApply::Stopped),
+            Event::RestartedByApply { .. } => Meaning::Changed(ByApply::Restarted),
+            Event::TreeEnded { how, exit, cause, .. } => {
+                let is_orderly = matches!(how, Some(TreeOutcome::Stopped | TreeOutcome::Shutdown))
+                    || matches!(exit, Some(Exit::Code(0) | Exit::Reason(Reason::Normal)));
+                Meaning::TreeEnd { is_failure: !is_orderly || cause.is_some() }
+            }
 
-            EventKind::ProblemOpened => Meaning::ProblemOpened(Opened {
-                kind: word("problem"),
-                root: self.word("root").unwrap_or(&self.path),
-                cause: self.word("cause").unwrap_or(&self.text),
-                since: time("since"),
-            }),
-            EventKind::ProblemClosed => Meaning::ProblemClosed { until: time("until") },
+            Event::ProblemOpened { entry } => Meaning::ProblemOpened(Opened::new(
+                &entry.problem.unwrap_or(ProblemKind::Other(String::new())),
+                entry.root.unwrap_or(&self.path),
+                entry.cause.unwrap_or(&self.text),
+                time(entry.since),
+            )),
+            Event::ProblemClosed { until, .. } => Meaning::ProblemClosed { until: time(until) },
+            Event::Plain(kind) => meaning_of_kind(kind),
             _ => Meaning::Other,
         }
     }
 
-    fn meaning_of_exit(&self) -> Meaning<'static> {
-        Meaning::Failure(match self.word("reason") {
-            Some("sick") => Failure::Unhealthy,
-            Some("not_ready") => Failure::TimedOut,
-            _ if self.flag("asked") => return Meaning::Stopped,
-            Some("normal" | "shutdown") => return Meaning::NormalExit,
-            _ if self.is_out_of_memory() => Failure::OutOfMemory,
-            _ if self.number("exit_signal").is_some() => {
-                Failure::Signal { by_operator: self.flag("by_operator") || older::was_sent_by_operator(self) }
-            }
-            _ if self.flag("unobserved") || older::was_unobserved(self) => Failure::Unobserved,
-            _ => Failure::Exit,
-        })
+    /// Returns whether the event reports a failure of its child itself.
+    pub(crate) fn is_failure(&self) -> bool {
+        matches!(self.meaning(), Meaning::Failure(_))
     }
 
-    fn is_out_of_memory(&self) -> bool {
-        self.flag("out_of_memory") || older::was_out_of_memory(self)
+    /// Returns whether the child has failed, or has exited normally without a request. Either can make its
+    /// supervisor give up.
+    pub(crate) fn is_unrequested_end(&self) -> bool {
+        matches!(self.meaning(), Meaning::Failure(_) | Meaning::NormalExit)
     }
 
-    /// Two automatic restarts are not counted either: that of an external child, which has its own limit, and
-    /// that after `min_uptime`, which has no period.
-    fn is_requested_restart(&self) -> bool {
-        self.number("count") == Some(0) && !self.flag("own_limit") && self.number("period") != Some(0)
+    /// Returns the data of an `ended` event.
+    pub(crate) fn exit(&self) -> Option<End<'_>> {
+        if let Event::Ended { end } = self.event() { Some(end) } else { None }
     }
 
-    fn has_tree_failed(&self) -> bool {
-        let is_orderly = matches!(self.word("how"), Some("stopped" | "shutdown"))
-            || self.number("exit_code") == Some(0)
-            || self.word("exit") == Some("normal");
-        !is_orderly || self.word("cause").is_some()
+    /// Returns the status of an exit, also of one before the child was ready.
+    pub(crate) fn exit_status(&self) -> Option<Exit> {
+        match self.event() {
+            Event::Ended { end } => end.exit,
+            Event::StartFailed { exit, .. } => exit,
+            _ => None,
+        }
+    }
+
+    /// Returns the PID of a `started` event.
+    pub(crate) fn started_pid(&self) -> Option<i32> {
+        if let Event::Started { pid, .. } = self.event() { pid } else { None }
+    }
+
+    /// Returns whether the event is the start of a supervisor.
+    pub(crate) fn starts_supervisor(&self) -> bool {
+        self.event() == Event::Starting { supervisor: true }
+    }
+
+    /// Returns whether the event is the start of the first daemon of a run.
+    pub(crate) fn begins_run(&self) -> bool {
+        self.has_kind(EventKind::DaemonStarted) && self.meaning() == Meaning::DaemonStart { follows: false }
+    }
+
+    /// Returns the boot ID of a `daemon_started` event.
+    pub(crate) fn boot(&self) -> Option<&str> {
+        if let Event::DaemonStarted { boot, .. } = self.event() { boot } else { None }
+    }
+
+    /// Returns the operator who made the request.
+    pub(crate) fn operator(&self) -> Option<Who> {
+        let marks = self.marks();
+        Some(Who { by: marks.by?.to_owned(), text: marks.text.map(str::to_owned) })
+    }
+
+    /// Returns why a tree has given up, if its `tree_ended` event says so.
+    pub(crate) fn give_up_text(&self) -> Option<&str> {
+        if let Event::TreeEnded { cause, .. } = self.event() { cause } else { None }
+    }
+
+    /// Returns the epoch of the failover group that the event is about.
+    pub(crate) fn epoch(&self) -> Option<u64> {
+        match self.event() {
+            Event::GroupGiven { epoch, .. }
+            | Event::GroupStarting { epoch }
+            | Event::GroupStopping { epoch }
+            | Event::GroupStuck { epoch }
+            | Event::GroupActive { epoch, .. }
+            | Event::GroupDown { epoch, .. } => epoch,
+            _ => None,
+        }
+    }
+
+    /// Returns whether the event places a failover group for the first time.
+    pub(crate) fn is_first_placement(&self) -> bool {
+        matches!(self.event(), Event::GroupGiven { why: Some("first"), .. })
     }
 
     /// Returns whether an external child has exited because an operator has stopped its provider. Its
     /// supervisor handles that as a failure, but the downtime is planned.
     pub(crate) fn is_planned_exit(&self) -> bool {
-        self.has_kind(EventKind::Ended) && self.flag("planned")
-    }
-
-    /// Returns whether an `ended` event has a status that counts as a success.
-    pub(crate) fn has_exited_successfully(&self) -> bool {
-        self.word("reason") == Some("normal") || self.number("exit_code") == Some(0)
+        self.has_kind(EventKind::Ended) && self.part::<External<'_>>().planned
     }
 
     /// Returns whether the event shows that its child is a scheduled job.
@@ -316,22 +366,53 @@ impl FactLine {
 
     /// Returns whether `woodward chaos` has sent SIGKILL to the child.
     pub(crate) fn is_injected_kill(&self) -> bool {
-        self.has_kind(EventKind::Chaos)
-            && matches!(
-                self.word("fault"),
-                Some("kill" | "kill-one" | "kill-all" | "slow-start" | "exec-failure")
-            )
+        matches!(
+            self.event(),
+            Event::Chaos {
+                fault: Some("kill" | "kill-one" | "kill-all" | "slow-start" | "exec-failure"),
+                ..
+            }
+        )
     }
 
     /// Returns why a lease has ended, given its `term_over` event.
     pub(crate) fn end_of_lease(&self) -> Option<&str> {
-        self.word("why").or_else(|| older::end_of_lease(self))
+        if let Event::TermOver { why, .. } = self.event() { why } else { None }
     }
 
     /// Returns the paths that are down because of a problem, given its `problem_opened` event.
     pub(crate) fn affected_paths(&self) -> impl Iterator<Item = &str> {
-        let paths = self.fields.get("affected").and_then(|paths| paths.as_array());
-        paths.into_iter().flatten().filter_map(|path| path.as_str())
+        let paths = if let Event::ProblemOpened { entry } = self.event() { entry.affected } else { None };
+        paths.into_iter().flatten()
+    }
+}
+
+/// Classifies an event that has no data of its own.
+fn meaning_of_kind(kind: EventKind) -> Meaning<'static> {
+    match kind {
+        EventKind::Adopted => Meaning::Adopted,
+        EventKind::Ready => Meaning::Ready,
+        EventKind::Done | EventKind::Declined => Meaning::Completed,
+        EventKind::Rests => Meaning::Resting,
+        EventKind::HealthFailing => Meaning::Impaired,
+        EventKind::HealthRestored => Meaning::Restored,
+        EventKind::AutoShutdown => Meaning::AutoShutdown,
+        EventKind::Killed
+        | EventKind::Stuck
+        | EventKind::OutOfMemory
+        | EventKind::HookFailed
+        | EventKind::BackgroundKilled => Meaning::Complication,
+
+        EventKind::StartedByHand => Meaning::Command(Command::Start),
+        EventKind::StoppedByHand => Meaning::Command(Command::Stop),
+        EventKind::Released => Meaning::Command(Command::Release),
+        EventKind::Signalled => Meaning::Command(Command::Signal),
+        EventKind::Reloaded => Meaning::Command(Command::Reload),
+        EventKind::ExecStarted => Meaning::Command(Command::Exec),
+        EventKind::ConsoleInput => Meaning::Command(Command::Input),
+        EventKind::ProviderStopped => Meaning::ProviderStopped,
+        EventKind::Evicted => Meaning::Evicted,
+        _ => Meaning::Other,
     }
 }
 
@@ -348,7 +429,7 @@ mod tests {
         let restart = || event("restart", "").with("count", 0).with("period", 60);
         assert_eq!(restart().meaning(), Meaning::Command(Command::Restart));
         assert_eq!(restart().with("own_limit", true).meaning(), Meaning::Restart);
-        assert_eq!(restart().with("period", 0).meaning(), Meaning::Restart);
+        assert_eq!(restart().with("own_limit", true).with("period", 0).meaning(), Meaning::Restart);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! Events: their kinds and texts, and how they are stored in memory and in the history.
 
+mod codec;
 pub(super) mod event_store;
 pub(crate) mod external;
 pub mod fact;
@@ -13,3 +14,4 @@ pub(super) mod packed;
 pub mod recent;
 mod released_kinds;
 pub mod steady;
+pub(crate) mod typed;

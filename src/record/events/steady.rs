@@ -5,16 +5,19 @@
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
-
-/// The event field with the size of the jump in milliseconds. It is negative if the clock was set back.
-pub(in crate::record) const JUMP_FIELD: &str = "by_ms";
+use super::typed::Event;
 
 /// Returns the event that reports a clock jump of `by` milliseconds.
 pub fn clock_set(at: u64, by: i64) -> FactLine {
     let time = crate::record::format::about(std::time::Duration::from_millis(by.unsigned_abs()));
     let way = if by < 0 { "back" } else { "forward" };
     let text = format!("the clock of this host was set {way} by {time}");
-    FactLine::note(at, 0, "", 0, "clock_set", text).with(JUMP_FIELD, by)
+    FactLine::new(at, 0, "", 0, Event::ClockSet { by_ms: Some(by) }, text)
+}
+
+/// Returns by how many milliseconds a `clock_set` event has moved the clock, and 0 for any other event.
+pub(in crate::record) fn clock_jump(fact: &FactLine) -> i64 {
+    if let Event::ClockSet { by_ms: Some(by) } = fact.event() { by } else { 0 }
 }
 
 /// Converts all timestamps to the clock as it was at the last event of the same boot. Boots are handled
@@ -23,12 +26,9 @@ pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
     let mut boots = boot_starts(&facts);
     let mut by = 0i64;
     for (n, fact) in facts.iter_mut().enumerate().rev() {
-        fact.at = fact.at.saturating_add_signed(by);
-        if let Some(until) = fact.number("until").filter(|_| by != 0) {
-            fact.fields.insert("until".to_owned(), until.saturating_add_signed(by).into());
-        }
+        fact.shift_times(by);
         if fact.has_kind(EventKind::ClockSet) {
-            by += fact.fields.get(JUMP_FIELD).and_then(serde_json::Value::as_i64).unwrap_or(0);
+            by = by.saturating_add(clock_jump(fact));
         }
         if boots.pop_if(|begin| *begin == n).is_some() {
             by = 0;
@@ -40,7 +40,7 @@ pub fn steady(mut facts: Vec<FactLine>) -> Vec<FactLine> {
 /// Returns the index of the first event of each boot, except for the first boot.
 fn boot_starts(facts: &[FactLine]) -> Vec<usize> {
     let started = facts.iter().enumerate().filter(|(_, fact)| fact.has_kind(EventKind::DaemonStarted));
-    let known: Vec<(usize, &str)> = started.filter_map(|(n, fact)| Some((n, fact.word("boot")?))).collect();
+    let known: Vec<(usize, &str)> = started.filter_map(|(n, fact)| Some((n, fact.boot()?))).collect();
     known.windows(2).filter(|two| two[0].1 != two[1].1).map(|two| two[1].0).collect()
 }
 

@@ -99,9 +99,7 @@ impl EarlierActivity {
     fn from_histories(histories: Vec<Vec<FactLine>>) -> EarlierActivity {
         let mut past = EarlierActivity::default();
         for facts in histories {
-            let run = facts
-                .iter()
-                .rposition(|fact| fact.has_kind(EventKind::DaemonStarted) && !fact.flag("follows"));
+            let run = facts.iter().rposition(|fact| fact.begins_run());
             for (index, fact) in facts.into_iter().enumerate() {
                 if fact.has_kind(EventKind::Started) {
                     past.first_start.entry(fact.path.clone()).or_insert(fact.at);

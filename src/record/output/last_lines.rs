@@ -8,14 +8,13 @@ use super::stream::{Source, Stream};
 use crate::os::clock;
 use crate::record::Line;
 use crate::record::fact::FactLine;
+use crate::record::typed::LastLines;
 use crate::util::sync::Locked;
 
 /// The number of lines that are stored with a crash.
 pub(crate) const COUNT: usize = 5;
 /// Each stored line is cut to this many characters, because a crash loop must not flood the history.
 const MAX_CHARS: usize = 300;
-/// The name of the event field.
-const FIELD: &str = "last_lines";
 
 impl FactLine {
     /// Stores the last lines that this event's generation wrote to `stream`. `mask` removes secrets from a
@@ -32,17 +31,12 @@ impl FactLine {
                 line.text.replace_range(cut.., "...");
             }
         }
-        if !lines.is_empty()
-            && let Ok(lines) = serde_json::to_value(lines)
-        {
-            self.fields.insert(FIELD.to_owned(), lines);
-        }
+        self.add_part(LastLines(lines));
     }
 
     /// Returns the lines that were stored with this event.
     pub(crate) fn last_lines(&self) -> Vec<Line> {
-        let stored = self.fields.get(FIELD).cloned();
-        stored.and_then(|lines| serde_json::from_value(lines).ok()).unwrap_or_default()
+        self.part::<LastLines>().0
     }
 }
 

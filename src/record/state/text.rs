@@ -73,6 +73,12 @@ fn name(operator: Option<&Who>) -> &dyn Display {
 }
 
 impl Cause {
+    /// Returns the reason that a row shows. `is_declared_normal` marks an exit status that only the tree file
+    /// makes a success.
+    pub(crate) fn describe(&self, is_declared_normal: bool) -> String {
+        if is_declared_normal { format!("{self} (a normal exit)") } else { self.to_string() }
+    }
+
     /// Describes why a supervisor gave up, such as `site/web: exit 1`. Returns `None` for other causes.
     pub(crate) fn give_up_text(&self) -> Option<String> {
         let Cause::GaveUp { path, essential, last } = self else { return None };

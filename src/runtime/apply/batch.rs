@@ -10,9 +10,10 @@ use super::proposal::{self, source_of};
 use super::{Applier, Forecast, Proposal, Purpose, Refused, Wanted, What, digest};
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
+use crate::record::typed::Notice;
 use crate::runtime::Handle;
 use crate::runtime::applied::{Applied, Source};
-use crate::runtime::boot::{INVALID_TREE, InvalidTree, NextStart};
+use crate::runtime::boot::{InvalidTree, NextStart};
 use crate::runtime::changes::machine::{Candidate, Cause, Configuration, Revision};
 use crate::runtime::changes::store::{Snapshot, format_vars};
 use crate::runtime::changes::{Refusal, Terms, notice};
@@ -117,7 +118,7 @@ impl Batch {
         handle: &Handle,
         vars: &[(String, String)],
         running: &[Arc<Plan>],
-    ) -> Result<(), Refused> {
+    ) -> Result<(), Refusal> {
         let earlier = self.earlier.clone();
         let read =
             |files: &[PathBuf]| proposal::read_proposals(&earlier, files, vars, running, &handle.saved);
@@ -138,15 +139,17 @@ impl Batch {
 
             files.push(entry.clone());
             let invalid = still_invalid.iter().find(|it| it.installed == *entry);
-            match invalid.map_or_else(|| read(&files), |it| Err(Refused::Broken(it.error.clone()))) {
+            match invalid.map_or_else(|| read(&files), |it| Err(Refused::Broken(it.error.clone()).into())) {
                 Ok(proposals) => {
                     self.proposals = proposals;
                     self.no_longer_invalid.push(entry.clone());
                 }
                 Err(why) => {
                     files.pop();
-                    let event = notice("", format!("{id} still cannot start: {why}"));
-                    self.announcements.push(event.with(INVALID_TREE, id.as_str()));
+                    let event = notice("", format!("{id} still cannot start: {}", Refused::from(why)));
+                    self.announcements.push(
+                        event.with_part(Notice { invalid_tree: Some(id.as_str()), ..Notice::default() }),
+                    );
                 }
             }
         }

@@ -6,9 +6,10 @@ use super::proposal::{self, source_of};
 use super::{Batch, Proposal, Refused};
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
+use crate::record::typed::Notice;
 use crate::runtime::changes::machine::{Cause, Ledger, Revision, Undo};
 use crate::runtime::changes::store::{Snapshot, format_vars};
-use crate::runtime::changes::{OLDER_VARIABLES, Refusal, Revisions, notice};
+use crate::runtime::changes::{Refusal, Revisions, notice};
 use crate::runtime::set;
 use crate::util::input;
 use crate::util::report::{Code, Failure};
@@ -55,7 +56,9 @@ impl Batch {
         } else {
             format!("going back to {}", describe(target, &snapshot))
         };
-        self.announcements.push(notice(tree, text).with("rollback_to", target.number));
+        self.announcements.push(
+            notice(tree, text).with_part(Notice { rollback_to: Some(target.number), ..Notice::default() }),
+        );
         self.announcements.append(&mut self.notices);
         Ok(())
     }
@@ -169,5 +172,5 @@ fn older_values(stored: &Snapshot, current: &Snapshot, number: u64) -> Option<Fa
     let text = format!(
         "this brings back older values of {names}; to keep the current ones, run woodward rollback {tree} --to {number} --environment current"
     );
-    Some(notice(tree, text).with(OLDER_VARIABLES, names))
+    Some(notice(tree, text).with_part(Notice { older_variables: Some(&names), ..Notice::default() }))
 }

@@ -32,6 +32,7 @@ use super::set::{self, Set};
 use super::{Handle, Who, command, values};
 use crate::os::clock;
 use crate::record::fact::FactLine;
+use crate::record::typed;
 use crate::tree::{self, Options};
 use crate::util::atomic_file;
 use crate::util::input::{READ_TIMEOUT, hang};
@@ -68,14 +69,13 @@ pub(super) fn applied_event(tree: &str, counts: &str, revision: Option<&Revision
     };
     let number = revision.map(|it| format!("; revision {}", it.number)).unwrap_or_default();
     let by = if who.by.is_empty() { String::new() } else { format!("; by {who}") };
-    let event = FactLine::note(clock::wall(), 0, tree, 0, "applied", format!("{what}: {counts}{number}{by}"));
-    match revision {
-        Some(it) => {
-            event.with("revision", it.number).with("cause", serde_json::json!(it.configuration.cause))
-        }
-        None => event,
-    }
-    .wanted_by(who)
+    let event = typed::Event::Applied {
+        revision: revision.map(|it| it.number),
+        cause: revision.map(|it| it.configuration.cause),
+        pending: false,
+    };
+
+    FactLine::new(clock::wall(), 0, tree, 0, event, format!("{what}: {counts}{number}{by}")).wanted_by(who)
 }
 
 impl Handle {

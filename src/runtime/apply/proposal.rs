@@ -7,6 +7,7 @@ use super::Refused;
 use crate::plan::{Plan, diff, sockets};
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::boot;
+use crate::runtime::changes::Refusal;
 use crate::runtime::changes::machine::Revision;
 use crate::runtime::changes::store::Snapshot;
 use crate::runtime::programs::{GroupChange, not_supervisord};
@@ -15,6 +16,7 @@ use crate::runtime::set::{self, Set};
 use crate::tree::{self, Files, Options, TreeKeys, head};
 use crate::util::diagnostic::Severity;
 use crate::util::input;
+use crate::util::report::{Code, Failure};
 
 /// A tree that has been read and validated, and is ready to be applied.
 #[derive(Clone)]
@@ -238,14 +240,18 @@ pub(super) fn read_proposals(
     vars: &[(String, String)],
     running: &[Arc<Plan>],
     saved: &Saved,
-) -> Result<Vec<Proposal>, Refused> {
+) -> Result<Vec<Proposal>, Refusal> {
     let mut proposals = Vec::new();
     let mut broken = Vec::new();
+    let mut hints = Vec::new();
     for file in files {
         match read_proposal(applied, file, vars, running, saved) {
             Ok(proposal) => proposals.push(proposal.with_old_keys(applied, running)),
-            Err(Refused::Broken(text)) => broken.push(text),
-            Err(other) => return Err(other),
+            Err(Unreadable::Invalid { error, hint }) => {
+                broken.push(error);
+                hints.extend(hint);
+            }
+            Err(Unreadable::Refused(refused)) => return Err(refused.into()),
         }
     }
 
@@ -266,7 +272,21 @@ pub(super) fn read_proposals(
         }
     }
 
-    if broken.is_empty() { Ok(proposals) } else { Err(Refused::Broken(broken.join("\n"))) }
+    if broken.is_empty() {
+        return Ok(proposals);
+    }
+    let hint = (!hints.is_empty()).then(|| hints.join("\nhint: "));
+    Err(Refusal::invalid(Failure { code: Code::Config, message: broken.join("\n"), hint }))
+}
+
+/// Why a tree file cannot be applied.
+enum Unreadable {
+    /// The file or its variables are invalid. The other files are still read, so that all errors are shown.
+    Invalid {
+        error: String,
+        hint: Option<String>,
+    },
+    Refused(Refused),
 }
 
 /// Returns the path under which a file is applied. If a tree runs from a symbolic link to it, the path of the
@@ -290,7 +310,7 @@ fn read_proposal(
     vars: &[(String, String)],
     running: &[Arc<Plan>],
     saved: &Saved,
-) -> Result<Proposal, Refused> {
+) -> Result<Proposal, Unreadable> {
     let file = &path_to_apply(applied, given);
     let known = applied.sources().iter().find(|source| source.file == *file || source.file == given);
     let without_earlier = || Options { vars: vars.to_vec(), ..applied.options() };
@@ -302,7 +322,9 @@ fn read_proposal(
         (Some(source), _) => source.vars.clone(),
         (None, Some(id)) => {
             saved.reread(id);
-            saved.check_readable(id).map_err(|failure| Refused::Broken(failure.to_string()))?;
+            saved
+                .check_readable(id)
+                .map_err(|failure| Unreadable::Invalid { error: failure.message, hint: failure.hint })?;
             let was_due = applied.invalid.iter().any(|invalid| invalid.file == *file);
             let command = applied.start_command().filter(|_| was_due);
             saved.with_variables(id, command.map_or(&[], |command| &command.vars))
@@ -324,8 +346,7 @@ fn read_proposal(
             reading.diagnostics.iter().map(|diagnostic| format!("{diagnostic}\n")).collect();
         text += &format!("cannot apply {}: {errors} error{s}; nothing was changed", shown.display());
         let repair = of_tree.is_none().then(|| saved.repair_hint(file, &without_earlier())).flatten();
-        text.extend(repair.map(|hint| format!("\nhint: {hint}")));
-        return Err(Refused::Broken(text));
+        return Err(Unreadable::Invalid { error: text, hint: repair });
     };
 
     let id = plan.tree.id.to_string();
@@ -338,7 +359,11 @@ fn read_proposal(
         && plan.pacemaker.is_none();
     if !can_be_added && !running.iter().any(|running| running.tree.id == plan.tree.id) {
         let running = running.iter().map(|plan| plan.tree.id.to_string()).collect();
-        return Err(Refused::NotRunning { file: shown.display().to_string(), id, running });
+        return Err(Unreadable::Refused(Refused::NotRunning {
+            file: shown.display().to_string(),
+            id,
+            running,
+        }));
     }
 
     let source = Source { id, file: file.clone(), vars: options.vars.clone() };

@@ -28,12 +28,10 @@ use super::directory::Intent;
 use super::inbox::{Inbox, Input};
 use super::{Closed, Handle, Who};
 use crate::record::fact::FactLine;
-use crate::record::waits::{OpenWait, WAIT, WaitKind};
+use crate::record::typed::Marks;
+use crate::record::waits::{OpenWait, WaitKind};
 use crate::util::report::{Code, Failure};
 use wait::Wait;
-
-/// The kind of the event that says what an operation is waiting for.
-pub(crate) const DEFERRED: &str = "deferred";
 
 /// A planned operation that may interrupt services.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -180,7 +178,7 @@ pub(crate) enum Update {
     /// An event for the client: a service delays the operation, or its `max` has expired.
     Event(FactLine),
     /// The last update. The operation may continue, or must be given up for this reason.
-    Over(Result<(), String>),
+    Over(Result<(), Cancellation>),
 }
 
 /// A message to the dispatcher.
@@ -223,13 +221,13 @@ impl Deferral {
     pub(crate) async fn next(&mut self) -> Update {
         let (update, id) = self.updates.recv().await.unzip();
         self.id = id.flatten();
-        let update = update.unwrap_or_else(|| Update::Over(Err(STOPPING.to_owned())));
+        let update = update.unwrap_or(Update::Over(Err(Cancellation::Stopping)));
         self.is_over = matches!(update, Update::Over(_));
         update
     }
 
     /// Waits until the operation may continue. The error says why it must not.
-    pub(crate) async fn over(&mut self) -> Result<(), String> {
+    pub(crate) async fn over(&mut self) -> Result<(), Cancellation> {
         loop {
             if let Update::Over(result) = self.next().await {
                 return result;
@@ -247,8 +245,26 @@ impl Drop for Deferral {
     }
 }
 
-/// The reason with which a shutdown cancels a waiting operation.
-pub(crate) const STOPPING: &str = "the daemon is stopping";
+/// Why a deferred operation does not take place.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Cancellation {
+    #[error("the daemon is stopping")]
+    Stopping,
+    /// Any other reason, as a clause.
+    #[error("{0}")]
+    Because(String),
+}
+
+impl Cancellation {
+    /// Decodes the `error` of a wait that has ended, which is stored and served as text.
+    pub(super) fn of_ended_wait(error: String) -> Cancellation {
+        if error == Cancellation::Stopping.to_string() {
+            Cancellation::Stopping
+        } else {
+            Cancellation::Because(error)
+        }
+    }
+}
 
 impl Handle {
     /// Announces an operation, which must not begin before the result is over. With `now`, it does not wait,
@@ -286,10 +302,9 @@ impl Handle {
         let plans = self.plans.load();
         let directory = self.directory.borrow();
         let with_busy = plans.iter().filter(|plan| {
-            directory.protected.contains(&*plan.tree.id)
-                || plan.workers.iter().any(|worker| worker.busy.is_some())
+            directory.protected.contains(plan.id()) || plan.workers.iter().any(|worker| worker.busy.is_some())
         });
-        with_busy.map(|plan| plan.tree.id.as_ref().into()).collect()
+        with_busy.map(|plan| plan.id().into()).collect()
     }
 
     /// Returns the operations that busy services are delaying.
@@ -303,12 +318,13 @@ impl Handle {
     }
 
     /// Waits for the end of the operation with this ID. The error says why it did not take place.
-    pub(crate) async fn operation_over(&self, id: &str) -> Result<(), String> {
+    pub(crate) async fn operation_over(&self, id: &str) -> Result<(), Cancellation> {
         let is_over = |all: &Vec<OpenWait>| all.iter().all(|wait| wait.id != id || wait.is_over());
         // The handle itself keeps the channel open.
         let _ = self.waits.subscribe().wait_for(is_over).await;
 
-        self.find_wait(id).map_err(|_| "its outcome is no longer known".to_owned())?.error.map_or(Ok(()), Err)
+        let unknown = |_| Cancellation::Because("its outcome is no longer known".to_owned());
+        self.find_wait(id).map_err(unknown)?.error.map(Cancellation::of_ended_wait).map_or(Ok(()), Err)
     }
 
     /// Cancels a waiting operation or lets it go ahead, and returns what has become of it.
@@ -329,5 +345,5 @@ pub(crate) fn no_such_wait(id: &str) -> Failure {
 pub(super) fn cancelled(id: &str, interruption: &Interruption, why: &str) -> FactLine {
     let text = format!("{interruption} no longer waits: {why}");
     FactLine::note(crate::os::clock::wall(), 0, &interruption.path, 0, "deferral_cancelled", text)
-        .with(WAIT, id)
+        .with_part(Marks { wait: Some(id), ..Marks::default() })
 }

@@ -173,10 +173,10 @@ impl Changes {
         let mut is_delayed = false;
         loop {
             match tokio::time::timeout(POLL_INTERVAL, deferral.next()).await {
-                Ok(busy::Update::Over(Err(why))) if why == busy::STOPPING => {
+                Ok(busy::Update::Over(Err(busy::Cancellation::Stopping))) => {
                     return Err(Refused::Closed.into());
                 }
-                Ok(busy::Update::Over(result)) => return result.map_err(|why| not_applied(&why)),
+                Ok(busy::Update::Over(result)) => return result.map_err(|why| not_applied(&why.to_string())),
                 Ok(busy::Update::Event(event)) => {
                     if event.has_kind(EventKind::Deferred) {
                         is_delayed = true;

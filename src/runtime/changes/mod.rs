@@ -38,7 +38,8 @@ use super::{Handle, Who, apply_first};
 use crate::os::{Os, clock};
 use crate::record::fact::FactLine;
 use crate::record::format::span;
-use crate::util::report::{Code, Failure, print_stderr};
+use crate::record::typed::{self, Notice};
+use crate::util::report::{Code, Failure};
 use crate::util::sync::Locked;
 pub(crate) use deferral::SavedChange;
 pub(crate) use following::{Following, Update};
@@ -51,14 +52,6 @@ pub(crate) use revisions::Revisions;
 use store::Snapshot;
 use watch::Watch;
 
-/// The kind of the events about revisions.
-pub(crate) const EVENT: &str = "revision";
-/// The field that marks the revision which a client's own request has created or joined.
-pub(crate) const FOLLOWED: &str = "followed";
-/// The field that marks an event which is meant for the client of a change.
-pub(crate) const NOTICE: &str = "notice";
-/// The field of a notice that names the variables to which a rollback gives older values.
-pub(crate) const OLDER_VARIABLES: &str = "older_variables";
 /// The least time that a new daemon has to look at a change whose timeout expired while no daemon watched it.
 const GRACE_AFTER_RESTART: u64 = 3000;
 
@@ -162,7 +155,10 @@ impl Progress {
 
 /// Returns an event for the client of a change.
 pub(super) fn notice(tree: &str, text: String) -> FactLine {
-    FactLine::note(clock::wall(), 0, tree, 0, EVENT, text).with(NOTICE, true)
+    let notice = Notice { notice: true, ..Notice::default() };
+    let event = typed::Event::Revision { revision: None, state: None, digest: None, notice };
+
+    FactLine::new(clock::wall(), 0, tree, 0, event, text)
 }
 
 /// Reads the first line of the input as each of the stored files, and the rest as events for the machine.
@@ -259,9 +255,12 @@ impl Changes {
             if let Some(last) = last.filter(|last| is_cold && last.configuration.identity != running.identity)
             {
                 let number = last.number;
-                print_stderr(format_args!(
-                    "note: {tree} differs from revision {number}, which was live last; to get that back, run woodward rollback {tree} --to {number}"
-                ));
+                let text = format!(
+                    "{tree} differs from revision {number}, which was live last; to get that back, run woodward rollback {tree} --to {number}"
+                );
+                let way_back = Notice { rollback_to: Some(number), ..Notice::default() };
+                self.runtime.record().fact(notice(tree, text).with_part(way_back));
+                self.runtime.record().keep();
             }
         }
 
@@ -471,7 +470,8 @@ impl Changes {
 
     async fn refuse(&self, id: u64, refusal: Refusal, invalid: Option<(String, Configuration)>) {
         let Failure { code, message, .. } = &refusal.failure;
-        let error = message.lines().rfind(|line| !line.starts_with("hint: ")).unwrap_or_default().to_owned();
+        // Any diagnostics precede the error itself.
+        let error = message.lines().next_back().unwrap_or_default().to_owned();
         let fault = Fault::Refused { code: code.number(), error };
         self.progress.with_pending(id, |pending| pending.refusal = Some(refusal));
         self.progress.notify_apply_finished();

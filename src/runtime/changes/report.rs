@@ -1,10 +1,11 @@
 //! Puts the outcomes of changes into words.
 
+use super::Changes;
 use super::machine::{Cause, Change, Fault, Machine, Part, Revision, Role, Stage};
 use super::store::digest_of;
-use super::{Changes, EVENT, FOLLOWED};
 use crate::os::clock;
 use crate::record::fact::FactLine;
+use crate::record::typed::{Event, Marks, Notice};
 use crate::runtime::apply::Refused;
 use crate::util::report::{Code, Failure};
 
@@ -17,10 +18,18 @@ pub(crate) struct Outcome {
 }
 
 /// Why a change did not take effect.
+#[derive(Debug)]
 pub(crate) struct Refusal {
     pub failure: Failure,
     /// The same in the form of the released API, if it has one.
     refused: Option<Box<Refused>>,
+}
+
+impl Refusal {
+    /// Returns the refusal of an invalid configuration. The released form has no field for the hint.
+    pub(in crate::runtime) fn invalid(failure: Failure) -> Refusal {
+        Refusal { refused: Some(Box::new(Refused::Broken(failure.to_string()))), failure }
+    }
 }
 
 impl From<Failure> for Refusal {
@@ -111,10 +120,15 @@ fn failure(tree: &str, fault: &Fault) -> Failure {
 }
 
 fn event(tree: &str, revision: &Revision, text: String) -> FactLine {
-    FactLine::note(clock::wall(), 0, tree, 0, EVENT, text)
-        .with("revision", revision.number)
-        .with("state", revision.stage.name())
-        .with("digest", digest_of(&revision.configuration.identity))
+    let digest = digest_of(&revision.configuration.identity);
+    let event = Event::Revision {
+        revision: Some(revision.number),
+        state: Some(revision.stage),
+        digest: Some(digest),
+        notice: Notice::default(),
+    };
+
+    FactLine::new(clock::wall(), 0, tree, 0, event, text)
 }
 
 /// Returns the event that tells a client the number of its revision.
@@ -126,7 +140,7 @@ pub(super) fn followed(machine: &Machine, part: &Part) -> Option<FactLine> {
         }
         _ => format!("revision {} of {}", revision.number, part.tree),
     };
-    Some(event(&part.tree, revision, text).with(FOLLOWED, true))
+    Some(event(&part.tree, revision, text).with_part(Marks { followed: true, ..Marks::default() }))
 }
 
 /// Returns an event for each requested revision that has got its outcome in one step of the machine.

@@ -158,7 +158,7 @@ impl Changes {
         let facts = self.runtime.record.facts(tree);
         let switched = facts
             .iter()
-            .rposition(|fact| fact.has_kind(EventKind::Applied) && fact.number("revision") == Some(number));
+            .rposition(|fact| fact.has_kind(EventKind::Applied) && fact.marks().revision == Some(number));
 
         let mut tops = HashSet::new();
         let mut started = Vec::new();

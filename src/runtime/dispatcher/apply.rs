@@ -65,7 +65,7 @@ impl Dispatcher {
         } = proposal;
 
         let id = plan.tree.id.to_string();
-        let is_new = !self.configuration.plans.load().iter().any(|plan| *plan.tree.id == *id);
+        let is_new = !self.configuration.plans.load().iter().any(|plan| *plan.id() == *id);
         if is_new && self.trees.shutdown != ShutdownState::NotRequested {
             return Err(Refused::Closed);
         }
@@ -150,8 +150,7 @@ impl Dispatcher {
     pub(super) fn digest(&self, forecast: &Forecast, new: Option<(&Plan, &Source)>) -> String {
         let plans = self.configuration.plans.load();
         let applied = self.configuration.applied.load();
-        let version =
-            plans.iter().find(|plan| *plan.tree.id == *forecast.tree).map(|plan| plan.header().version);
+        let version = plans.iter().find(|plan| plan.id() == forecast.tree).map(|plan| plan.header().version);
         let source = applied.sources().iter().find(|source| source.id == forecast.tree);
         digest::of_tree(forecast, version.zip(source), new)
     }
@@ -185,8 +184,8 @@ impl Dispatcher {
         }
 
         let plans = self.configuration.plans.load_full();
-        let now = |old: &Arc<RunningPlan>| if *old.tree.id == *id { plan.clone() } else { old.clone() };
-        let is_new = !plans.iter().any(|old| old.tree.id == id);
+        let now = |old: &Arc<RunningPlan>| if *old.id() == *id { plan.clone() } else { old.clone() };
+        let is_new = !plans.iter().any(|old| *old.id() == *id);
         self.configuration
             .plans
             .store(Arc::new(plans.iter().map(now).chain(is_new.then(|| plan.clone())).collect()));
@@ -333,7 +332,7 @@ impl Dispatcher {
         prospects: Vec<Prospect>,
     ) -> Forecast {
         let plans = self.configuration.plans.load();
-        let old = plans.iter().find(|plan| *plan.tree.id == *id);
+        let old = plans.iter().find(|plan| *plan.id() == *id);
         let head = old.map(|plan| plan.header());
         let old = old.map(|plan| plan.tree());
         let (before, after) = (old.as_ref().map(specs).unwrap_or_default(), specs(&plan.tree));

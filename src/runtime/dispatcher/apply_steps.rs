@@ -121,13 +121,8 @@ impl Dispatcher {
             return Err(Refused::Broken(format!("cannot remove {id}: {why}")));
         }
 
-        let plan = self
-            .configuration
-            .plans
-            .load()
-            .iter()
-            .find(|plan| *plan.tree.id == *id)
-            .map(|plan| plan.header());
+        let plan =
+            self.configuration.plans.load().iter().find(|plan| plan.id() == id).map(|plan| plan.header());
         let plan = plan.ok_or(Refused::Closed)?;
         let mut forecast = self.forecast(id, &plan, &[], self.engine.foresee_removal(id));
         forecast.digest = digest::check_tree(expected, dry, || self.digest(&forecast, None))?;
@@ -155,7 +150,7 @@ impl Dispatcher {
         let plans = self.configuration.plans.load_full();
         self.configuration
             .plans
-            .store(Arc::new(plans.iter().filter(|plan| *plan.tree.id != *id).cloned().collect()));
+            .store(Arc::new(plans.iter().filter(|plan| plan.id() != id).cloned().collect()));
         self.trees.not_ready.retain(|tree| Some(*tree) != root);
         // A failure of the removed tree no longer decides the daemon's exit code.
         self.trees.ends.retain(|(tree, how)| tree != id || *how == TreeEnd::Stopped);

@@ -13,6 +13,7 @@ use super::reporting::secrets;
 use crate::os::{clock, core_dump};
 use crate::record::fact::FactLine;
 use crate::record::format::span;
+use crate::record::typed::Event;
 use crate::util::secrets::hide;
 
 /// How long a process may take to exit after SIGKILL before the engine reports it as stuck.
@@ -58,19 +59,22 @@ impl Dispatcher {
         let incident = details.evidence.incident.0;
         let path = worker.child.path.clone();
         let secrets = secrets(&self.configuration.plans.load(), &path).to_vec();
-        let note = move |text: String| {
-            FactLine::note(clock::wall(), incident, &path, generation.0, "evidence", text)
+        let note = move |output: Option<&str>, text: String| {
+            FactLine::new(clock::wall(), incident, &path, generation.0, Event::Evidence { output }, text)
         };
-        self.record.fact(note(format!(
-            "waiting up to {} for the `before_kill` hook before sending the signal",
-            span(hook.within)
-        )));
+        self.record.fact(note(
+            None,
+            format!(
+                "waiting up to {} for the `before_kill` hook before sending the signal",
+                span(hook.within)
+            ),
+        ));
 
         self.restart_stop_timer(generation, ending, hook.within + KILL_TIME);
         let record = self.record.clone();
         worker.start_before_kill(hook, reason, move |result, output| {
-            let fact = note(hide(&secrets, &format!("before_kill: {result}")));
-            record.fact(fact.with("output", hide(&secrets, &output)));
+            let text = hide(&secrets, &format!("before_kill: {result}"));
+            record.fact(note(Some(&hide(&secrets, &output)), text));
         });
         true
     }
@@ -125,18 +129,16 @@ impl Dispatcher {
                 let directory = child.plan.working_directory.clone();
                 spawn(async move {
                     let Some(found) = core_dump::locate(pid, signal, directory).await else { return };
-                    let fact = FactLine::note(
+                    let event =
+                        Event::CoreDump { file: found.file.as_ref().map(|file| file.to_string_lossy()) };
+                    record.fact(FactLine::new(
                         clock::wall(),
                         incident,
                         &child.path,
                         generation,
-                        "core_dump",
+                        event,
                         found.text,
-                    );
-                    record.fact(match found.file {
-                        Some(file) => fact.with("file", file.to_string_lossy()),
-                        None => fact,
-                    });
+                    ));
                 });
             }
             _ => {}

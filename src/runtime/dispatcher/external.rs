@@ -22,6 +22,7 @@ use crate::os::clock;
 use crate::record::external::{self, Change, Link, STATE_UNKNOWN};
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent, span};
+use crate::record::typed;
 use crate::runtime::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
 use crate::runtime::groups::root;
 use crate::runtime::running_plan::RunningPlan;
@@ -194,7 +195,7 @@ impl Dispatcher {
         match update {
             Update::Joined(name) => {
                 let plans = self.configuration.plans.load();
-                providing.unread = plans.iter().map(|plan| plan.tree.id.to_string()).collect();
+                providing.unread = plans.iter().map(|plan| plan.id().to_owned()).collect();
                 providing.joined_at = clock::now();
                 *node = Some(name);
             }
@@ -260,7 +261,7 @@ impl Dispatcher {
         self.resume_deferred_stops();
 
         let Directory { followers, providers, providing, wanted, .. } = &self.directory;
-        let trees = plans.iter().map(|plan| Topic::Dependents(plan.tree.id.to_string()));
+        let trees = plans.iter().map(|plan| Topic::Dependents(plan.id().to_owned()));
         let claims = followers.iter().filter(|_| !self.should_exit());
         let now = Wanted {
             topics: providers.keys().cloned().map(Topic::Providers).chain(trees).collect(),
@@ -280,7 +281,7 @@ impl Dispatcher {
         let mut followers = std::mem::take(&mut directory.followers);
         let mut providers = std::mem::take(&mut directory.providers);
         let with_busy = plans.iter().filter(|plan| plan.workers.iter().any(|worker| worker.busy.is_some()));
-        let with_busy: Vec<&str> = with_busy.map(|plan| &*plan.tree.id).collect();
+        let with_busy: Vec<&str> = with_busy.map(|plan| plan.id()).collect();
 
         for worker in plans.iter().flat_map(|plan| &plan.workers) {
             let Some(external) = worker.external() else { continue };
@@ -454,8 +455,11 @@ impl Dispatcher {
         if let Some((node, _)) = stop {
             let text = format!("an operator has stopped {} on {node}", follower.provider);
             let event = FactLine::note(clock::wall(), 0, path, worker.generation.0, "provider_stopped", text);
-            self.record
-                .fact(event.with("provider", &*follower.provider).with("provider_node", node.as_str()));
+            self.record.fact(event.with_part(typed::External {
+                provider: Some(&follower.provider),
+                provider_node: Some(node.as_str()),
+                ..Default::default()
+            }));
         }
 
         // The outage counts from the end of the stop, or else the provider's start would raise an alert.
@@ -504,7 +508,7 @@ impl Dispatcher {
         let now = clock::now();
         let note = |kind, text| {
             FactLine::note(clock::wall(), 0, path, generation.0, kind, text)
-                .with("provider", &*follower.provider)
+                .with_part(typed::External { provider: Some(&follower.provider), ..Default::default() })
         };
 
         // An unknown state ends the generation only after its `lost_timeout`.

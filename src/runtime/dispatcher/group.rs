@@ -58,7 +58,7 @@ impl ActiveGroups {
 impl Dispatcher {
     /// Returns whether a tree is a failover group.
     pub(super) fn is_group(&self, tree: &str) -> bool {
-        self.configuration.plans.load().iter().any(|plan| *plan.tree.id == *tree && plan.failover.is_some())
+        self.configuration.plans.load().iter().any(|plan| plan.id() == tree && plan.failover().is_some())
     }
 
     /// Returns whether a tree is a failover group that is not active on this node.
@@ -67,7 +67,7 @@ impl Dispatcher {
     }
 
     pub(super) fn has_groups(&self) -> bool {
-        self.configuration.plans.load().iter().any(|plan| plan.failover.is_some())
+        self.configuration.plans.load().iter().any(|plan| plan.failover().is_some())
     }
 
     /// Returns whether a request to stop this generation must kill it at once.

@@ -16,6 +16,7 @@ use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent, span};
 use crate::record::state::Cause;
+use crate::record::typed;
 use crate::runtime::directory::{Claim, Offer, OfferState, split_claim_key};
 use crate::runtime::groups::root;
 use crate::runtime::stop_order::{Outcome, Provider};
@@ -117,6 +118,11 @@ fn read_claim(value: &[u8]) -> Claim {
     serde_json::from_slice(value).unwrap_or_default()
 }
 
+/// Returns hosts as a field of an event.
+fn names(hosts: &BTreeSet<String>) -> Option<Vec<&str>> {
+    Some(hosts.iter().map(String::as_str).collect())
+}
+
 fn list_hosts(hosts: &BTreeSet<String>) -> String {
     let named = hosts.iter().take(MAX_NAMES).map(|host| printable(host)).collect::<Vec<_>>().join(", ");
     match hosts.len().saturating_sub(MAX_NAMES) {
@@ -209,8 +215,7 @@ impl Dispatcher {
     /// are added when the whole group is ready, and dependents could not connect before that.
     fn has_its_addresses(&self, path: &str) -> bool {
         let plans = self.configuration.plans.load();
-        let group =
-            plans.iter().find(|plan| *plan.tree.id == *root(path)).and_then(|plan| plan.failover.as_ref());
+        let group = plans.iter().find(|plan| plan.id() == root(path)).and_then(|plan| plan.failover());
         let top = || self.engine.row(self.engine.find(root(path))?);
         group.is_none_or(|group| group.addresses.is_empty())
             || top().is_some_and(|top| top.state == State::Up)
@@ -231,9 +236,8 @@ impl Dispatcher {
             span(time),
             list_hosts(&hosts)
         );
-        let event =
-            FactLine::note(clock::wall(), incident, path, provided.generation.0, "dependents_stopping", text);
-        self.record.fact(event.with("hosts", Vec::from_iter(hosts)));
+        let event = typed::Event::DependentsStopping { hosts: names(&hosts) };
+        self.record.fact(FactLine::new(clock::wall(), incident, path, provided.generation.0, event, text));
         provided.incident = incident;
     }
 
@@ -251,9 +255,9 @@ impl Dispatcher {
         let silent = provided.order.skip_silent_hosts(now);
         if !silent.is_empty() {
             let text = format!("does not wait for busy services on {}: no answer", list_hosts(&silent));
-            let event =
-                FactLine::note(clock::wall(), 0, path, provided.generation.0, "dependents_skipped", text);
-            self.report_silent_hosts(&provided.order.intents(), event.with("silent", Vec::from_iter(silent)));
+            let event = typed::Event::DependentsSkipped { silent: names(&silent), late: None };
+            let event = FactLine::new(clock::wall(), 0, path, provided.generation.0, event, text);
+            self.report_silent_hosts(&provided.order.intents(), event);
         }
 
         if let Some(outcome) = provided.order.step_stop(now, is_gone) {
@@ -269,13 +273,26 @@ impl Dispatcher {
         let missing = missing.iter().filter(|(_, hosts)| !hosts.is_empty());
         let missing: Vec<String> =
             missing.map(|(what, hosts)| format!("{what} {}", list_hosts(hosts))).collect();
-        let (kind, text) = if missing.is_empty() {
-            ("dependents_stopped", "its dependents on other hosts have stopped".to_owned())
+        let (silent, late) = (names(&silent), names(&late));
+        let (event, text) = if missing.is_empty() {
+            (
+                typed::Event::DependentsStopped { silent, late },
+                "its dependents on other hosts have stopped".to_owned(),
+            )
         } else {
-            ("dependents_skipped", format!("stops before some of its dependents: {}", missing.join("; ")))
+            (
+                typed::Event::DependentsSkipped { silent, late },
+                format!("stops before some of its dependents: {}", missing.join("; ")),
+            )
         };
-        let event = FactLine::note(clock::wall(), provided.incident, path, provided.generation.0, kind, text);
-        self.record.fact(event.with("silent", Vec::from_iter(silent)).with("late", Vec::from_iter(late)));
+        self.record.fact(FactLine::new(
+            clock::wall(),
+            provided.incident,
+            path,
+            provided.generation.0,
+            event,
+            text,
+        ));
     }
 
     /// Notifies the dependents of a failover group while the group still has its virtual IP addresses.

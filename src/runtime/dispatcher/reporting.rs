@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use woodward_engine::view::{Row, State};
 use woodward_engine::{Blame, Exit, Fact, FailedStart, Reason, Time, What};
 
 use super::super::annotations::Circumstances;
@@ -13,9 +14,11 @@ use super::workers::LiveGeneration;
 use super::{Dispatcher, outdated};
 use crate::os::clock;
 use crate::record::Stream;
-use crate::record::fact::{Extras, FactContext, FactLine};
+use crate::record::fact::{Extras, FactContext, FactLine, Observed};
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
+use crate::record::state::Cause;
+use crate::record::typed::Standing;
 use crate::runtime::running_plan::RunningPlan;
 use crate::util::secrets::hide;
 
@@ -72,7 +75,7 @@ fn failure_details(live: &LiveGeneration, what: What) -> Option<StartError> {
 
 /// Returns the secrets to mask for the tree that contains `path`.
 pub(super) fn secrets<'a>(plans: &'a [Arc<RunningPlan>], path: &str) -> &'a [String] {
-    plans.iter().find(|plan| is_within(path, &plan.tree.id)).map_or(&[], |plan| &plan.secrets)
+    plans.iter().find(|plan| is_within(path, plan.id())).map_or(&[], |plan| plan.secrets())
 }
 
 impl Dispatcher {
@@ -145,9 +148,23 @@ impl Dispatcher {
         }
         extras.error = error.as_ref().map(|error| self.annotations.error_text_to_record(&path, error));
 
+        let stream = live.and_then(|live| live.worker.child.stream.as_ref());
+        let is_out_of_memory =
+            live.and_then(|live| live.details.as_ref()).is_some_and(|it| it.is_out_of_memory);
+        let log = stream.filter(|_| fact.what == What::Started).and_then(Stream::file);
+        let observed = Observed {
+            log: log.map(|(file, stamp)| (file, stamp.name())),
+            is_out_of_memory: is_out_of_memory && is_unexpected_exit(fact.what),
+            program: error.as_ref().and_then(StartError::program_error),
+            is_external: row
+                .as_ref()
+                .and_then(|row| self.table.worker(row.key?))
+                .is_some_and(|entry| entry.plan.external().is_some()),
+        };
+
         let engine = &self.engine;
         let scene = FactContext { at: *at, now: *now, path: &|id| engine.path(id) };
-        let mut line = FactLine::of(fact, &scene, &extras);
+        let mut line = FactLine::of_observed(fact, &scene, &extras, observed);
         self.context.supervisord.observe(&path, fact, &extras);
 
         // A shutdown has no event of its own, so its reason goes on the request to stop each tree.
@@ -158,11 +175,7 @@ impl Dispatcher {
             line.text = format!("{} by {who}", line.text);
             line = line.wanted_by(who);
         }
-        if row
-            .as_ref()
-            .and_then(|row| self.table.worker(row.key?))
-            .is_some_and(|entry| entry.plan.external().is_some())
-        {
+        if observed.is_external {
             self.describe_external(fact, &mut line);
         }
         if fact.what == What::Ready {
@@ -170,16 +183,8 @@ impl Dispatcher {
             line.text = hide(secrets, &line.text);
         }
 
-        if let Some(child) = live.map(|live| &live.worker.child) {
-            if let Some(stream) = child.stream.as_ref().filter(|_| is_unexpected_exit(fact.what)) {
-                line.keep_last_lines(stream, |text| hide(secrets, text));
-            }
-            // `logs` finds the file through these fields when no daemon is running.
-            if let Some((file, stamp)) =
-                child.stream.as_ref().filter(|_| fact.what == What::Started).and_then(Stream::file)
-            {
-                line = line.with("log_file", file.to_string_lossy()).with("log_stamp", stamp.name());
-            }
+        if let Some(stream) = stream.filter(|_| is_unexpected_exit(fact.what)) {
+            line.keep_last_lines(stream, |text| hide(secrets, text));
         }
 
         if let (What::LimitExceeded { .. }, None, Some((above, _))) =
@@ -196,8 +201,6 @@ impl Dispatcher {
             What::ByApply { .. } => Some(&*line.text),
             _ => error.as_ref().map(|error| &*error.short),
         };
-        let is_out_of_memory =
-            live.and_then(|live| live.details.as_ref()).is_some_and(|it| it.is_out_of_memory);
         let circumstances = Circumstances {
             engine,
             now: *now,
@@ -210,13 +213,10 @@ impl Dispatcher {
         self.annotations.update(&line.path, fact, &circumstances);
         self.dynamic.observe(&line.path, fact, &self.annotations, *now);
 
-        if is_out_of_memory && is_unexpected_exit(fact.what) {
-            line = line.with("out_of_memory", true);
-        }
         if let What::TreeEnded { .. } = fact.what
             && let Some(cause) = self.annotations.gave_up(&line.path)
         {
-            line = line.with("cause", cause.give_up_text()).with("failure", serde_json::json!(cause));
+            line.add_tree_failure(cause);
         }
 
         if fact.what == What::Ready && self.trees.not_ready.contains(&fact.path) {
@@ -231,9 +231,34 @@ impl Dispatcher {
                 .or_else(|| self.report_run_cut_short(fact.what, &line))
         };
 
+        if let Some(standing) = self.new_standing(fact.what, &line.path, row.as_ref()) {
+            line.add_standing(standing);
+        }
+
         self.record.fact(line);
         leftovers.into_iter().chain(job_failure).for_each(|fact| self.record.fact(fact));
         self.note_for_evidence(fact);
+    }
+
+    /// Returns the standing that the view gives a child after a fact, if the fact may have changed it.
+    fn new_standing(&mut self, what: What, path: &str, row: Option<&Row>) -> Option<Standing> {
+        let has_new_cause = self.annotations.take_unrecorded(path);
+
+        let is_end_of_run = matches!(what, What::Done | What::Ended { .. } | What::StartFailed { .. })
+            && row.is_some_and(|row| row.state == State::Done);
+        if is_end_of_run && let Some(standing) = self.jobs.standing(path) {
+            return Some(standing);
+        }
+        // Being parked changes the cause of a temporary service.
+        if !has_new_cause && !matches!(what, What::Parked { .. }) {
+            return None;
+        }
+
+        let mut standing = self.annotations.standing(path, row, &self.table);
+        if let Some(Cause::Stopped { .. }) = standing.cause {
+            standing.cause = self.saved.stop_cause(path).or(standing.cause);
+        }
+        Some(standing)
     }
 
     pub(super) fn publish(&mut self) {

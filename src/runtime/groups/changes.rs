@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::fact::FactLine;
+use crate::record::typed::Event;
 use crate::runtime::apply::{Applier, Refused};
 
 /// How the cluster takes part in an apply.
@@ -53,9 +54,14 @@ impl Applier<'_> {
                 notes.push(note.to_owned());
             }
             for note in notes {
-                self.runtime
-                    .record()
-                    .fact(FactLine::note(clock::wall(), 0, id, 0, "applied", note).with("pending", true));
+                self.runtime.record().fact(FactLine::new(
+                    clock::wall(),
+                    0,
+                    id,
+                    0,
+                    Event::Applied { revision: None, cause: None, pending: true },
+                    note,
+                ));
             }
         }
     }

@@ -414,7 +414,7 @@ impl Watched {
     /// Records a check that woodward could not run. The service is not restarted for it, but no longer counts
     /// as healthy.
     fn record_not_run(&mut self, why: &str) {
-        self.health_record.count_not_run();
+        self.health_record.count_not_run(why);
         self.set_last_failure(&format!("not checked: {why}"));
     }
 

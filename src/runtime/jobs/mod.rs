@@ -29,7 +29,8 @@ use crate::plan::schedule::ledger::{Availability, Decision, Ledger};
 use crate::record::Record;
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
-use crate::record::state::{Cause, JobState, LastRun};
+use crate::record::state::{Cause, JobState, LastRun, Wanted};
+use crate::record::typed;
 use claims::SharedProgress;
 use saved::{JobFiles, SavedJob};
 
@@ -129,7 +130,7 @@ impl Jobs {
                     let is_current = |job: &SavedJob| job.ledger.next(schedule).is_none_or(|next| next > now);
                     let saved = self.files.read(&worker.path, self.is_successor, is_current, others);
                     let mut job = Job::new(schedule, saved, now);
-                    if plan.pacemaker.is_some() && !self.is_successor {
+                    if plan.is_placed_by_pacemaker() && !self.is_successor {
                         // Another node may have run the earlier due times, and there is no store to ask.
                         job.skip_to(now);
                     }
@@ -137,7 +138,7 @@ impl Jobs {
                 });
 
                 job.set_schedule(schedule, now);
-                match plan.failover {
+                match plan.failover() {
                     Some(_) => drop(job.shared.get_or_insert_default()),
                     None => job.shared = None,
                 }
@@ -269,6 +270,17 @@ impl Jobs {
         self.quiet = 0..0;
 
         failure
+    }
+
+    /// Returns the standing of a job after a run, which is that of the run's result.
+    pub(super) fn standing(&self, path: &str) -> Option<typed::Standing> {
+        let cause = match self.by_path.get(path)?.saved.last_run.as_ref()? {
+            LastRun::Failed { cause } => Some(cause.clone()),
+            LastRun::Succeeded => None,
+            LastRun::Stopped => return None,
+        };
+
+        Some(typed::Standing { cause, wanted: Some(Wanted::Idle) })
     }
 
     /// Adds the schedule, the last result or miss, and the next due time to the row of a job that is idle or
@@ -425,31 +437,37 @@ impl Job {
                 format!("the runs due from {} to {}", show(first), show(last))
             }
         };
-        let (kind, due, text) = match decision {
+        let (Decision::Run(last)
+        | Decision::Replace(last)
+        | Decision::Skipped { last, .. }
+        | Decision::Missed { last, .. }) = decision;
+        let time = rfc3339(last.unsigned_abs().saturating_mul(1000));
+        let at = Some(time.as_str());
+
+        let (event, text) = match decision {
             Decision::Run(due) if seconds(now) > due + 1 => {
                 let late =
                     crate::util::values::durations::show(Duration::from_secs(seconds(now).abs_diff(*due)));
-                ("job_due", due, format!("starting {}, {late} late", runs(*due, *due)))
+                (typed::Event::JobDue { due: at }, format!("starting {}, {late} late", runs(*due, *due)))
             }
-            Decision::Run(due) => ("job_due", due, format!("starting {}", runs(*due, *due))),
-            Decision::Replace(due) => {
-                ("job_replaced", due, format!("stopping the previous run for {}", runs(*due, *due)))
+            Decision::Run(due) => {
+                (typed::Event::JobDue { due: at }, format!("starting {}", runs(*due, *due)))
             }
+            Decision::Replace(due) => (
+                typed::Event::JobReplaced { due: at },
+                format!("stopping the previous run for {}", runs(*due, *due)),
+            ),
             Decision::Skipped { first, last } => (
-                "job_skipped",
-                last,
+                typed::Event::JobSkipped { due: at },
                 format!("skipped {}: the previous run was still going", runs(*first, *last)),
             ),
-            Decision::Missed { first, last, why } => {
-                ("job_missed", last, format!("missed {}: {why}", runs(*first, *last)))
-            }
+            Decision::Missed { first, last, why } => (
+                typed::Event::JobMissed { due: at, planned: self.is_blocked_on_purpose },
+                format!("missed {}: {why}", runs(*first, *last)),
+            ),
         };
 
-        let event = FactLine::note(now, 0, path, 0, kind, text)
-            .with("due", rfc3339(due.unsigned_abs().saturating_mul(1000)));
-
-        let is_planned = self.is_blocked_on_purpose && matches!(decision, Decision::Missed { .. });
-        if is_planned { event.with("planned", true) } else { event }
+        FactLine::new(now, 0, path, 0, event, text)
     }
 }
 

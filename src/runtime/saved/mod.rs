@@ -262,6 +262,11 @@ impl Saved {
         }
     }
 
+    /// Returns the cause of a child whose stop is saved.
+    pub(super) fn stop_cause(&self, path: &str) -> Option<Cause> {
+        Some(Cause::Stopped { operator: Some(self.known.load().stop(path)?.who.clone()), saved: true })
+    }
+
     /// Returns the contents of the copy, which exists only if there is something to pass on.
     fn encode_copy(&self) -> Option<Arc<[u8]>> {
         let known = self.known.load();

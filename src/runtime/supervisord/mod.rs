@@ -151,9 +151,9 @@ impl Supervisord {
 
             // A reload removes all programs, and then adds those of the file.
             if announces {
-                self.set_running(state, &plan.tree.id, has_programs);
+                self.set_running(state, plan.id(), has_programs);
             } else if has_programs {
-                state.running.insert(plan.tree.id.to_string());
+                state.running.insert(plan.id().to_owned());
             }
         }
 

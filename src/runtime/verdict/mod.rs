@@ -14,14 +14,13 @@ mod tests;
 mod text;
 
 use std::borrow::Cow;
-use std::collections::HashMap;
 use std::time::Duration;
 
 use woodward_engine::Time;
 
 use super::view::{Kind, State};
-use super::waiting::{Blocker, RowIndex};
-use crate::record::format::{from_rfc3339, parent};
+use crate::record::condition::Roots;
+use crate::record::format::{from_rfc3339, with_ancestors};
 use crate::record::state::{ChildState, Moment, Wanted};
 pub(crate) use ended::EndedEarly;
 pub(crate) use goal::{GRACE, GRACE_BEFORE_REPLY, Goal, Proof, Retries, Target, Uptimes, is_below_any};
@@ -99,12 +98,6 @@ enum Standing<'a> {
     Awaits(&'a ChildState),
     Fails(&'a ChildState, Shortfall),
     Excused,
-}
-
-/// The records that may explain why a request is not met. Services that are simply up are left out.
-struct Evidence<'a> {
-    rows: RowIndex<'a>,
-    by_path: HashMap<&'a str, &'a ChildState>,
 }
 
 /// Follows one request to its verdict.
@@ -263,15 +256,14 @@ impl Judge {
         notable: &[&'a ChildState],
         is_carried_out: bool,
     ) -> Option<Verdict> {
-        let evidence = Evidence {
-            rows: RowIndex::new(notable.iter().map(|child| &child.row)),
-            by_path: notable.iter().map(|child| (child.path.as_str(), *child)).collect(),
-        };
+        let mut open = open.peekable();
+        open.peek()?;
+        let roots = Roots::new(notable.iter().copied());
 
         let mut awaited = None;
         let mut failures = Vec::new();
         for child in open {
-            match self.standing(child, &evidence) {
+            match self.standing(child, &roots) {
                 Standing::Awaits(cause) => awaited = awaited.or(Some(cause)),
                 Standing::Fails(cause, shortfall)
                     if is_carried_out || self.is_certain_early(child, shortfall) =>
@@ -291,7 +283,7 @@ impl Judge {
             return awaited.map(|cause| pending(Awaited::Change(Box::new(cause.clone()))));
         };
 
-        let held = evidence.rows.nearest_held(&cause.path).map(|row| row.path.clone());
+        let held = roots.nearest_held(cause).map(|row| row.path.clone());
         Some(Verdict::Failed(Box::new(Unmet { child: child.clone(), cause: cause.clone(), shortfall, held })))
     }
 
@@ -311,7 +303,7 @@ impl Judge {
         }
     }
 
-    fn standing<'a>(&self, child: &'a ChildState, evidence: &Evidence<'a>) -> Standing<'a> {
+    fn standing<'a>(&self, child: &'a ChildState, roots: &'a Roots<'_>) -> Standing<'a> {
         let retries = self.goal.retries;
         match (child.state, self.short_run(child)) {
             (State::Backoff, _) if retries == Retries::None => {
@@ -324,11 +316,8 @@ impl Judge {
             _ => {}
         }
 
-        let cause = match evidence.rows.find_blocker(child) {
-            _ if child.is_stopped_by_operator() => child,
-            Blocker::InTransition(row) | Blocker::Stuck(row) => evidence.by_path[row.path.as_str()],
-        };
-        let hold = evidence.rows.nearest_held(&cause.path).and_then(|row| row.held.as_ref());
+        let cause = roots.root_of(child);
+        let hold = roots.nearest_held(cause).and_then(|row| row.held.as_ref());
         let is_awaited = |time: &Option<String>| match retries {
             Retries::Until(end) => time.as_deref().and_then(from_rfc3339).is_some_and(|time| time <= end),
             Retries::None | Retries::WithinLimits => false,
@@ -346,7 +335,7 @@ impl Judge {
 
         if comes_up {
             Standing::Awaits(cause)
-        } else if self.goal.excuses_decisions && (hold.is_some() || evidence.is_wanted_down(&cause.path)) {
+        } else if self.goal.excuses_decisions && (hold.is_some() || is_wanted_down(cause, roots)) {
             Standing::Excused
         } else {
             Standing::Fails(cause, Shortfall::Down)
@@ -354,12 +343,9 @@ impl Judge {
     }
 }
 
-impl Evidence<'_> {
-    /// Returns whether the child at `path`, or a supervisor above it, is meant to be down.
-    fn is_wanted_down(&self, path: &str) -> bool {
-        std::iter::successors(Some(path), |path| parent(path))
-            .any(|path| self.by_path.get(path).is_some_and(|child| child.wanted == Wanted::Down))
-    }
+/// Returns whether `child`, or a supervisor above it, is meant to be down.
+fn is_wanted_down(child: &ChildState, roots: &Roots<'_>) -> bool {
+    with_ancestors(&child.path).filter_map(|path| roots.get(path)).any(|row| row.wanted == Wanted::Down)
 }
 
 /// Returns whether a child is up at this moment, without regard to earlier runs or to what will become of it.

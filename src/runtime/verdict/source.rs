@@ -8,8 +8,8 @@ use super::{Awaited, Judge, Proof, Unmet, Uptimes, Verdict};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
-use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
+use crate::record::typed::Event;
 use crate::runtime::Handle;
 
 /// A judge rests for this many times as long as its last look took, so that it cannot slow a large tree down.
@@ -50,7 +50,7 @@ impl Handle {
     /// Returns the uptimes in the tree that contains `path`, or in all trees if `path` is empty.
     pub(crate) fn uptimes(&self, proof: Proof, path: &str) -> Uptimes {
         let plans = self.plans.load();
-        let concerned = plans.iter().filter(|plan| path.is_empty() || is_within(path, &plan.tree.id));
+        let concerned = plans.iter().filter(|plan| path.is_empty() || is_within(path, plan.id()));
         let trees: Vec<_> = concerned.map(|plan| plan.tree()).collect();
         Uptimes::new(proof, &trees)
     }
@@ -119,17 +119,7 @@ impl Announcer {
         }
 
         self.announced.clone_from(&known);
-        let event = FactLine::note(
-            clock::wall(),
-            0,
-            path,
-            0,
-            EventKind::Awaiting.name(),
-            format!("waiting for {awaited}"),
-        );
-        Some(match known {
-            Some(text) => event.with("awaited", text),
-            None => event,
-        })
+        let event = Event::Awaiting { awaited: known.as_deref() };
+        Some(FactLine::new(clock::wall(), 0, path, 0, event, format!("waiting for {awaited}")))
     }
 }

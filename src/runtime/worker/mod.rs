@@ -47,6 +47,7 @@ use woodward_engine::{Exit, Time};
 use super::health::WatchdogMessage;
 use super::readiness::NotReady;
 use crate::os::SpawnError;
+use crate::record::typed::ProgramError;
 pub(crate) use execution::{Execution, Streams};
 pub(super) use probing::{probe_busy, probe_once, run_busy_command, run_reload_command};
 pub(super) use state::{Adoption, Child, ProbeStart, WorkerContext, WorkerState};
@@ -130,6 +131,16 @@ pub(super) struct StartError {
     pub(super) short: String,
     /// The exit status that a shell would return: 127 for not found, or 126 for not executable.
     pub(super) status: Option<i32>,
+}
+
+impl StartError {
+    pub(super) fn program_error(&self) -> Option<ProgramError> {
+        match self.status? {
+            127 => Some(ProgramError::NotFound),
+            126 => Some(ProgramError::NotExecutable),
+            _ => None,
+        }
+    }
 }
 
 impl From<String> for StartError {

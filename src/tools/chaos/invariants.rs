@@ -70,14 +70,14 @@ impl InvariantChecker {
             return;
         }
         self.last_seq = fact.seq;
-        if !is_within(&fact.path, &self.tree) || fact.generation == 0 || fact.flag("supervisor") {
+        if !is_within(&fact.path, &self.tree) || fact.generation == 0 || fact.starts_supervisor() {
             return;
         }
 
         let path = &fact.path;
         let generation = fact.generation;
         match fact.event_kind() {
-            EventKind::Started if fact.number("pid").is_some() => {
+            EventKind::Started if fact.started_pid().is_some() => {
                 if let Some(before) =
                     self.running.insert(path.clone(), generation).filter(|g| *g != generation)
                 {

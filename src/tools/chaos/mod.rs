@@ -22,6 +22,7 @@ use crate::os::{Members, clock};
 use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent};
+use crate::record::kinds::EventKind;
 use crate::record::why::Why;
 use crate::runtime::faults::{Done, Kind};
 use crate::runtime::view::{self, Row, State};
@@ -453,21 +454,19 @@ impl ChaosRun<'_> {
 /// Returns whether a service in the incident exited on its own with an exit code. The death of a daemon never
 /// causes that.
 fn began_with_an_exit(why: &Why) -> bool {
-    why.facts.iter().any(|step| {
-        let fields = &step.fact.fields;
-        step.fact.kind == "ended"
-            && fields.get("asked") == Some(&false.into())
-            && fields.contains_key("exit_code")
-    })
+    let mut exits = why.facts.iter().filter_map(|step| step.fact.exit());
+    exits.any(|end| !end.asked && matches!(end.exit, Some(woodward_engine::Exit::Code(_))))
 }
 
 /// Returns whether `why` accounts for the end of generation `before` of `path`, either by its own exit or by
 /// that of another child.
 fn explains(why: &Why, path: &str, before: u64) -> bool {
-    let ends = |kind: &str| matches!(kind, "ended" | "start_failed" | "sick" | "asked" | "killed");
-    let mut facts = why.facts.iter().map(|step| &step.fact);
-    !why.answer.starts_with("nothing is recorded")
-        && facts.any(|fact| ends(&fact.kind) && (fact.path != path || fact.generation >= before))
+    use EventKind::{Asked, Ended, Killed, Sick, StartFailed};
+
+    why.facts.iter().map(|step| &step.fact).any(|fact| {
+        matches!(fact.event_kind(), Ended | StartFailed | Sick | Asked | Killed)
+            && (fact.path != path || fact.generation >= before)
+    })
 }
 
 #[cfg(test)]

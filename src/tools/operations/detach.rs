@@ -22,7 +22,9 @@ use crate::control::target::Target;
 use crate::os::detach::detach;
 use crate::plan::Plan;
 use crate::record::console::LOG;
+use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, is_within, printable};
+use crate::record::typed::Notice;
 use crate::runtime::verdict::Proof;
 use crate::ui::wait::{Timeout, WaitMonitor};
 use crate::util::report::{self, Code, Failure};
@@ -143,7 +145,7 @@ fn wait_and_report(
     };
 
     print_storage_warnings(&target);
-    print_revision_notes(log);
+    print_revision_notes(&diagnosis.events());
     let failure = found.failure();
     if failure.is_some() {
         diagnosis.explain_failures();
@@ -164,12 +166,9 @@ fn wait_and_report(
 }
 
 /// Repeats the daemon's notes about trees that differ from their last live revision.
-fn print_revision_notes(log: &Log<'_>) {
-    let Ok(mut file) = File::open(log.path) else { return };
-    if std::io::Seek::seek(&mut file, std::io::SeekFrom::Start(log.before)).is_ok() {
-        let lines = std::io::BufRead::lines(std::io::BufReader::new(file)).map_while(Result::ok);
-        let is_note = |line: &String| line.starts_with("note: ") && line.contains("woodward rollback");
-        lines.filter(is_note).for_each(|line| report::print_stderr(printable(&line)));
+fn print_revision_notes(events: &[FactLine]) {
+    for event in events.iter().filter(|event| event.part::<Notice<'_>>().rollback_to.is_some()) {
+        report::print_stderr(format_args!("note: {}", printable(&event.text)));
     }
 }
 

@@ -21,6 +21,8 @@ use crate::plan::{Address, Plan, Probe, WorkerPlan};
 use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, parent, printable};
 use crate::record::kinds::EventKind;
+use crate::record::meaning::{self, Meaning};
+use crate::record::typed::{Event, StartFailure};
 use crate::record::{LAST_LINES, Line, history_tail};
 use crate::runtime::readiness::probed_address;
 use crate::runtime::view::{Row, State};
@@ -158,7 +160,8 @@ impl Diagnosis {
             text.extend(lines.iter().map(|line| format!("\n  {}", printable(&line.text))));
 
             let is_late =
-                failure.word("why") == Some("too_late") || failure.word("reason") == Some("not_ready");
+                matches!(failure.event(), Event::StartFailed { why: Some(StartFailure::TooLate), .. })
+                    || failure.meaning() == Meaning::Failure(meaning::Failure::TimedOut);
             let advice = match self.foreign_port(path, &[]).filter(|port| !port.may_be_forwarded) {
                 Some(port) => Some(format!("{}\nhint: {PORT_HINT}", port.describe(path))),
                 None => (self.awaited_line(path).filter(|_| is_late))
@@ -295,7 +298,7 @@ impl Diagnosis {
 
     /// Returns the events since the start began. They are read from files, because the daemon may have
     /// exited.
-    fn events(&self) -> Vec<FactLine> {
+    pub(super) fn events(&self) -> Vec<FactLine> {
         let Places { history, run, .. } = &self.places;
         let mut is_older = |fact: &FactLine| fact.at < self.began;
         let mut events =
@@ -356,7 +359,7 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
             // The event of a failed start says more than that of the exit that follows it.
             EventKind::Ended if known.is_some_and(|known| known.generation == fact.generation) => false,
             // A normal exit is a failure only if the supervisor treats it as one.
-            EventKind::Ended if !fact.flag("asked") && fact.word("reason") == Some("normal") => {
+            EventKind::Ended if fact.meaning() == Meaning::NormalExit => {
                 normal_exits.insert(&fact.path, fact);
                 false
             }
@@ -366,9 +369,7 @@ fn failures(events: &[FactLine]) -> Vec<&FactLine> {
                 fact = exit.unwrap_or(fact);
                 exit.is_some()
             }
-            EventKind::Ended => {
-                !fact.flag("asked") || matches!(fact.word("reason"), Some("not_ready" | "sick"))
-            }
+            EventKind::Ended => fact.is_failure(),
             _ => false,
         };
 

@@ -14,7 +14,6 @@ use crate::control::resolve::listed;
 use crate::control::target::invalid_response;
 use crate::daemon::existing::keeper_of;
 use crate::os::clock;
-use crate::record::kinds::EventKind;
 use crate::runtime::own_unit::{TIMEOUT, Unit, UnitState};
 use crate::ui::progress::ProgressPrinter;
 use crate::ui::style::Style;
@@ -77,8 +76,7 @@ pub(crate) fn shut_down_with_progress(
             return Err(Problem::new(0, ""));
         }
         if let Step::Fact(fact) = &step
-            && fact.has_kind(EventKind::Started)
-            && let Some(pid) = fact.number("pid").and_then(|pid| i32::try_from(pid).ok())
+            && let Some(pid) = fact.started_pid()
         {
             services.push(MainProcess::new(&fact.path, pid));
         }

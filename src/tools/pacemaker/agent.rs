@@ -38,8 +38,6 @@ use crate::daemon::trees::{self, Trees};
 use crate::os::clock;
 use crate::plan::Plan;
 use crate::record::condition::{Condition, Report, Status};
-use crate::record::fact::FactLine;
-use crate::record::kinds::EventKind;
 use crate::runtime::groups::GIVEN_TOKEN;
 use crate::runtime::verdict::Proof;
 use crate::runtime::view::{Kind, State};
@@ -539,14 +537,10 @@ impl Agent {
     /// `acs gave up: acs/web ended: exit 1`.
     fn failure_reason(&self, begun: u64) -> Option<String> {
         let mut known = offline::known_trees(None, false).into_iter();
-        let all = known.find(|last| last.rows.iter().any(|row| row.path == self.id))?.all_events;
-        let mut facts = all.iter().rev().take_while(|fact| fact.at >= begun);
-        let end = facts.find(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == self.id)?;
-        let is_cause = |fact: &&FactLine| {
-            matches!(fact.event_kind(), EventKind::Ended | EventKind::StartFailed | EventKind::Sick)
-                && !fact.flag("asked")
-        };
-        let cause = facts.filter(is_cause).find(|fact| fact.path != self.id);
+        let last = known.find(|last| last.rows.iter().any(|row| row.path == self.id))?;
+        let end = last.end_event().filter(|end| end.at >= begun)?;
+
+        let cause = last.culprit_event();
         let why = cause.map_or(end.text.clone(), |cause| format!("{} {}", cause.path, cause.text));
         Some(format!("{} gave up: {why}", self.id))
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::plan::schedule::{Calendar, DEFAULT_LATE, Overlap, Schedule, Times, Zone};
+use crate::plan::schedule::{Calendar, CalendarError, DEFAULT_LATE, Overlap, Schedule, Times, Zone};
 use crate::tree::expansion::variables::{Mode, Variables};
 use crate::tree::syntax::decoded::{DecodedTable, TypedValue};
 use crate::tree::syntax::value::Table;
@@ -122,8 +122,8 @@ fn read_times(vars: &mut Variables, table: &DecodedTable, span: Span) -> Option<
     };
     match expressions.iter().map(|text| Calendar::parse(text, zone.as_ref())).collect() {
         Ok(calendars) => Some(Times::At(calendars)),
-        Err(why) if why.starts_with("cannot load") => refuse(span_of("at"), why, zone_hint),
-        Err(why) => {
+        Err(CalendarError::Zone(why)) => refuse(span_of("at"), why, zone_hint),
+        Err(CalendarError::Expression(why)) => {
             let hint = "write cron's five fields (\"0 3 * * 1-5\"), a systemd calendar expression (\"Mon..Fri 03:00\"), or { every = \"5m\" }";
             refuse(span_of("at"), why, hint)
         }

@@ -1,11 +1,14 @@
 //! Prints the progress of a start, stop, restart or apply as the daemon reports it.
 
+use woodward_engine::Exit;
+
 use crate::control::message::{Problem, Step};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::printable;
 use crate::record::format::{self, about, leaf, parent};
 use crate::record::kinds::EventKind;
+use crate::record::typed::{Event, External};
 use crate::runtime::view::{Row, State};
 use crate::ui::page;
 use crate::ui::style::{Style, blanks, width};
@@ -26,11 +29,13 @@ pub(crate) struct ProgressPrinter {
     /// For each child, the operation in progress and its start time in milliseconds since the Unix epoch.
     in_progress: HashMap<String, (&'static str, u64)>,
     /// The PID of each child's main process, from its `started` event.
-    pids: HashMap<String, u64>,
+    pids: HashMap<String, i32>,
     /// The outcomes received, with `None` for success. An apply has one outcome per tree.
     outcomes: Vec<Option<Problem>>,
     /// The result for a failover group that is up on another node, which the local row does not show.
     remote_state: Option<String>,
+    /// Whether the caller summarizes a tree that is up, once it has looked at the services.
+    pub(crate) leaves_out_up: bool,
 }
 
 impl ProgressPrinter {
@@ -48,6 +53,7 @@ impl ProgressPrinter {
             pids,
             outcomes,
             remote_state: None,
+            leaves_out_up: false,
         }
     }
 
@@ -73,7 +79,7 @@ impl ProgressPrinter {
                 text
             }
             Step::Forecast(_) => String::new(),
-            Step::Fact(fact) if fact.flag("remote") => {
+            Step::Fact(fact) if fact.marks().remote => {
                 self.remote_state = Some(printable(&fact.text).into_owned());
                 String::new()
             }
@@ -116,7 +122,7 @@ impl ProgressPrinter {
             EventKind::Asked | EventKind::Stopping => return self.begin_line(fact, "stopping"),
             EventKind::EventsSkipped => return format!("{}({})\n", self.close_line(), fact.text),
             EventKind::Started => {
-                if let Some(pid) = fact.number("pid") {
+                if let Some(pid) = fact.started_pid() {
                     self.pids.insert(fact.path.clone(), pid);
                 }
                 return String::new();
@@ -125,7 +131,9 @@ impl ProgressPrinter {
                 let pid = self.pids.get(&fact.path).map(|pid| format!(", pid {pid}")).unwrap_or_default();
                 format!("up{}{pid}", self.take_duration(fact))
             }
-            EventKind::Applied if fact.flag("pending") => fact.text.clone(),
+            EventKind::Applied if matches!(fact.event(), Event::Applied { pending: true, .. }) => {
+                fact.text.clone()
+            }
             EventKind::Done => format!("done{}", self.take_duration(fact)),
             EventKind::Declined => "declined to start".to_owned(),
             EventKind::StartFailed => {
@@ -137,9 +145,8 @@ impl ProgressPrinter {
             {
                 return String::new();
             }
-            EventKind::Ended if fact.flag("asked") => {
-                let how = fact.end().map(|how| format!(": {how}")).unwrap_or_default();
-                format!("stopped{}{how}", self.take_duration(fact))
+            EventKind::Ended if fact.exit().is_some_and(|end| end.asked) => {
+                format!("stopped{}{}", self.take_duration(fact), describe_stop(fact))
             }
             EventKind::Ended
             | EventKind::HookFailed
@@ -219,6 +226,7 @@ impl ProgressPrinter {
                 None if problem.is_some() && matches!(self.verb, "start" | "restart") => {
                     "is running".to_owned()
                 }
+                None if self.leaves_out_up && row.held.is_none() => return String::new(),
                 None => "is up".to_owned(),
             },
             // Only a scheduled job is done after a failure.
@@ -252,6 +260,16 @@ impl ProgressPrinter {
         };
         let released = if self.verb == "release" && row.held.is_none() { "; not held" } else { "" };
         format!("{path} {state}{held}{released}\n")
+    }
+}
+
+/// Returns a suffix such as `: SIGTERM` for an exit that was requested.
+fn describe_stop(fact: &FactLine) -> String {
+    match fact.exit().map(|end| (end.exit, end.error)) {
+        _ if fact.part::<External<'_>>().external => format!(": {}", fact.outcome()),
+        Some((Some(exit), Some(error))) => format!(": {}, {error}", format::exit(exit)),
+        Some((Some(exit), None)) if exit != Exit::Unknown => format!(": {}", format::exit(exit)),
+        _ => String::new(),
     }
 }
 

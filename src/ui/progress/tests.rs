@@ -104,9 +104,9 @@ fn a_restart_lists_the_siblings_that_also_restart() {
         &[
             plan,
             fact(0, logger, "asked", "asked to stop: SIGTERM, 10s"),
-            asked(fact(519, logger, "ended", "ended: exit 0; its group is empty")),
+            asked(with(fact(519, logger, "ended", "ended: exit 0"), "exit_code", json!(0))),
             fact(519, path, "asked", "asked to stop: SIGTERM, 10s"),
-            asked(fact(10_519, path, "ended", "ended: SIGKILL")),
+            asked(with(fact(10_519, path, "ended", "ended: SIGKILL"), "exit_signal", json!(9))),
             fact(10_520, path, "starting", "starting"),
             with(fact(10_521, path, "started", "started"), "pid", json!(91_223)),
             fact(11_604, path, "ready", "ready"),
@@ -137,7 +137,11 @@ fn a_stop_lists_the_dependents_that_keep_running() {
         &[
             Step::Plan { path: "acs/naming".into(), goes_along: Vec::new(), stays_up },
             fact(0, "acs/naming", "asked", "asked to stop: SIGTERM, 10s"),
-            with(fact(20, "acs/naming", "ended", "ended: exit 0; its group is empty"), "asked", json!(true)),
+            with(
+                with(fact(20, "acs/naming", "ended", "ended: exit 0"), "exit_code", json!(0)),
+                "asked",
+                json!(true),
+            ),
             outcome(row("acs/naming", State::Stopped, None), None, &[]),
         ],
     );

@@ -35,12 +35,11 @@ const STARTING: Phase = ("starting", "blue");
 
 /// Returns the phase that an event begins.
 fn phase(fact: &FactLine) -> Option<Phase> {
-    let is_orderly = matches!(fact.word("reason"), Some("normal" | "shutdown"));
     Some(match fact.event_kind() {
         EventKind::Ready | EventKind::Adopted => UP,
         EventKind::Done => ("done", "green"),
         EventKind::Asked | EventKind::Stopping => STOPPING,
-        EventKind::Ended if is_orderly => STOPPED,
+        EventKind::Ended if !fact.is_failure() => STOPPED,
         EventKind::Declined => STOPPED,
         EventKind::Ended | EventKind::StartFailed => DOWN,
         EventKind::Sick => ("unhealthy", "red"),

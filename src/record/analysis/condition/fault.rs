@@ -39,6 +39,9 @@ pub(crate) struct Fault {
     pub affected: Vec<String>,
     /// The command that an operator should run next. If it is empty, that is `woodward why`.
     pub next_step: String,
+    /// Whether a deploy has caused it, so that a rollback is the repair.
+    #[serde(skip)]
+    pub needs_rollback: bool,
     /// For how many milliseconds the child has been down, or 0 if it is running.
     pub lasted: u64,
 }
@@ -195,6 +198,7 @@ impl Forest<'_> {
             affected: followers.iter().filter(is_affected).map(|other| other.path.clone()).collect(),
             next_step: next_step(child, verdict.condition, &root.path),
             lasted: down.as_millis().try_into().unwrap_or(u64::MAX),
+            needs_rollback: false,
             culprit: root.path,
             root_cause: root.cause,
         })

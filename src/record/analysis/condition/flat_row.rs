@@ -182,6 +182,7 @@ impl FlatRow {
             revision: self.revision,
             revision_digest: self.revision_digest,
             waits: self.waits,
+            problems: Vec::new(),
         };
 
         let child = match self.wanted {

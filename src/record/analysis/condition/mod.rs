@@ -28,10 +28,12 @@ use serde::{Deserialize, Serialize};
 use crate::record::fact::FactLine;
 use crate::record::meaning::Meaning;
 use crate::record::state::{Cause, ChildState, Moment, RootCause, older};
+use crate::record::typed::Event;
 use crate::record::view::{Kind, Row, State};
 pub(crate) use fault::{Fault, PROBLEM_AFTER};
 pub(crate) use kind::ProblemKind;
 pub(crate) use report::{Encoding, ExternalStatus, Externals, Report, Status, json_array};
+pub(crate) use roots::Roots;
 use rules::Forest;
 pub(crate) use rules::{Input, inputs};
 
@@ -94,15 +96,21 @@ pub(crate) struct Count {
 
 impl Count {
     /// Returns what one row adds to a count. Supervisors and services that wait for a manual start add
-    /// nothing.
-    pub(crate) fn for_row(kind: Kind, state: State, manual: bool) -> Count {
+    /// nothing. A job whose last run has failed is not up, although it waits for the next one.
+    pub(crate) fn for_row(row: &ChildState) -> Count {
+        let count = Count::for_state(row.kind, row.state, row.manual);
+        if row.job_failure().is_some() { Count { up: 0, ..count } } else { count }
+    }
+
+    /// Like [`Count::for_row`], for a child that is not a job.
+    pub(crate) fn for_state(kind: Kind, state: State, manual: bool) -> Count {
         let counts = kind != Kind::Supervisor && !manual;
         Count { up: usize::from(counts && matches!(state, State::Up | State::Done)), total: counts.into() }
     }
 
     /// Counts the services among `rows`.
     pub(crate) fn for_rows<'a>(rows: impl IntoIterator<Item = &'a ChildState>) -> Count {
-        rows.into_iter().map(|row| Count::for_row(row.kind, row.state, row.manual)).sum()
+        rows.into_iter().map(Count::for_row).sum()
     }
 }
 
@@ -212,12 +220,12 @@ impl Conditions {
 /// finished its work.
 pub(crate) fn tree_failure_cause(end: &FactLine) -> Option<&str> {
     let has_failed = end.meaning() == Meaning::TreeEnd { is_failure: true };
-    has_failed.then(|| end.word("cause").unwrap_or_else(|| end.outcome()))
+    has_failed.then(|| end.give_up_text().unwrap_or_else(|| end.outcome()))
 }
 
 /// Like [`tree_failure_cause`], with a typed cause.
 pub(crate) fn tree_failure(end: &FactLine) -> Option<Cause> {
-    let recorded = end.fields.get("failure").and_then(|failure| Cause::deserialize(failure).ok());
+    let recorded = if let Event::TreeEnded { failure, .. } = end.event() { failure } else { None };
 
     recorded.or_else(|| Some(older::gave_up(&end.path, tree_failure_cause(end)?)))
 }

@@ -10,7 +10,7 @@ use super::flat_row::FlatRow;
 use super::{Condition, Conditions, Fault, PROBLEM_AFTER, ProblemKind, Verdict, plain_verdict};
 use crate::os::clock;
 use crate::record::format::is_within;
-use crate::record::problems::OpenProblem;
+use crate::record::problems::{OpenProblem, ProblemList};
 use crate::record::state::{Cause, ChildState, Delayed, JobState, Moment, RootCause, Wanted};
 use crate::record::view::Row;
 use crate::record::waits::{OpenWait, Protection};
@@ -94,6 +94,9 @@ pub(crate) struct ExternalStatus {
     /// The operations on this path that wait for busy services.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub waits: Vec<OpenWait>,
+    /// The open problems. `status --json` adds them to the top rows.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<OpenProblem>,
 }
 
 /// The additional fields by path.
@@ -292,6 +295,19 @@ impl Report {
             self.conditions.0.insert(row.path.clone(), verdict);
         }
         self.rows.push(row);
+    }
+
+    /// Adds each problem to the top row that it concerns. The first row also gets those of the host, and of
+    /// failover groups without rows.
+    pub(crate) fn with_problems(mut self, list: ProblemList) -> Report {
+        let tops: Vec<String> = self.roots().map(|root| root.row.path.clone()).collect();
+
+        for problem in list.problems {
+            if let Some(top) = tops.iter().find(|top| is_within(&problem.path, top)).or(tops.first()) {
+                self.externals.entry(top.clone()).or_default().problems.push(problem);
+            }
+        }
+        self
     }
 
     /// Appends the rows of other trees.

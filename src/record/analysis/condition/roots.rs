@@ -1,11 +1,53 @@
 //! Follows each child that is not up to its root cause: through the children that it waits for, up to a
 //! supervisor that is not running, and down to the child that keeps a supervisor starting or stopping.
 
+use std::borrow::Cow;
+
 use super::Condition;
 use super::rules::{Forest, failing_checks};
 use crate::record::Who;
-use crate::record::state::{Cause, RootCause};
+use crate::record::format::with_ancestors;
+use crate::record::state::{Cause, ChildState, Moment, RootCause};
 use crate::record::view::{Kind, State};
+
+/// The root causes of a set of records, for callers that need no conditions.
+///
+/// Services that are up or done explain no other child, so the records may lack them, and lookups may not find
+/// them.
+pub(crate) struct Roots<'a>(Forest<'a>);
+
+impl<'a> Roots<'a> {
+    /// Each supervisor must precede its children.
+    pub(crate) fn new(rows: impl IntoIterator<Item = &'a ChildState>) -> Roots<'a> {
+        // The time only decides what is overdue or restarts often, which changes no root.
+        Roots(Forest::new(rows.into_iter().map(Cow::Borrowed), Moment::at_wall(0)))
+    }
+
+    pub(crate) fn get(&self, path: &str) -> Option<&ChildState> {
+        Some(&self.0.nodes[*self.0.by_path.get(path)?].row)
+    }
+
+    /// Returns the child that has to change before `child` can be up. That may be `child` itself.
+    pub(crate) fn root_of<'s>(&'s self, child: &'s ChildState) -> &'s ChildState {
+        let Forest { nodes, by_path, roots, .. } = &self.0;
+        let root = by_path.get(&child.path).map(|&at| roots[at]);
+
+        // A supervisor that stops for good explains its children, but it is still waiting for them.
+        let below = |&at: &usize| nodes[at].active_child.filter(|_| nodes[at].row.state == State::Stopping);
+        std::iter::successors(root, below).last().map_or(child, |at| &nodes[at].row)
+    }
+
+    /// Returns a child of the supervisor at `path` that is starting, stopping or backing off.
+    pub(crate) fn active_child(&self, path: &str) -> Option<&ChildState> {
+        Some(&self.0.nodes[self.0.nodes[*self.0.by_path.get(path)?].active_child?].row)
+    }
+
+    /// Returns `child` or the nearest supervisor above it, if that is held.
+    pub(crate) fn nearest_held<'s>(&'s self, child: &'s ChildState) -> Option<&'s ChildState> {
+        let above = with_ancestors(&child.path).skip(1).filter_map(|path| self.get(path));
+        std::iter::once(child).chain(above).find(|row| row.held.is_some())
+    }
+}
 
 impl Forest<'_> {
     /// Returns the root of each node. Every link is followed once, however long the chains are.

@@ -130,7 +130,7 @@ impl<'a> Forest<'a> {
         let mut active_before = None;
         let mut parked_before = None;
         if let Some(above) = parent.map(|parent| &mut self.nodes[parent]) {
-            above.services += Count::for_row(row.kind, row.state, row.manual);
+            above.services += Count::for_row(&row);
             parked_before = above.parked_child;
             active_before = above.active_child;
             if row.job.is_none() {
@@ -520,16 +520,16 @@ pub(super) fn failing_checks(row: &Row) -> Option<Verdict> {
     if let Some(reading) = health.above_memory_mark() {
         return Some(Verdict::new(Degraded, format!("Its {reading}.")));
     }
-    let (count, what) = match health.not_run() {
-        0 => (health.failing(), "failed"),
-        count => (count, "could not be run"),
+    let (count, what, why) = match health.not_run() {
+        0 => (health.failing(), "failed", health.why()),
+        count => (count, "could not be run", health.why_not_run()),
     };
     let text = match count {
         0 => return None,
         1 => format!("Its last health check {what}"),
         count => format!("Its last {count} health checks {what}"),
     };
-    Some(Verdict::new(Degraded, sentence(&text, health.why().trim_start_matches("not checked: "))))
+    Some(Verdict::new(Degraded, sentence(&text, &why)))
 }
 
 fn has_exceeded_limit(row: &ChildState) -> bool {

@@ -12,7 +12,7 @@ use memchr::memmem::Finder;
 
 use crate::record::fact::FactLine;
 use crate::record::history_tail::{self, Mark};
-use crate::record::steady::JUMP_FIELD;
+use crate::record::steady::clock_jump;
 
 /// The events from a given time on, and the last event before it.
 pub(super) struct Window {
@@ -41,9 +41,9 @@ impl Window {
 
             let decoded = || serde_json::from_slice::<FactLine>(json).ok();
             if clock_set.find(json).is_some() {
-                let jump = decoded().and_then(|fact| fact.fields.get(JUMP_FIELD)?.as_i64());
+                let jump = decoded().map(|fact| clock_jump(&fact));
                 correction = correction.saturating_add(jump.unwrap_or(0));
-            } else if started.find(json).is_some() && decoded().is_some_and(|fact| !fact.flag("follows")) {
+            } else if started.find(json).is_some() && decoded().is_some_and(|fact| fact.begins_run()) {
                 // Earlier events are from another boot, which had its own clock.
                 correction = 0;
             }

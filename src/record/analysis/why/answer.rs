@@ -1,11 +1,14 @@
 //! Composes the one-sentence answer of `woodward why`.
 
+use woodward_engine::Exit;
+
 use super::{Chain, Present, list_names, was_killed};
 use crate::record::fact::FactLine;
-use crate::record::format::{clock, from_rfc3339, is_within, parent};
+use crate::record::format::{self, clock, from_rfc3339, is_within, parent};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
 use crate::record::state::{Cause, ChildState};
+use crate::record::typed::Event;
 use crate::record::view::{Held, State};
 
 /// Returns what happened to the path and why, with full paths.
@@ -14,7 +17,7 @@ pub(super) fn answer(known: &Present<'_>, chain: &Chain<'_>) -> String {
     let end = chain
         .own_events()
         .rfind(|fact| matches!(fact.meaning(), Meaning::TreeEnd { .. } | Meaning::Starting));
-    if let Some(cause) = end.and_then(|end| end.word("cause")) {
+    if let Some(cause) = end.and_then(FactLine::give_up_text) {
         return format!("{path} gave up because of {cause}");
     }
 
@@ -136,8 +139,11 @@ fn describe_incident(known: &Present<'_>, chain: &Chain<'_>) -> String {
     let background = if has_daemonized { "; its background processes were killed" } else { "" };
     let core =
         chain.events.iter().rfind(|fact| fact.has_kind(EventKind::CoreDump) && fact.path == cause.path);
-    let core = core.and_then(|fact| fact.word("file")).map(|file| format!("; core dumped to {file}"));
-    format!("{path} {happened}{because}{background}{}", core.unwrap_or_default())
+    let core = match core.map(|fact| fact.event()) {
+        Some(Event::CoreDump { file: Some(file) }) => format!("; core dumped to {file}"),
+        _ => String::new(),
+    };
+    format!("{path} {happened}{because}{background}{core}")
 }
 
 /// Describes an operator's command to a child below the path, if the path itself had no part in the incident.
@@ -235,7 +241,7 @@ fn describe_outcome(chain: &Chain<'_>) -> String {
         EventKind::Starting | EventKind::DraggedAlong => "is being started",
         EventKind::Done => "completed",
         EventKind::Declined => "declined to start",
-        EventKind::Ended if last.flag("asked") => "was stopped",
+        EventKind::Ended if last.exit().is_some_and(|end| end.asked) => "was stopped",
         EventKind::Ended => "exited and is not restarted",
         EventKind::Sick | EventKind::Asked | EventKind::Killed | EventKind::Stopping => "is being stopped",
         EventKind::Stuck => "was killed but has not exited",
@@ -289,7 +295,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
     let is_same = |failed: &FactLine| {
         failed.path == cause.path
             && (failed.generation == cause.generation
-                || failed.word("exit").is_some_and(|exit| cause.word("exit") == Some(exit)))
+                || failed.exit_status().is_some_and(|exit| cause.exit_status() == Some(exit)))
     };
     if let Some(failed) = unresolved.filter(|failed| fate.is_none() || !is_same(failed)) {
         let first = fate.map(|fate| format!("; before that, {} {fate}", subject(cause)));
@@ -308,9 +314,7 @@ pub(super) fn describe_cause(chain: &Chain<'_>, cause: &FactLine) -> Option<Stri
 
 /// Describes a failure or an exit, such as `was killed` or `exited with code 1`.
 fn describe_fate(event: &FactLine) -> Option<String> {
-    let exit = event.word("exit").unwrap_or("not known");
-
-    Some(match (event.meaning(), event.word("error")) {
+    Some(match (event.meaning(), event.exit().and_then(|end| end.error)) {
         _ if event.has_kind(EventKind::StartFailed) => format!("could not be started: {}", event.outcome()),
         (Meaning::Failure(Failure::Unhealthy), _) => "failed its health check".to_owned(),
         (Meaning::Failure(Failure::TimedOut), _) => "was not ready in time".to_owned(),
@@ -318,12 +322,14 @@ fn describe_fate(event: &FactLine) -> Option<String> {
             format!("exited ({error})")
         }
         (Meaning::Failure(Failure::Unobserved), _) => "exited unobserved: status unknown".to_owned(),
-        (Meaning::Failure(_) | Meaning::NormalExit, _) => match event.number("exit_code") {
-            Some(code) => format!("exited with code {code}"),
-            None if was_killed(event) => "was killed".to_owned(),
-            None if event.number("exit_signal").is_some() => format!("was killed by {exit}"),
-            None => format!("ended with {exit}"),
-        },
+        (Meaning::Failure(_) | Meaning::NormalExit, _) => {
+            match event.exit_status().unwrap_or(Exit::Unknown) {
+                Exit::Code(code) => format!("exited with code {code}"),
+                _ if was_killed(event) => "was killed".to_owned(),
+                Exit::Signal(number) => format!("was killed by {}", format::signal(number)),
+                exit => format!("ended with {}", format::exit(exit)),
+            }
+        }
         (meaning, _) if meaning == Meaning::Stopped || event.has_kind(EventKind::Stopping) => {
             "was stopped".to_owned()
         }

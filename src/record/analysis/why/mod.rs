@@ -22,14 +22,16 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use woodward_engine::Exit;
 
 use crate::record::Line;
 use crate::record::condition::Conditions;
-use crate::record::fact::FactLine;
+use crate::record::fact::{FactLine, count_siblings, restart_clause};
 use crate::record::format::{is_within, leaf, parent};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
-use crate::record::state::{ChildState, Moment, RootCause, older};
+use crate::record::state::{self, ChildState, Moment, RootCause, older};
+use crate::record::typed::{Event, Restart, TreeOutcome};
 use crate::record::view::Row;
 
 /// The number of output lines that are shown for the child that exited.
@@ -139,9 +141,9 @@ fn invalid_configuration(known: &Known<'_>) -> Option<(String, Option<String>)> 
     let mut own = known.facts.iter().filter(|fact| fact.path == known.path);
     let last = own.rfind(|fact| fact.has_kind(EventKind::Starting) || fact.has_kind(EventKind::TreeEnded))?;
 
-    match crate::record::condition::tree_failure(last)? {
-        crate::record::state::Cause::InvalidConfiguration { detail } => {
-            Some((detail, last.word("hint").map(str::to_owned)))
+    match last.event() {
+        Event::TreeEnded { failure: Some(state::Cause::InvalidConfiguration { detail }), hint, .. } => {
+            Some((detail, hint.map(str::to_owned)))
         }
         _ => None,
     }
@@ -201,8 +203,7 @@ impl<'a> Chain<'a> {
     fn find(known: &Known<'a>) -> Chain<'a> {
         let path = known.path;
         // Incident numbers start over in a daemon that has no predecessor in the same boot.
-        let starts_numbering = |fact: &FactLine| fact.meaning() == Meaning::DaemonStart { follows: false };
-        let runs = || known.facts.split(starts_numbering).rev();
+        let runs = || known.facts.split(FactLine::begins_run).rev();
         let touched =
             |fact: &&FactLine| is_within(&fact.path, path) && fact.incident != 0 && !is_evidence(fact);
 
@@ -262,13 +263,17 @@ impl<'a> Chain<'a> {
                 EventKind::Restart => parent(&fact.path).unwrap_or(&fact.path).to_owned(),
                 _ => fact.path.clone(),
             },
-            text: match fact.event_kind() {
-                EventKind::Restart => crate::record::fact::restart_clause(fact, &self.describe_siblings(at)),
+            text: match fact.event() {
+                Event::Restart { restart } => {
+                    restart_clause(restart, fact.operator().as_ref(), &self.describe_siblings(at, restart))
+                }
                 // The preceding step shows that woodward did send the signal, as an injected fault.
-                EventKind::Ended if self.chaos.is_some() && std::ptr::eq(*fact, cause) => {
+                Event::Ended { .. } if self.chaos.is_some() && std::ptr::eq(*fact, cause) => {
                     "ended: SIGKILL".to_owned()
                 }
-                EventKind::TreeEnded if self.lease.is_some() => "tree ended: the lease was lost".to_owned(),
+                Event::TreeEnded { .. } if self.lease.is_some() => {
+                    "tree ended: the lease was lost".to_owned()
+                }
                 _ => fact.text.clone(),
             },
             fact: (**fact).clone(),
@@ -328,22 +333,16 @@ impl<'a> Chain<'a> {
     }
 
     /// Names the siblings that are restarted with the restart at index `at`, as in `also restarts logger`.
-    fn describe_siblings(&self, at: usize) -> String {
-        let restart = self.events[at];
+    fn describe_siblings(&self, at: usize, restart: Restart) -> String {
+        let with = self.events[at].path.as_str();
         let later = self.events[at + 1..].iter().take_while(|fact| !fact.has_kind(EventKind::Restart));
-        let goes = |fact: &&&FactLine| {
-            fact.has_kind(EventKind::DraggedAlong) && fact.word("with") == Some(restart.path.as_str())
-        };
+        let goes = |fact: &&&FactLine| fact.event() == Event::DraggedAlong { with };
         let mut names: Vec<&str> = later.filter(goes).map(|fact| leaf(&fact.path)).collect();
         // List the queried child first.
         names.sort_by_key(|name| (*name != leaf(self.path), *name));
         names.dedup();
         match names.as_slice() {
-            [] => match restart.number("others").unwrap_or(0) {
-                0 => String::new(),
-                1 => "also restarts 1 sibling".to_owned(),
-                n => format!("also restarts {n} siblings"),
-            },
+            [] => count_siblings(restart),
             [one] => format!("also restarts {one}"),
             names => format!("also restarts {}", list_names(names)),
         }
@@ -408,7 +407,9 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
     let last_run =
         || run.iter().rev().take_while(|fact| !(fact.path == path && fact.has_kind(EventKind::Starting)));
     let end = last_run().find(|fact| fact.path == path && fact.has_kind(EventKind::TreeEnded))?;
-    if end.meaning() != (Meaning::TreeEnd { is_failure: true }) || end.word("how") == Some("essential") {
+    if end.meaning() != (Meaning::TreeEnd { is_failure: true })
+        || matches!(end.event(), Event::TreeEnded { how: Some(TreeOutcome::Essential), .. })
+    {
         return None;
     }
 
@@ -421,11 +422,11 @@ fn failure_that_ended<'a>(run: &'a [FactLine], path: &str) -> Option<&'a FactLin
 
 /// Returns whether the event is an exit that woodward has not asked for.
 fn is_own_exit(fact: &FactLine) -> bool {
-    fact.has_kind(EventKind::Ended) && !fact.flag("asked")
+    fact.exit().is_some_and(|end| !end.asked)
 }
 
 fn was_killed(exit: &FactLine) -> bool {
-    exit.number("exit_signal") == Some(libc::SIGKILL as u64)
+    exit.exit_status() == Some(Exit::Signal(libc::SIGKILL))
 }
 
 /// If `incident` is the end of a hold, returns the exit at or below `path` whose restart the hold has

@@ -8,8 +8,8 @@ use super::answer::{describe_hold, nearest_hold, state_name};
 use super::{Chain, Present, list_names};
 use crate::record::condition::Condition;
 use crate::record::format::{about, clock, from_rfc3339, is_within, leaf, parent, span};
-use crate::record::meaning::Meaning;
 use crate::record::state::ChildState;
+use crate::record::typed::{Event, Restart, RestartReason};
 use crate::record::view::{Exhausted, Kind, Limit, State};
 
 /// Returns the `now` line, such as `up for 38s`.
@@ -55,7 +55,8 @@ pub(super) fn now(known: &Present<'_>) -> Option<String> {
 
 #[cfg(feature = "full")]
 impl super::Why {
-    /// Adds the worst of the open `problems` that concern the path to the `now` line.
+    /// Adds the worst of the open `problems` that concern the path to the `now` line. If a deploy has
+    /// caused it, the `next` line advises the rollback, because a start would fail again.
     pub(crate) fn mention_problems(&mut self, problems: &[crate::record::problems::OpenProblem]) {
         use crate::record::format::stamp;
 
@@ -82,6 +83,9 @@ impl super::Why {
         }
 
         self.now = Some(parts.join("; "));
+        if problem.needs_rollback && !problem.recovering {
+            self.next = Some(format!("run {}, or fix the cause and apply again", problem.next_step));
+        }
     }
 }
 
@@ -137,10 +141,12 @@ fn forecast(known: &Present<'_>, chain: &Chain<'_>) -> Option<String> {
     let crashes = if more == 1 { "crash" } else { "crashes" };
     let below = if account.kind == Kind::Supervisor { "below" } else { "of" };
 
-    let counted = chain
-        .events
-        .iter()
-        .rfind(|fact| fact.meaning() == Meaning::Restart && fact.number("count") != Some(0));
+    let counted = chain.events.iter().rfind(|fact| {
+        matches!(
+            fact.event(),
+            Event::Restart { restart: Restart { reason: RestartReason::Counted { .. }, .. } }
+        )
+    });
     let period = Duration::from_secs(limit.period.into());
     let window = counted.filter(|_| limit.used > 0).map(|fact| fact.at + u64::from(limit.period) * 1000);
     let window = match window.filter(|end| *end > known.now) {

@@ -81,6 +81,7 @@ fn group_restart_events() -> Vec<FactLine> {
         fact(3, logger, 2, "asked", "asked to stop: SIGTERM, timeout 10s"),
         fact(519, logger, 2, "ended", "ended: exit 0; no processes left")
             .with("exit", "exit 0")
+            .with("exit_code", 0)
             .with("asked", true),
         fact(520, channel, 3, "starting", "starting"),
         fact(520, channel, 3, "started", "started, pid 91223, generation 3; backoff was 100ms"),
@@ -221,7 +222,7 @@ fn a_long_chain_of_failed_starts_is_shortened() {
     for n in 1..20 {
         facts.push(fact(n * 1000, path, n, "started", &format!("started, pid {n}, generation {n}")));
         let failed = fact(n * 1000 + 9, path, n, "start_failed", "start failed: exit 1 before it was ready");
-        facts.push(failed.with("exit", "exit 1"));
+        facts.push(failed.with("exit", "exit 1").with("exit_code", 1));
     }
     facts.push(fact(20_000, path, 20, "backoff", "backing off, restart in 30s"));
 
@@ -281,6 +282,7 @@ fn a_manual_stop_or_hold_names_the_operator() {
         fact(1, path, 2, "asked", "asked to stop: SIGTERM, timeout 10s"),
         fact(5, path, 2, "ended", "ended: exit 0; no processes left")
             .with("exit", "exit 0")
+            .with("exit_code", 0)
             .with("asked", true),
     ];
     let mut rows = vec![
@@ -450,7 +452,11 @@ fn killed() -> FactLine {
 fn the_failure_that_keeps_a_service_down_comes_first() {
     let failed = fact(1, "t/a", 2, "start_failed", "start failed: exit 78 before it was ready");
     assert_eq!(
-        answer_of(&[killed(), failed.with("exit", "exit 78"), fact(2, "t/a", 2, "parked", "")]),
+        answer_of(&[
+            killed(),
+            failed.with("exit", "exit 78").with("exit_code", 78),
+            fact(2, "t/a", 2, "parked", "")
+        ]),
         "t/a is parked because it could not be started: exit 78 before it was ready; before that, it was killed"
     );
 }

@@ -2,7 +2,7 @@
 
 use super::{Step, Why};
 use crate::record::format::{clock, clock_ms, day, leaf, line_clock, printable};
-use crate::record::kinds::EventKind;
+use crate::record::typed::Event;
 
 const WIDTH: usize = 80;
 /// The width of a timestamp such as `03:12:40.118`.
@@ -71,7 +71,7 @@ impl Why {
 
 /// Appends the output of a `before_kill` hook.
 fn write_evidence(out: &mut String, step: &Step) {
-    let Some(output) = step.fact.word("output").filter(|_| step.fact.has_kind(EventKind::Evidence)) else {
+    let Event::Evidence { output: Some(output) } = step.fact.event() else {
         return;
     };
     if !output.is_empty() {

@@ -4,26 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use crate::record::typed::{RevisionCause as Cause, RevisionState as Stage};
+
 /// How many of the revisions that took effect are kept.
 pub(super) const KEPT: usize = 20;
-
-/// The state of a revision. `Preparing` and `Switching` are under way, and each other state is an outcome.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Stage {
-    /// Its `before_apply` commands or `apply_first` one-shots are running.
-    Preparing,
-    /// It is in effect, and its services are stopping and starting.
-    Switching,
-    Live,
-    /// It was live until a later revision took effect.
-    Replaced,
-    Failed,
-    /// A later revision took effect before this one was live.
-    Superseded,
-    /// It never took effect.
-    Refused,
-}
 
 impl Stage {
     pub(crate) fn name(self) -> &'static str {
@@ -37,18 +21,6 @@ impl Stage {
             Stage::Refused => "refused",
         }
     }
-}
-
-/// What has created a revision.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Cause {
-    Run,
-    /// A version of woodward without revisions has applied it.
-    Found,
-    Apply,
-    Undo,
-    Rollback,
 }
 
 /// Why a change did not succeed.

@@ -11,6 +11,7 @@ use super::BusyServices;
 use crate::os::clock;
 use crate::record::format::span;
 use crate::record::kinds::EventKind;
+use crate::record::typed::Event;
 use crate::runtime::busy::drain::{Command, Drain, SavedDrain};
 use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
 use crate::runtime::inbox::Input;
@@ -145,7 +146,7 @@ impl Dispatcher {
         let Some((kind, text)) = event else { return };
         if let (EventKind::BusyDrainFailed, Some(watched)) = (kind, self.busy.services.get(&generation)) {
             for planned in self.busy.operations.iter().filter(|it| it.protected.contains(&generation)) {
-                planned.report(&watched.path, generation.0, kind, text.clone());
+                planned.report(&watched.path, generation.0, Event::Plain(kind), text.clone());
             }
         }
         self.record_about(generation, kind, text);

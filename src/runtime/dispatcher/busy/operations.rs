@@ -14,10 +14,11 @@ use crate::os::clock;
 use crate::record::format::{self, about, from_rfc3339, rfc3339, span, with_ancestors};
 use crate::record::kinds::EventKind;
 use crate::record::state::Delayed;
+use crate::record::typed;
 use crate::record::waits::{AwaitedService, OpenWait, WaitReason, WaitState};
 use crate::runtime::Impact;
 use crate::runtime::busy::wait::{Service, Step};
-use crate::runtime::busy::{Interruption, Operation, Proceeding, STOPPING, Update, cancelled};
+use crate::runtime::busy::{Cancellation, Interruption, Operation, Proceeding, Update, cancelled};
 use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
 use crate::runtime::groups::root;
 
@@ -65,10 +66,10 @@ impl Dispatcher {
         }
     }
 
-    fn reason_to_cancel(&self, planned: &Planned, now: Time) -> Option<&'static str> {
-        match (&planned.owner, &planned.interruption.operation) {
+    fn reason_to_cancel(&self, planned: &Planned, now: Time) -> Option<Cancellation> {
+        let why = match (&planned.owner, &planned.interruption.operation) {
             (Owner::Peer, _) => None,
-            _ if self.trees.shutdown != ShutdownState::NotRequested => Some(STOPPING),
+            _ if self.trees.shutdown != ShutdownState::NotRequested => return Some(Cancellation::Stopping),
             (Owner::Task(updates), _) => updates.is_closed().then_some("it was cancelled"),
             (Owner::Absent(until), _) => {
                 (now >= *until).then_some("it was lost when the daemon was replaced")
@@ -80,15 +81,18 @@ impl Dispatcher {
                 Some("the service is no longer up")
             }
             _ => None,
-        }
+        };
+
+        why.map(|why| Cancellation::Because(why.to_owned()))
     }
 
     /// Reports that an operation does not take place. The caller has removed it.
-    pub(super) fn cancel_operation(&mut self, planned: &Planned, why: &str) {
+    pub(super) fn cancel_operation(&mut self, planned: &Planned, cancellation: Cancellation) {
+        let why = &cancellation.to_string();
         if planned.was_delayed {
             self.record.fact(cancelled(&planned.id, &planned.interruption, why));
         }
-        planned.send(Update::Over(Err(why.to_owned())));
+        planned.send(Update::Over(Err(cancellation)));
         self.remember(planned, Some(why));
     }
 
@@ -224,7 +228,12 @@ impl Dispatcher {
         for service in step.expired.iter().map(|&at| &services[at]) {
             let text =
                 format!("still busy after {} (`busy.max`); {what} interrupts its work", span(service.max));
-            self.record.fact(planned.report(&service.path, service.generation, EventKind::BusyExpired, text));
+            self.record.fact(planned.report(
+                &service.path,
+                service.generation,
+                typed::Event::BusyExpired { elsewhere: false },
+                text,
+            ));
         }
 
         for service in step.awaited.iter().map(|&at| &services[at]) {
@@ -270,10 +279,13 @@ impl Dispatcher {
         let text = format!("{}; {what} waits for it, for at most {left}", service.reason.text());
 
         self.record.fact(match service.host {
-            Some(_) => {
-                planned.report(&what.path, 0, EventKind::Deferred, format!("{} is {text}", service.name()))
-            }
-            None => planned.report(&service.path, generation, EventKind::Deferred, text),
+            Some(_) => planned.report(
+                &what.path,
+                0,
+                typed::Event::Plain(EventKind::Deferred),
+                format!("{} is {text}", service.name()),
+            ),
+            None => planned.report(&service.path, generation, typed::Event::Plain(EventKind::Deferred), text),
         });
     }
 
@@ -283,7 +295,12 @@ impl Dispatcher {
             let Some(watched) = self.busy.services.get(generation) else { continue };
             if let Some(why) = &watched.error {
                 let text = format!("it may be busy, because its probe gives no answer: {why}");
-                planned.report(&watched.path, generation.0, EventKind::BusyProbeFailed, text);
+                planned.report(
+                    &watched.path,
+                    generation.0,
+                    typed::Event::Plain(EventKind::BusyProbeFailed),
+                    text,
+                );
             }
         }
         planned.send(Update::Over(Ok(())));

@@ -10,8 +10,8 @@ use super::{Owner, Planned};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, rfc3339};
-use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
+use crate::record::typed::Event;
 use crate::record::waits::{AwaitedService, WaitReason};
 use crate::runtime::Who;
 use crate::runtime::busy::wait::Wait;
@@ -120,8 +120,8 @@ impl Dispatcher {
                         "{name} is still busy after its `busy.max`; {} interrupts its work",
                         planned.interruption
                     );
-                    let event = planned.report(path, 0, EventKind::BusyExpired, text);
-                    self.record.fact(event.with("elsewhere", true));
+                    let event = planned.report(path, 0, Event::BusyExpired { elsewhere: true }, text);
+                    self.record.fact(event);
                 }
             }
         }

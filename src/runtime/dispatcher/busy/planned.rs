@@ -8,9 +8,9 @@ use woodward_engine::{Gen, Time};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
-use crate::record::kinds::EventKind;
 use crate::record::state::Moment;
-use crate::record::waits::{AwaitedService, OWN, OpenWait, WAIT, WaitState};
+use crate::record::typed::{Event, Marks};
+use crate::record::waits::{AwaitedService, OpenWait, WaitState};
 use crate::runtime::busy::wait::Wait;
 use crate::runtime::busy::{Interruption, Operation, Proceeding, SavedWait, Update, Updates};
 
@@ -164,13 +164,13 @@ impl Planned {
     }
 
     /// Sends the requester an event about the operation, and returns that event for the record.
-    pub fn report(&self, path: &str, generation: u64, kind: EventKind, text: String) -> FactLine {
+    pub fn report(&self, path: &str, generation: u64, event: Event<'_>, text: String) -> FactLine {
         let who = &self.interruption.who;
-        let event =
-            FactLine::note(clock::wall(), 0, path, generation, kind.name(), text).with(WAIT, &*self.id);
+        let event = FactLine::new(clock::wall(), 0, path, generation, event, text)
+            .with_part(Marks { wait: Some(&self.id), ..Marks::default() });
         let event = if who.by.is_empty() { event } else { event.wanted_by(who) };
 
-        self.send(Update::Event(event.clone().with(OWN, true)));
+        self.send(Update::Event(event.clone().with_part(Marks { own: true, ..Marks::default() })));
         event
     }
 }

@@ -9,10 +9,12 @@ use super::{BusyServices, Owner, Planned};
 use crate::os::clock;
 use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
+use crate::record::typed::Event;
 use crate::record::waits::OpenWait;
 use crate::runtime::Who;
 use crate::runtime::busy::{
-    Decision, Interruption, Operation, Request, SavedOperations, SavedWait, Update, Updates, no_such_wait,
+    Cancellation, Decision, Interruption, Operation, Request, SavedOperations, SavedWait, Update, Updates,
+    no_such_wait,
 };
 use crate::runtime::dispatcher::Dispatcher;
 use crate::util::report::{Code, Failure};
@@ -115,6 +117,7 @@ impl Dispatcher {
     fn defer(&mut self, interruption: Interruption, now: bool, id: Option<String>, updates: Updates) {
         let ended = self.busy.ended.iter().find(|wait| Some(&wait.id) == id.as_ref());
         if let Some(why) = ended.and_then(|wait| wait.error.clone()) {
+            let why = Cancellation::of_ended_wait(why);
             return drop(updates.send((Update::Over(Err(why)), None)));
         }
 
@@ -123,7 +126,10 @@ impl Dispatcher {
         };
         let mut repeated = None;
         for planned in self.busy.operations.extract_if(.., is_superseded).collect::<Vec<_>>() {
-            self.cancel_operation(&planned, &format!("it was superseded by {interruption}"));
+            self.cancel_operation(
+                &planned,
+                Cancellation::Because(format!("it was superseded by {interruption}")),
+            );
             if planned.interruption.repeats(&interruption) {
                 repeated = Some(planned);
             }
@@ -183,8 +189,12 @@ impl Dispatcher {
             Decision::GoAhead(who) => {
                 let text =
                     format!("{} no longer waits: {} told it to go ahead now", planned.interruption, who.by);
-                let event =
-                    planned.report(&planned.interruption.path, 0, EventKind::DeferralOverridden, text);
+                let event = planned.report(
+                    &planned.interruption.path,
+                    0,
+                    Event::Plain(EventKind::DeferralOverridden),
+                    text,
+                );
                 self.record.fact(event.wanted_by(&who));
                 self.busy.operations.iter_mut().filter(|it| it.id == id).for_each(|it| it.is_hurried = true);
             }
@@ -202,7 +212,7 @@ impl Dispatcher {
             }
             Decision::Cancel(why) => {
                 let planned = self.busy.operations.remove(at);
-                self.cancel_operation(&planned, &why);
+                self.cancel_operation(&planned, Cancellation::Because(why.clone()));
 
                 match planned.interruption.operation {
                     Operation::Roll(generation) => self.feed_engine(EngineInput::CancelRoll(Gen(generation))),

@@ -13,7 +13,7 @@ use crate::util::values::{encoding, nearest};
 /// The reason why a `${...}` has no value.
 pub(super) enum ExpandError {
     /// An error to report at this range of the string.
-    At { range: Range<usize>, message: String, hint: Option<String> },
+    At { range: Range<usize>, message: String, hint: Option<Hint> },
     /// The error has already been reported, or the value is skipped in this mode.
     Silent,
 }
@@ -30,7 +30,9 @@ impl Variables {
             Err(ExpandError::Silent) => None,
             Err(ExpandError::At { range, message, hint }) => {
                 let at = self.subspan(span, text, &range);
-                self.report.error(at, message).maybe_hint(hint);
+                self.report
+                    .error(at, message)
+                    .maybe_hint(hint.map(|(Hint::Advice(text) | Hint::Replacement(text))| text));
                 None
             }
         }
@@ -143,7 +145,7 @@ impl Variables {
         let expression = expression::parse(inner).map_err(|wrong| ExpandError::At {
             range: wrong.range,
             message: wrong.message,
-            hint: shell_syntax_hint(inner),
+            hint: shell_syntax_hint(inner).map(Hint::Replacement),
         })?;
         match expression {
             Expression::Name(name, range) => self.look_up(span, &name, range, context),
@@ -232,7 +234,7 @@ impl Variables {
                 None => Err(ExpandError::At {
                     range,
                     message: format!("{variable} is not set in woodward's environment"),
-                    hint: Some(format!("give it a default: ${{env.{variable}:-...}}")),
+                    hint: Some(Hint::Advice(format!("give it a default: ${{env.{variable}:-...}}"))),
                 }),
             },
             ("arg", Some(_)) if context.mode == Mode::Template => Ok(Datum::Text(format!("${{{name}}}"))),
@@ -279,13 +281,15 @@ impl Variables {
             .map(String::as_str)
             .chain(items)
             .chain(["tree", "host", "dir", "id", "path"]);
-        let hint = nearest(name, known).map(|name| format!("did you mean `{name}`?"));
+        let hint = nearest(name, known).map(|name| Hint::Advice(format!("did you mean `{name}`?")));
         let environment = if self.environment.contains_key(name) {
-            Some(format!("did you mean `env.{name}`?"))
+            Some(Hint::Advice(format!("did you mean `env.{name}`?")))
         } else if name.chars().all(|c| c.is_ascii_uppercase() || c.is_ascii_digit() || c == '_') {
             // An upper-case name is probably meant as an environment variable that is set where the tree will
             // run.
-            Some(format!("write ${{env.{name}:-...}}, or $${{{name}}} for a shell to expand it"))
+            Some(Hint::Replacement(format!(
+                "write ${{env.{name}:-...}}, or $${{{name}}} for a shell to expand it"
+            )))
         } else {
             None
         };
@@ -312,8 +316,16 @@ impl Item {
                 nearest(field, fields()).map(|field| format!("did you mean `{name}.{field}`?")),
             ),
         };
-        ExpandError::At { range, message, hint }
+        ExpandError::At { range, message, hint: hint.map(Hint::Advice) }
     }
+}
+
+/// The hint of an [`ExpandError`].
+#[derive(Debug)]
+pub(in crate::tree) enum Hint {
+    Advice(String),
+    /// It shows what to write instead of the whole `${...}`.
+    Replacement(String),
 }
 
 /// Returns a hint for the contents of a `${...}` that look like shell syntax.
@@ -355,7 +367,7 @@ impl ExpandError {
     /// Widens the error's range to the whole `${...}` if its hint is a replacement for all of it.
     fn widen_for_hint(self, variable: &Range<usize>) -> ExpandError {
         match self {
-            ExpandError::At { message, hint: Some(hint), .. } if hint.starts_with("write $") => {
+            ExpandError::At { message, hint: Some(hint @ Hint::Replacement(_)), .. } => {
                 ExpandError::At { range: variable.clone(), message, hint: Some(hint) }
             }
             fault => fault,

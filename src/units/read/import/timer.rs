@@ -103,8 +103,11 @@ impl Timers {
                     "OnCalendar" => match Calendar::parse(&a.value, None) {
                         Ok(calendar) if calendar.next(0).is_some() => calendars.push(a.value.clone()),
                         unusable => {
-                            ledger
-                                .leave(a, unusable.err().unwrap_or_else(|| "it matches no date".to_owned()));
+                            ledger.leave(
+                                a,
+                                unusable
+                                    .map_or_else(|why| why.to_string(), |_| "it matches no date".to_owned()),
+                            );
                             timers.has_lost_trigger = true;
                         }
                     },

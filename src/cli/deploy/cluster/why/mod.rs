@@ -88,7 +88,7 @@ fn select_events(part: &Part, all: &[FactLine]) -> (Vec<FactLine>, Vec<FactLine>
 
     let facts: Vec<FactLine> = all.iter().filter(concerned).cloned().collect();
     let is_move = |fact: &FactLine| fact.has_kind(EventKind::GroupGiven) && fact.path == part.group;
-    let begin = facts.iter().position(|fact| is_move(fact) && fact.number("epoch") == Some(part.epoch));
+    let begin = facts.iter().position(|fact| is_move(fact) && fact.epoch() == Some(part.epoch));
     // A node records a move only if it decided the move or took part in it.
     let Some(begin) = begin.or_else(|| facts.iter().rposition(is_move)) else {
         return (Vec::new(), Vec::new());
@@ -146,7 +146,7 @@ pub fn page(
         say("  ", &format!("epoch {}, since {when}{by}", part.epoch));
     }
 
-    let known = facts.iter().any(|fact| fact.number("epoch") == Some(part.epoch));
+    let known = facts.iter().any(|fact| fact.epoch() == Some(part.epoch));
     if !facts.is_empty() {
         say("", &format!("events recorded on {}", sheet.node));
     }

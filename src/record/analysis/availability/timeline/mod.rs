@@ -30,6 +30,7 @@ use crate::record::fact::FactLine;
 use crate::record::format::{is_within, leaf};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{Command, Failure, Meaning};
+use crate::record::typed::ProblemEntry;
 
 /// The availability state of a child at one moment, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -245,7 +246,7 @@ impl TimelineBuilder {
             _ if fact.path.is_empty() => {}
             Meaning::ProblemOpened(problem) => self.on_problem(fact, problem),
             Meaning::ProblemClosed { .. } => {
-                self.forget_unstarted_followers(fact.word("root").unwrap_or(&fact.path))
+                self.forget_unstarted_followers(fact.part::<ProblemEntry<'_>>().root.unwrap_or(&fact.path))
             }
             Meaning::ProviderStopped => self.mark_planned(&fact.path, &new_cause(&fact.path, &fact.text)),
             meaning if fact.incident != 0 || meaning == Meaning::Evicted => self.on_change(fact, meaning),
@@ -317,7 +318,7 @@ impl TimelineBuilder {
     }
 
     fn daemon_started(&mut self, before: u64, fact: &FactLine, follows: bool) {
-        let boot = fact.word("boot").map(str::to_owned);
+        let boot = fact.boot().map(str::to_owned);
         let last = std::mem::replace(&mut self.boot, boot);
         let rebooted = last.is_some() && self.boot.is_some() && last != self.boot;
         self.gap = (!self.tracks.is_empty()).then_some(Gap { from: before, rebooted });
@@ -348,7 +349,7 @@ impl TimelineBuilder {
     fn ensure_track(&mut self, fact: &FactLine) -> bool {
         if let Some(track) = self.tracks.get_mut(&fact.path) {
             track.incident = fact.incident;
-            track.supervisor |= fact.flag("supervisor");
+            track.supervisor |= fact.starts_supervisor();
             return !std::mem::replace(&mut track.mentioned, true);
         }
         self.order.push(fact.path.clone());
@@ -374,7 +375,7 @@ impl TimelineBuilder {
             is_removed: false,
             is_starting: false,
             is_following: false,
-            supervisor: fact.flag("supervisor"),
+            supervisor: fact.starts_supervisor(),
         };
         self.tracks.insert(fact.path.clone(), track);
         true

@@ -70,7 +70,7 @@ impl TimelineBuilder {
         if let Some(root) = self.tracks.get_mut(problem.root) {
             match root.condition {
                 Condition::Down => cause = root.cause.clone(),
-                Condition::Planned if problem.is_outage() || root.is_starting => {
+                Condition::Planned if problem.is_outage || root.is_starting => {
                     root.set(since, Condition::Down, cause.clone());
                 }
                 _ => {}

@@ -3,6 +3,7 @@
 use super::{Builder, Draft, Kind, Outcome, QUIET_TIME};
 use crate::record::fact::FactLine;
 use crate::record::kinds::{self, EventKind, Weight};
+use crate::record::typed::Event;
 
 /// Problems of the host that last for a while: the event that reports one, and the events that end it.
 const LASTING: [(EventKind, &[EventKind]); 12] = [
@@ -48,9 +49,12 @@ impl Builder {
     pub(super) fn host_event(&mut self, fact: &FactLine) {
         let kind = fact.event_kind();
         // A log file that works again is reported for whichever service writes first.
-        let subject = match kind {
-            EventKind::OutputLost | EventKind::OutputBack => "",
-            _ => fact.word("about").unwrap_or(&fact.path),
+        let subject = match fact.event() {
+            Event::Plain(EventKind::OutputLost | EventKind::OutputBack) => "",
+            Event::NodeDead { about, .. } | Event::NodeBack { about } | Event::NodeFenced { about, .. } => {
+                about.unwrap_or_default()
+            }
+            _ => &fact.path,
         };
 
         for (problem, _) in LASTING.iter().filter(|(_, ends)| ends.contains(&kind)) {
@@ -76,9 +80,9 @@ impl Builder {
             return;
         }
 
-        let origin = match kind {
-            EventKind::JobMissed if fact.flag("planned") => Kind::Operator,
-            EventKind::JobMissed => Kind::Failure,
+        let origin = match fact.event() {
+            Event::JobMissed { planned: true, .. } => Kind::Operator,
+            Event::JobMissed { .. } => Kind::Failure,
             _ => Kind::Host,
         };
         let number = self.begin(fact, origin, fact.text.clone());
@@ -95,7 +99,7 @@ fn is_notable(fact: &FactLine, lasts: bool) -> bool {
     match fact.event_kind() {
         // The event about the whole node names the groups.
         EventKind::TermOver => fact.path.is_empty(),
-        EventKind::GroupGiven => fact.word("why") != Some("first"),
+        EventKind::GroupGiven => !fact.is_first_placement(),
         // The exit of the run has begun an incident already.
         EventKind::JobFailed => false,
         EventKind::JobMissed | EventKind::ApplyRefused | EventKind::NodeFenced | EventKind::Maintenance => {

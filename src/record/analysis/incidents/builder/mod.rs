@@ -15,11 +15,13 @@ use std::ops::Bound;
 use woodward_engine::ByApply;
 
 use super::{Action, Escalation, Incident, Kind, Outcome, Query, has_failed};
+use crate::record::Who;
 use crate::record::fact::FactLine;
 use crate::record::format::{from_rfc3339, is_within, parent, with_ancestors};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{BLAME_DELAY, Command, Failure, Meaning};
 use crate::record::state::ChildState;
+use crate::record::typed::{Event, RevisionCause};
 use crate::record::view::{self, State};
 
 /// How long a service must stay up until its next failure is a new incident, in milliseconds. A command that
@@ -119,7 +121,7 @@ impl Builder {
         if fact.generation != 0 && fact.incident != 0 {
             self.is_running = !fact.has_kind(EventKind::TreeEnded);
         }
-        if fact.flag("supervisor") || fact.has_kind(EventKind::Stopping) {
+        if fact.starts_supervisor() || fact.has_kind(EventKind::Stopping) {
             self.supervisors.insert(fact.path.clone());
         }
         if fact.has_kind(EventKind::Ended) {
@@ -177,7 +179,7 @@ impl Builder {
     fn on_command(&mut self, fact: &FactLine, command: Command) {
         match command {
             Command::Exec | Command::Input | Command::Silence => drop(self.note_action(fact, command)),
-            Command::Release if fact.word("by").is_none() => {}
+            Command::Release if fact.marks().by.is_none() => {}
             _ => self.command(fact, command),
         }
         match command {
@@ -437,10 +439,13 @@ impl Builder {
 
     fn applied(&mut self, fact: &FactLine) {
         let number = self.begin(fact, Kind::Operator, fact.text.clone());
-        let name =
-            fact.word("cause").filter(|cause| matches!(*cause, "undo" | "rollback")).unwrap_or("apply");
+        let (name, is_plain_apply) = match fact.event() {
+            Event::Applied { cause: Some(RevisionCause::Undo), .. } => ("undo", false),
+            Event::Applied { cause: Some(RevisionCause::Rollback), .. } => ("rollback", false),
+            event => ("apply", !matches!(event, Event::Applied { pending: true, .. })),
+        };
         self.drafts[number].incident.actions.extend(action(fact, name));
-        self.drafts[number].is_plain_apply = name == "apply" && !fact.flag("pending");
+        self.drafts[number].is_plain_apply = is_plain_apply;
         self.last_apply.insert(fact.path.clone(), number);
     }
 
@@ -571,8 +576,7 @@ impl Builder {
 
 /// Returns the command that an event records, unless its operator is unknown.
 fn action(fact: &FactLine, name: &str) -> Option<Action> {
-    let by = fact.word("by").filter(|by| !by.is_empty())?.to_owned();
-    let text = fact.word("text").map(str::to_owned);
+    let Who { by, text } = fact.operator().filter(|who| !who.by.is_empty())?;
     Some(Action { at: fact.at, by, action: name.to_owned(), path: fact.path.clone(), text })
 }
 

@@ -9,10 +9,10 @@ use super::{Builder, Kind, Outcome, QUIET_TIME};
 use crate::record::condition::{ProblemKind, tree_failure};
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
-use crate::record::kinds::EventKind;
 use crate::record::meaning::Opened;
 use crate::record::problems::OpenProblem;
 use crate::record::state::Cause;
+use crate::record::typed::{Event, ProblemEntry};
 
 impl Builder {
     pub(super) fn begin_impairment(&mut self, fact: &FactLine) {
@@ -46,8 +46,7 @@ impl Builder {
     /// failed before, and a daemon without a valid tree exits before it records a problem.
     pub(super) fn tree_failed(&mut self, end: &FactLine) {
         if matches!(tree_failure(end), Some(Cause::InvalidConfiguration { .. })) {
-            let problem =
-                Opened { kind: end.kind.as_str(), root: &end.path, cause: &end.text, since: end.at };
+            let problem = Opened::new(&ProblemKind::TreeEnded, &end.path, &end.text, end.at);
             self.open_problem(end, problem);
         } else {
             self.escalation(end);
@@ -65,7 +64,7 @@ impl Builder {
         let is_failure = |number: &usize| self.drafts[*number].incident.kind == Kind::Failure;
         let known = (self.problems.get(&event.path).copied())
             .or_else(|| self.down_within(root).into_iter().map(|(_, number)| number).filter(is_failure).max())
-            .or_else(|| self.host.get(&(EventKind::named(problem.kind), root.to_owned())).copied())
+            .or_else(|| self.host.get(&(problem.kind, root.to_owned())).copied())
             .or_else(|| self.recent_failure(root, since));
         let number = known.unwrap_or_else(|| {
             let first = FactLine { at: since, path: root.to_owned(), ..event.clone() };
@@ -117,8 +116,10 @@ impl Builder {
         gone.iter().for_each(|path| self.close_problem(path, now, Outcome::Recovered));
 
         for OpenProblem { path, kind, root, cause, since, affected, .. } in open() {
-            let event = FactLine::note(now, 0, path, 0, "", String::new()).with("affected", affected.clone());
-            self.open_problem(&event, Opened { kind: kind.name(), root, cause, since: *since });
+            let affected = Some(affected.iter().map(String::as_str).collect());
+            let entry = ProblemEntry { affected, ..ProblemEntry::default() };
+            let event = FactLine::new(now, 0, path, 0, Event::ProblemOpened { entry }, String::new());
+            self.open_problem(&event, Opened::new(kind, root, cause, *since));
         }
     }
 }

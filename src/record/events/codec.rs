@@ -1,0 +1,537 @@
+//! The encoder and the decoder between typed events and the JSON fields of a [`FactLine`]. No other code knows
+//! those fields. [`super::older`] adds what earlier releases did not record.
+
+use std::borrow::Cow;
+
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+use woodward_engine::spec::{Exhausted, Strategy};
+use woodward_engine::{Exit, Reason};
+
+use super::external::Change;
+use super::fact::FactLine;
+use super::older;
+use super::typed::{
+    End, Event, LastLines, Marks, ProgramError, Restart, RestartReason, RevisionCause, RevisionState,
+    Standing, StartFailure, TreeOutcome,
+};
+use crate::record::condition::ProblemKind;
+use crate::record::format;
+use crate::record::problems::Severity;
+use crate::record::state::{Cause, Wanted};
+
+pub(crate) type Fields = Map<String, Value>;
+
+impl FactLine {
+    /// Encodes an event. `text` is one clause for operators, which no code reads.
+    pub(crate) fn new(
+        at: u64,
+        incident: u64,
+        path: &str,
+        generation: u64,
+        event: Event<'_>,
+        text: String,
+    ) -> FactLine {
+        let mut fields = Map::new();
+        let kind = event.encode(&mut fields).name().to_owned();
+
+        FactLine { seq: 0, at, incident, path: path.to_owned(), generation, kind, text, fields }
+    }
+
+    /// Decodes the event, whichever release has recorded it.
+    pub(crate) fn event(&self) -> Event<'_> {
+        let mut event = Event::decode(self);
+        older::complete(&mut event, self);
+        event
+    }
+
+    /// Adds data that does not depend on the kind of the event, such as [`Marks`].
+    pub(crate) fn with_part<'a>(mut self, part: impl Part<'a>) -> FactLine {
+        self.add_part(part);
+        self
+    }
+
+    pub(crate) fn add_part<'a>(&mut self, part: impl Part<'a>) {
+        part.write(&mut self.fields, "");
+    }
+
+    /// Decodes data that does not depend on the kind of the event.
+    pub(crate) fn part<'a, P: Part<'a>>(&'a self) -> P {
+        P::read(self, "")
+    }
+
+    pub(crate) fn marks(&self) -> Marks<'_> {
+        self.part()
+    }
+
+    /// Moves the time of the event, and its deadline if it has one, by `by` milliseconds.
+    pub(super) fn shift_times(&mut self, by: i64) {
+        if by != 0 {
+            self.at = self.at.saturating_add_signed(by);
+            self.number("until").map(|at| at.saturating_add_signed(by)).write(&mut self.fields, "until");
+        }
+    }
+
+    /// Returns the event without its times, which differ between copies that were corrected for a clock change.
+    #[cfg(feature = "full")]
+    pub(crate) fn without_times(&self) -> FactLine {
+        let mut timeless = FactLine { at: 0, ..self.clone() };
+        timeless.fields.remove("until");
+        timeless
+    }
+
+    /// Adds to a `tree_ended` event why the tree has given up.
+    pub(crate) fn add_tree_failure(&mut self, failure: &Cause) {
+        let cause = failure.give_up_text();
+        let failure = Some(failure.clone());
+
+        Event::TreeEnded { how: None, exit: None, cause: cause.as_deref(), failure, hint: None }
+            .encode(&mut self.fields);
+    }
+
+    /// Records the standing that the event gives its child.
+    pub(crate) fn add_standing(&mut self, Standing { cause, wanted }: Standing) {
+        // An ordinary crash and its restart group are the most frequent causes, and their events have them
+        // already.
+        let is_stated = match (&cause, self.event()) {
+            (Some(Cause::Exited { code }), Event::Ended { end }) => is_plain(end, Exit::Code(*code)),
+            (Some(Cause::Killed { signal }), Event::Ended { end }) => is_plain(end, Exit::Signal(*signal)),
+            (Some(Cause::RestartedWith { path }), Event::DraggedAlong { with }) => path == with,
+            _ => false,
+        };
+
+        if !is_stated || wanted.is_some() {
+            OrNull(cause).write(&mut self.fields, STATE_CAUSE);
+            wanted.write(&mut self.fields, WANTED);
+        }
+    }
+
+    /// Returns the standing that the event gives its child, or `None` if the child keeps the one that it got
+    /// in the incident `previous`.
+    pub(crate) fn standing(&self, previous: u64) -> Option<Standing> {
+        if !self.fields.contains_key(STATE_CAUSE) {
+            return older::standing(self, previous);
+        }
+
+        Some(Standing { cause: Field::read(self, STATE_CAUSE), wanted: Field::read(self, WANTED) })
+    }
+}
+
+/// The fields of a [`Standing`].
+const STATE_CAUSE: &str = "state_cause";
+const WANTED: &str = "wanted";
+
+fn is_plain(end: End<'_>, exit: Exit) -> bool {
+    end == End { exit: Some(exit), reason: end.reason, by_operator: end.by_operator, ..End::default() }
+        && !matches!(end.reason, Some(Reason::NotReady))
+}
+
+/// A value that is stored in the field `name`, or in several fields with names of their own.
+pub(crate) trait Field<'a>: Sized {
+    /// Takes a field that is missing or has another type for absent.
+    fn read(line: &'a FactLine, name: &str) -> Self;
+    fn write(self, fields: &mut Fields, name: &str);
+}
+
+/// A group of fields that events of several kinds can have.
+pub(crate) trait Part<'a>: Field<'a> {}
+
+/// Generates [`Event`], its encoder and its decoder. Each variant has the name of its kind.
+macro_rules! events {
+    ($($(#[$doc:meta])* $variant:ident { $($field:ident: $type:ty),* })*) => {
+        /// What has happened, with its data.
+        #[derive(Clone, Debug, PartialEq)]
+        pub(crate) enum Event<'a> {
+            $($(#[$doc])* $variant { $($field: $type),* },)*
+            /// An event of a kind that has no data of its own.
+            Plain(EventKind),
+        }
+
+        impl<'a> Event<'a> {
+            pub(super) fn encode(self, fields: &mut Fields) -> EventKind {
+                match self {
+                    $(Event::$variant { $($field),* } => {
+                        $(Field::write($field, fields, stringify!($field));)*
+                        EventKind::$variant
+                    })*
+                    Event::Plain(kind) => kind,
+                }
+            }
+
+            pub(super) fn decode(line: &'a FactLine) -> Event<'a> {
+                match line.event_kind() {
+                    $(EventKind::$variant => Event::$variant { $($field: Field::read(line, stringify!($field))),* },)*
+                    kind => Event::Plain(kind),
+                }
+            }
+        }
+    };
+}
+
+/// Generates structs whose fields are stored among the other fields of an event.
+macro_rules! parts {
+    ($($(#[$doc:meta])* struct $part:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Debug, Default, PartialEq)]
+        pub(crate) struct $part<'a> {
+            $($(#[$field_doc])* pub $field: $type,)*
+        }
+
+        impl<'a> Field<'a> for $part<'a> {
+            fn read(line: &'a FactLine, _: &str) -> Self {
+                $part { $($field: Field::read(line, stringify!($field))),* }
+            }
+
+            fn write(self, fields: &mut Fields, _: &str) {
+                $(Field::write(self.$field, fields, stringify!($field));)*
+            }
+        }
+
+        impl<'a> super::codec::Part<'a> for $part<'a> {}
+    )*};
+}
+
+pub(super) use {events, parts};
+
+/// A value that is one JSON value.
+pub(crate) trait Json<'a>: Sized {
+    fn from_json(value: &'a Value) -> Option<Self>;
+    fn into_json(self) -> Value;
+}
+
+impl<'a, T: Json<'a>> Field<'a> for Option<T> {
+    fn read(line: &'a FactLine, name: &str) -> Self {
+        T::from_json(line.fields.get(name)?)
+    }
+
+    fn write(self, fields: &mut Fields, name: &str) {
+        if let Some(value) = self {
+            fields.insert(name.to_owned(), value.into_json());
+        }
+    }
+}
+
+/// A flag is stored only if it is set.
+impl Field<'_> for bool {
+    fn read(line: &FactLine, name: &str) -> bool {
+        line.flag(name)
+    }
+
+    fn write(self, fields: &mut Fields, name: &str) {
+        self.then_some(true).write(fields, name);
+    }
+}
+
+impl<'a> Field<'a> for &'a str {
+    fn read(line: &'a FactLine, name: &str) -> &'a str {
+        line.word(name).unwrap_or_default()
+    }
+
+    fn write(self, fields: &mut Fields, name: &str) {
+        Some(self).write(fields, name);
+    }
+}
+
+/// A value whose absence is stored as `null`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct OrNull<T>(pub Option<T>);
+
+impl<'a, T: Json<'a>> Field<'a> for OrNull<T> {
+    fn read(line: &'a FactLine, name: &str) -> Self {
+        OrNull(Field::read(line, name))
+    }
+
+    fn write(self, fields: &mut Fields, name: &str) {
+        fields.insert(name.to_owned(), self.0.map_or(Value::Null, T::into_json));
+    }
+}
+
+impl<'a> Json<'a> for Cow<'a, str> {
+    fn from_json(value: &'a Value) -> Option<Self> {
+        value.as_str().map(Cow::Borrowed)
+    }
+
+    fn into_json(self) -> Value {
+        self.into()
+    }
+}
+
+impl<'a, T: Json<'a>> Json<'a> for Vec<T> {
+    fn from_json(value: &'a Value) -> Option<Self> {
+        Some(value.as_array()?.iter().filter_map(T::from_json).collect())
+    }
+
+    fn into_json(self) -> Value {
+        self.into_iter().map(T::into_json).collect()
+    }
+}
+
+/// Implements [`Json`] for types that serde knows.
+macro_rules! with_serde {
+    ($($type:ty),*) => {$(
+        impl<'a> Json<'a> for $type {
+            fn from_json(value: &'a Value) -> Option<Self> {
+                Self::deserialize(value).ok()
+            }
+
+            fn into_json(self) -> Value {
+                json!(self)
+            }
+        }
+    )*};
+}
+
+with_serde!(
+    bool,
+    u32,
+    u64,
+    i32,
+    i64,
+    &'a str,
+    Cause,
+    Wanted,
+    ProblemKind,
+    Severity,
+    RevisionCause,
+    RevisionState
+);
+
+/// Implements [`Json`] for enums that are stored by name.
+macro_rules! with_names {
+    ($($type:ident { $($variant:ident $name:literal),* })*) => {$(
+        impl Json<'_> for $type {
+            fn from_json(value: &Value) -> Option<Self> {
+                match value.as_str()? {
+                    $($name => Some($type::$variant),)*
+                    _ => None,
+                }
+            }
+
+            fn into_json(self) -> Value {
+                match self {
+                    $($type::$variant => $name.into(),)*
+                }
+            }
+        }
+    )*};
+}
+
+with_names! {
+    Reason {
+        Normal "normal", Shutdown "shutdown", ShutdownTerm "shutdown_term", Crash "crash", Killed "killed",
+        FailedStart "failed_start", BadSpec "bad_spec", NotReady "not_ready", Sick "sick"
+    }
+    Exhausted { Escalate "escalate", Park "park", Exit "exit", Failover "failover", Reboot "reboot" }
+    ProgramError { NotFound "not_found", NotExecutable "not_executable" }
+    StartFailure { Error "error", Ended "ended", TooLate "too_late", Child "child" }
+    TreeOutcome {
+        Stopped "stopped", Essential "essential", GaveUp "gave_up", Shutdown "shutdown", Failover "failover",
+        Reboot "reboot"
+    }
+    Change { Stopped "stopped", Down "down", Restarted "restarted", Moved "moved", Lost "lost" }
+}
+
+/// An exit status is stored in words, and also as a number if it has one.
+impl Field<'_> for Option<Exit> {
+    fn read(line: &FactLine, name: &str) -> Self {
+        let number = |name| Option::<i32>::read(line, name);
+        let is_unobserved = || line.flag("unobserved") || older::was_unobserved(line);
+
+        (number("exit_code").map(Exit::Code))
+            .or_else(|| number("exit_signal").map(Exit::Signal))
+            .or_else(|| Option::<Reason>::read(line, name).map(Exit::Reason))
+            .or_else(|| is_unobserved().then_some(Exit::Unknown))
+    }
+
+    fn write(self, fields: &mut Fields, name: &str) {
+        let Some(exit) = self else { return };
+
+        fields.insert(name.to_owned(), format::exit(exit).into());
+        match exit {
+            Exit::Code(code) => Some(code).write(fields, "exit_code"),
+            Exit::Signal(number) => Some(number).write(fields, "exit_signal"),
+            Exit::Unknown => true.write(fields, "unobserved"),
+            Exit::Reason(_) => {}
+        }
+    }
+}
+
+impl<'a> Field<'a> for End<'a> {
+    fn read(line: &'a FactLine, _: &str) -> Self {
+        End {
+            exit: Field::read(line, "exit"),
+            reason: Field::read(line, "reason"),
+            asked: Field::read(line, "asked"),
+            error: Field::read(line, "error"),
+            by_operator: Field::read(line, "by_operator"),
+            out_of_memory: Field::read(line, "out_of_memory"),
+        }
+    }
+
+    fn write(self, fields: &mut Fields, _: &str) {
+        self.exit.write(fields, "exit");
+        self.reason.write(fields, "reason");
+        Some(self.asked).write(fields, "asked");
+        self.error.write(fields, "error");
+        self.by_operator.write(fields, "by_operator");
+        self.out_of_memory.write(fields, "out_of_memory");
+    }
+}
+
+/// Interprets the numbers in which the engine's released `What::Restart` and the stored events encode the
+/// reason for a restart.
+pub(super) fn restart_reason(count: u32, period: u32, own_limit: bool) -> RestartReason {
+    match (count, period, own_limit) {
+        (0, _, false) => RestartReason::Requested,
+        (0, 0, true) => RestartReason::AfterLongRun,
+        (0, _, true) => RestartReason::External,
+        _ => RestartReason::Counted { count, own_limit },
+    }
+}
+
+impl Field<'_> for Restart {
+    fn read(line: &FactLine, _: &str) -> Self {
+        let number = |name| Option::<u32>::read(line, name);
+        let period = number("period").unwrap_or(0);
+
+        Restart {
+            // Only an event that says so is a restart that does not count.
+            reason: restart_reason(number("count").unwrap_or(1), period, line.flag("own_limit")),
+            strategy: line.word("strategy").and_then(Strategy::named),
+            others: number("others").unwrap_or(0),
+            intensity: number("intensity").unwrap_or(0),
+            period,
+        }
+    }
+
+    fn write(self, fields: &mut Fields, _: &str) {
+        let (count, period, own_limit) = match self.reason {
+            RestartReason::Counted { count, own_limit } => (count, self.period, own_limit),
+            RestartReason::AfterLongRun => (0, 0, true),
+            RestartReason::External => (0, self.period, true),
+            RestartReason::Requested => (0, self.period, false),
+        };
+
+        self.strategy.map(|strategy| strategy.name()).write(fields, "strategy");
+        Some(self.others).write(fields, "others");
+        Some(count).write(fields, "count");
+        Some(self.intensity).write(fields, "intensity");
+        Some(period).write(fields, "period");
+        Some(own_limit).write(fields, "own_limit");
+    }
+}
+
+impl Field<'_> for LastLines {
+    fn read(line: &FactLine, _: &str) -> Self {
+        LastLines(line.fields.get("last_lines").and_then(|it| Vec::deserialize(it).ok()).unwrap_or_default())
+    }
+
+    fn write(self, fields: &mut Fields, _: &str) {
+        if !self.0.is_empty() {
+            fields.insert("last_lines".to_owned(), json!(self.0));
+        }
+    }
+}
+
+impl Part<'_> for LastLines {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::kinds::EventKind;
+
+    fn line(event: Event<'_>) -> FactLine {
+        FactLine::new(0, 1, "t/a", 1, event, String::new())
+    }
+
+    fn ended(exit: Exit, reason: Reason) -> Event<'static> {
+        Event::Ended { end: End { exit: Some(exit), reason: Some(reason), ..End::default() } }
+    }
+
+    #[test]
+    fn an_event_has_its_released_fields_and_is_decoded_as_it_was() {
+        let restart = |reason, period| Event::Restart {
+            restart: Restart { reason, strategy: Some(Strategy::OneForOne), others: 0, intensity: 5, period },
+        };
+        let restart_fields = |count: u32, period: u32, own_limit: bool| {
+            json!({
+                "strategy": "one_for_one", "others": 0, "intensity": 5,
+                "count": count, "period": period, "own_limit": own_limit,
+            })
+        };
+
+        for (event, kind, fields) in [
+            (Event::Plain(EventKind::Ready), "ready", json!({})),
+            (Event::Starting { supervisor: false }, "starting", json!({})),
+            (
+                ended(Exit::Signal(9), Reason::Crash),
+                "ended",
+                json!({ "exit": "SIGKILL", "exit_signal": 9, "reason": "crash", "asked": false }),
+            ),
+            (
+                ended(Exit::Reason(Reason::ShutdownTerm), Reason::ShutdownTerm),
+                "ended",
+                json!({ "exit": "shutdown_term", "reason": "shutdown_term", "asked": false }),
+            ),
+            (
+                ended(Exit::Unknown, Reason::Crash),
+                "ended",
+                json!({ "exit": "not known", "unobserved": true, "reason": "crash", "asked": false }),
+            ),
+            (
+                restart(RestartReason::Counted { count: 2, own_limit: false }, 60),
+                "restart",
+                restart_fields(2, 60, false),
+            ),
+            (restart(RestartReason::Requested, 60), "restart", restart_fields(0, 60, false)),
+            (restart(RestartReason::External, 60), "restart", restart_fields(0, 60, true)),
+            (restart(RestartReason::AfterLongRun, 0), "restart", restart_fields(0, 0, true)),
+            (
+                Event::Applied { revision: Some(2), cause: Some(RevisionCause::Undo), pending: false },
+                "applied",
+                json!({ "revision": 2, "cause": "undo" }),
+            ),
+            (
+                Event::GroupGiven {
+                    epoch: Some(3),
+                    from: OrNull(None),
+                    to: OrNull(Some("b")),
+                    why: Some("first"),
+                },
+                "group_given",
+                json!({ "epoch": 3, "from": null, "to": "b", "why": "first" }),
+            ),
+        ] {
+            let line = line(event.clone());
+
+            assert_eq!((line.kind.as_str(), Value::from(line.fields.clone())), (kind, fields));
+            assert_eq!(line.event(), event);
+        }
+    }
+
+    #[test]
+    fn a_field_of_another_type_counts_as_absent() {
+        let line = line(Event::Plain(EventKind::Stopping)).with("reason", 7);
+        assert_eq!(line.event(), Event::Stopping { reason: None });
+    }
+
+    #[test]
+    fn a_standing_is_read_back_and_an_ordinary_crash_needs_no_field_for_it() {
+        let limit =
+            Cause::LimitExceeded { intensity: 1, period: 5, last: Box::new(Cause::Exited { code: 3 }) };
+
+        for (cause, wanted, needs_field) in [
+            (Some(Cause::Exited { code: 3 }), None, false),
+            (Some(Cause::Exited { code: 3 }), Some(Wanted::Completed), true),
+            (Some(limit), None, true),
+            (None, None, true),
+        ] {
+            let standing = Standing { cause, wanted };
+            let mut line = line(ended(Exit::Code(3), Reason::Crash));
+            line.add_standing(standing.clone());
+
+            assert_eq!(line.fields.contains_key(STATE_CAUSE), needs_field, "{standing:?}");
+            assert_eq!(line.standing(0), Some(standing));
+        }
+    }
+}
