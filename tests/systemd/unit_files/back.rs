@@ -118,13 +118,20 @@ fn describe_child(plan: &Plan, path: &str, spec: &Child, out: &mut String) {
         Kind::Supervisor(below) => return describe_supervisor(plan, path, below, out),
         Kind::Worker(worker) => worker,
     };
-    let shutdown = if let Shutdown::Time(time) = spec.shutdown {
-        format!("{time:?}")
-    } else {
-        format!("{:?}", spec.shutdown)
-    };
-    let made = &plan.workers[worker.key.0 as usize];
+    let mut made = plan.workers[worker.key.0 as usize].clone();
     let mut ends = worker.ends.clone();
+
+    // The stop signal SIGKILL gives the same unit as `brutal_kill`.
+    let is_killed = made.stop.signal == libc::SIGKILL;
+    if is_killed {
+        made.stop.signal = libc::SIGTERM;
+        ends.stop_signal = 15;
+    }
+    let shutdown = match if is_killed { Shutdown::BrutalKill } else { spec.shutdown } {
+        Shutdown::Time(time) => format!("{time:?}"),
+        other => format!("{other:?}"),
+    };
+
     ends.success.sort_by_key(|status| format!("{status:?}"));
     if spec.restart == Restart::Temporary {
         ends.force.clear();
