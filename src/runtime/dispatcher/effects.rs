@@ -3,9 +3,9 @@
 use woodward_engine::Input as EngineInput;
 use woodward_engine::effect::TreeEnd;
 use woodward_engine::view::State;
-use woodward_engine::{Effect, Event, Gen, Output, Time};
+use woodward_engine::{Effect, Event, Output};
 
-use super::evidence::Ending;
+use super::gates::Ending;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 
@@ -42,29 +42,6 @@ impl Dispatcher {
         }
     }
 
-    /// Begins the orderly stop of a generation, whose stop timeout has been running `since` that time.
-    pub(super) fn ask_to_stop(&mut self, generation: Gen, since: Time) {
-        let Some(live) = self.live.get(&generation) else { return };
-        if self.stop_means_kill(generation) {
-            live.worker.kill();
-        } else if live.worker.prepare_stop_command() {
-            return self.queue_helper(generation, since);
-        } else {
-            live.worker.request_stop();
-        }
-
-        self.advance_worker(generation);
-        // The worker's event would be handled only after the effects of a thousand other stops.
-        self.deliver_due_stop_signal(generation);
-    }
-
-    pub(super) fn kill_generation(&mut self, generation: Gen) {
-        if let Some(live) = self.live.get(&generation) {
-            live.worker.kill();
-            self.advance_worker(generation);
-        }
-    }
-
     fn run_effect(&mut self, effect: Effect) {
         if !matches!(effect, Effect::Fact(_) | Effect::Start { .. }) {
             self.record_pending_facts();
@@ -88,22 +65,8 @@ impl Dispatcher {
                 self.feed_engine(Event::Started { generation });
             }
             Effect::Close { .. } => {}
-            Effect::Ask { generation, within } => {
-                let is_deferred = !self.stop_means_kill(generation)
-                    && (self.collect_evidence_before(generation, Ending::Stop(within))
-                        || self.defer_stop(generation, within));
-                if !is_deferred {
-                    self.stop_when_idle(generation, within);
-                }
-            }
-            Effect::Kill { generation } => {
-                let is_deferred = !self.stop_means_kill(generation)
-                    && (self.collect_evidence_before(generation, Ending::Kill)
-                        || self.hold_signal(generation, Ending::Kill));
-                if !is_deferred {
-                    self.kill_generation(generation);
-                }
-            }
+            Effect::Ask { generation, within } => self.end_generation(generation, Ending::Stop(within)),
+            Effect::Kill { generation } => self.end_generation(generation, Ending::Kill),
             Effect::Reply { id, reply } => {
                 self.discard_refused_child(id);
                 if let Some(answer) = self.requests.waiting.remove(&id) {

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use tokio::task::spawn;
-use woodward_engine::Input as EngineInput;
-use woodward_engine::{Fact, Gen, Incident, What};
+use woodward_engine::{Fact, Gen, Incident, Time, What};
 
 use super::Dispatcher;
+use super::gates::{Ending, Gate, KILL_TIME};
 use super::reporting::secrets;
 use crate::os::{clock, core_dump};
 use crate::record::fact::FactLine;
@@ -16,45 +16,32 @@ use crate::record::format::span;
 use crate::record::typed::Event;
 use crate::util::secrets::hide;
 
-/// How long a process may take to exit after SIGKILL before the engine reports it as stuck.
-const KILL_TIME: Duration = Duration::from_secs(1);
-
-/// What the engine wants done to a service.
-#[derive(Clone, Copy)]
-pub(super) enum Ending {
-    /// An orderly stop with this timeout.
-    Stop(Option<Duration>),
-    Kill,
-}
-
 /// The progress of a generation's `before_kill` hook, which runs at most once.
 #[derive(Default)]
 pub(super) struct Evidence {
     /// The incident in which the generation is stopped.
     incident: Incident,
     has_run: bool,
-    /// What is done when the running hook is over.
-    then: Option<Ending>,
     /// The PID and signal of a main process that may have dumped core.
     pub(super) crash: Option<(i32, i32)>,
 }
 
 impl Dispatcher {
-    /// Starts the `before_kill` hook if the service is hung. Returns whether `ending` has to wait for it.
-    pub(super) fn collect_evidence_before(&mut self, generation: Gen, ending: Ending) -> bool {
-        let Some(live) = self.live.get_mut(&generation) else { return false };
+    /// Starts the `before_kill` hook if the service is hung. Returns until when `ending` has to wait for it.
+    pub(super) fn collect_evidence_before(&mut self, generation: Gen, ending: Ending) -> Option<Time> {
+        let live = self.live.get_mut(&generation)?;
         let worker = live.worker.clone();
-        let Some(hook) = worker.plan().before_kill.as_deref().cloned() else { return false };
+        let hook = worker.plan().before_kill.as_deref().cloned()?;
 
         let details = live.details_mut();
         let reason = match ending {
-            _ if details.evidence.has_run || worker.pid().is_none() => return false,
+            _ if details.evidence.has_run || worker.pid().is_none() => return None,
             _ if details.health_failure.is_some() => "health",
             _ if self.engine.has_exceeded_runtime_max(generation) => "runtime_max",
             Ending::Kill if worker.is_asked_to_stop() => "stop_timeout",
-            _ => return false,
+            _ => return None,
         };
-        (details.evidence.has_run, details.evidence.then) = (true, Some(ending));
+        details.evidence.has_run = true;
 
         let incident = details.evidence.incident.0;
         let path = worker.child.path.clone();
@@ -70,45 +57,18 @@ impl Dispatcher {
             ),
         ));
 
-        self.restart_stop_timer(generation, ending, hook.within + KILL_TIME);
+        let until = clock::now() + hook.within + KILL_TIME;
         let record = self.record.clone();
         worker.start_before_kill(hook, reason, move |result, output| {
             let text = hide(&secrets, &format!("before_kill: {result}"));
             record.fact(note(Some(&hide(&secrets, &output)), text));
         });
-        true
+        Some(until)
     }
 
     /// Gives a `before_kill` hook that has just been executed its whole time, `within`.
     pub(super) fn evidence_hook_started(&mut self, generation: Gen, within: Duration) {
-        if let Some(ending) = self.live.get_mut(&generation).and_then(|live| live.details_mut().evidence.then)
-        {
-            self.restart_stop_timer(generation, ending, within + KILL_TIME);
-        }
-    }
-
-    /// Stops or kills a service whose `before_kill` hook is over.
-    pub(super) fn evidence_collected(&mut self, generation: Gen) {
-        let Some(live) = self.live.get_mut(&generation) else { return };
-        let Some(ending) = live.details_mut().evidence.then.take() else { return };
-        match ending {
-            Ending::Stop(_) => live.worker.request_stop(),
-            Ending::Kill => live.worker.kill(),
-        }
-        self.restart_stop_timer(generation, ending, Duration::ZERO);
-        self.advance_worker(generation);
-    }
-
-    /// Makes the time that `ending` may take begin after `delay`.
-    pub(super) fn restart_stop_timer(&mut self, generation: Gen, ending: Ending, delay: Duration) {
-        let time = match ending {
-            Ending::Stop(None) => return,
-            Ending::Stop(Some(within)) => within,
-            Ending::Kill => KILL_TIME,
-        };
-        let to = clock::now() + delay + time;
-        let killed = matches!(ending, Ending::Kill);
-        self.step_engine(EngineInput::MoveStopDeadline { generation, to, killed });
+        self.postpone_stop(Gate::Evidence, generation, clock::now() + within + KILL_TIME);
     }
 
     /// Notes the incident of a stop, and searches for the core dump of a crash in the background.

@@ -27,6 +27,7 @@ mod dynamic;
 mod effects;
 mod evidence;
 mod external;
+mod gates;
 mod group;
 mod monitoring;
 mod outdated;
@@ -216,6 +217,7 @@ struct Dispatcher {
     last_published: Time,
     monitor: HealthMonitor,
     busy: busy::BusyServices,
+    held_stops: gates::HeldStops,
     jobs: Jobs,
     timer: Timer,
     trees: Trees,
@@ -339,6 +341,7 @@ impl Dispatcher {
             last_published: Time::default(),
             monitor: HealthMonitor::default(),
             busy: busy::BusyServices::new(handle.waits),
+            held_stops: gates::HeldStops::default(),
             jobs,
             timer: Timer::start(inbox.clone()),
             trees: Trees { end: Some(end), ..Trees::default() },

@@ -1,17 +1,18 @@
 //! The provider side of the service directory: offers for the paths that other hosts have claimed.
 //!
 //! [`Provider`] decides the order of stops across hosts. This file feeds it, publishes its intents, and
-//! defers the stop signals that it holds back.
+//! keeps a [gate](super::gates) closed for the stop signals that it holds back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use woodward_engine::view::State;
-use woodward_engine::{Event, Gen, Time};
+use woodward_engine::{Gen, Time};
 
 use super::Dispatcher;
 use super::external::printable;
+use super::gates::{Ending, Gate};
 use crate::os::clock;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent, span};
@@ -37,8 +38,6 @@ pub(super) struct Providing {
     /// The failover groups that are stopped on all nodes, or are about to be.
     pub(super) stopped_groups: BTreeSet<String>,
     pub(super) is_shutdown_requested: bool,
-    /// The generations whose stop is deferred.
-    deferred: Vec<DeferredStop>,
     /// The failover groups that wait for their dependents. Dropping the sender lets a group stop.
     leaving: Vec<(String, oneshot::Sender<()>)>,
     /// The ID of this boot, which is read when it is first needed.
@@ -54,13 +53,6 @@ pub(super) struct Provided {
     generation: Gen,
     /// The incident of its latest stop.
     incident: u64,
-}
-
-struct DeferredStop {
-    generation: Gen,
-    /// The stop timeout, which the service still has in full after the wait.
-    within: Option<Duration>,
-    extend_at: Time,
 }
 
 impl Providing {
@@ -310,22 +302,15 @@ impl Dispatcher {
         self.directory.providing.leaving.push((group, done));
     }
 
-    /// Defers the stop of a generation that is, or belongs to, a provider with running dependents. Returns
-    /// whether it did.
-    pub(super) fn defer_stop(&mut self, generation: Gen, within: Option<Duration>) -> bool {
-        if self.directory.providing.paths.is_empty() {
-            return false;
+    /// Returns until when the orderly stop of a generation waits for now, if it is a provider with running
+    /// dependents or belongs to one.
+    pub(super) fn await_dependents(&mut self, generation: Gen, ending: Ending) -> Option<Time> {
+        if self.directory.providing.paths.is_empty() || matches!(ending, Ending::Kill) {
+            return None;
         }
+
         self.refresh_offers();
-        let waits = self.waits_for_dependents(generation);
-        if waits {
-            self.directory.providing.deferred.push(DeferredStop {
-                generation,
-                within,
-                extend_at: clock::now(),
-            });
-        }
-        waits
+        self.waits_for_dependents(generation).then(|| clock::now() + EXTENSION)
     }
 
     fn waits_for_dependents(&self, generation: Gen) -> bool {
@@ -336,21 +321,21 @@ impl Dispatcher {
     /// Lets the generations and groups stop whose dependents are no longer waited for.
     pub(super) fn resume_deferred_stops(&mut self) {
         let now = clock::now();
-        for mut stop in std::mem::take(&mut self.directory.providing.deferred) {
-            let generation = stop.generation;
+        for (generation, mut until) in self.held_stops.at(Gate::Dependents) {
             if !self.waits_for_dependents(generation) {
-                self.stop_when_idle(generation, stop.within);
+                self.open_gate(Gate::Dependents, generation);
+                self.collect_effects();
                 continue;
             }
-            if let Some(within) = stop.within {
-                if stop.extend_at <= now {
-                    stop.extend_at = now + EXTENSION;
-                    self.feed_engine(Event::Extended { generation, by: within + EXTENSION });
-                }
-                self.directory.wake_at(stop.extend_at);
+
+            if until <= now {
+                until = now + EXTENSION;
+                self.postpone_stop(Gate::Dependents, generation, until);
+                self.collect_effects();
             }
-            self.directory.providing.deferred.push(stop);
+            self.directory.wake_at(until);
         }
+
         let providing = &mut self.directory.providing;
         let mut leaving = std::mem::take(&mut providing.leaving);
         leaving.retain(|(group, _)| providing.waits(|provider| is_within(provider, group)));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use woodward_engine::Input as EngineInput;
 use woodward_engine::{Event, Exit, FailedStart, Gen, Incident, Key, PathId, Time};
 
+use super::gates::Gate;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
 use crate::record::fact::FactLine;
@@ -192,7 +193,7 @@ impl Dispatcher {
             }
             WorkerEvent::AfterStopBegan => self.allow_after_stop(generation),
             WorkerEvent::EvidenceHookStarted(within) => self.evidence_hook_started(generation, within),
-            WorkerEvent::EvidenceCollected => self.evidence_collected(generation),
+            WorkerEvent::EvidenceCollected => self.open_gate(Gate::Evidence, generation),
             WorkerEvent::Crashed { pid, signal } => live.details_mut().evidence.crash = Some((pid, signal)),
             WorkerEvent::KeeperBusy(since) => self.queue_helper(generation, since),
             WorkerEvent::LaunchedLate(waited) => {
@@ -344,6 +345,7 @@ impl Dispatcher {
     pub(super) fn drop_finished(&mut self) {
         for generation in std::mem::take(&mut self.queues.finished) {
             let Some(live) = self.live.remove(&generation) else { continue };
+            self.held_stops.forget(generation);
             if let Some(watched) = &live.watched {
                 self.monitor.stop_watch(generation, watched);
             }

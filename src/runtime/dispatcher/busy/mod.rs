@@ -43,8 +43,6 @@ pub(super) struct BusyServices {
     drains: BTreeMap<Gen, drains::Drained>,
     pub(super) operations: Vec<Planned>,
     held: BTreeMap<Gen, signals::HeldSignal>,
-    /// Whether a signal has been held back since the last turn.
-    has_new_holds: bool,
     /// The first operation that each service delays.
     delays: BTreeMap<Gen, Delayed>,
     /// The generations whose routine restart was cancelled, and when it may be requested again.

@@ -1,12 +1,11 @@
 //! Holds back each stop signal of a planned operation until a fresh probe finds the service idle.
 //!
 //! Stopping the dependents of a service may take long enough for its next work to begin. The engine has
-//! decided on the stop by then, so only the signal and the stop timeouts wait.
+//! decided on the stop by then, so the signal waits at a [gate](crate::runtime::dispatcher::gates).
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use woodward_engine::Input as EngineInput;
 use woodward_engine::{Gen, Time};
 
 use super::Planned;
@@ -14,7 +13,7 @@ use crate::os::clock;
 use crate::record::format::{is_within, with_ancestors};
 use crate::record::kinds::EventKind;
 use crate::runtime::busy::wait::{Service, Wait};
-use crate::runtime::dispatcher::evidence::Ending;
+use crate::runtime::dispatcher::gates::Gate;
 use crate::runtime::dispatcher::{Dispatcher, ShutdownState};
 
 /// The timeouts are postponed by this much more than the wait, so that a late turn cannot kill the service.
@@ -23,7 +22,6 @@ const MARGIN: Duration = Duration::from_secs(60);
 pub(super) struct HeldSignal {
     /// The ID and the path of the operation.
     operation: (String, String),
-    ending: Ending,
     /// The generations that must be idle: the service itself, and the services that depend on it.
     guards: Vec<Gen>,
     /// Its running dependencies. The recovery from their crash must not wait.
@@ -45,41 +43,22 @@ impl Planned {
 }
 
 impl Dispatcher {
-    /// Asks a generation to stop, as soon as that interrupts no work.
-    pub(in crate::runtime::dispatcher) fn stop_when_idle(
-        &mut self,
-        generation: Gen,
-        within: Option<Duration>,
-    ) {
-        if !self.hold_signal(generation, Ending::Stop(within)) {
-            self.ask_to_stop(generation, self.engine.now());
-        }
-    }
-
-    /// Returns whether the signal for a generation has to wait, in which case it is sent later.
-    pub(in crate::runtime::dispatcher) fn hold_signal(&mut self, generation: Gen, ending: Ending) -> bool {
+    /// Returns the latest end of the wait, if the signal for a generation would interrupt work.
+    pub(in crate::runtime::dispatcher) fn await_idle(&mut self, generation: Gen) -> Option<Time> {
         self.report_unannounced_stop(generation);
         if self.busy.operations.is_empty() || self.cannot_wait(generation) {
-            return false;
+            return None;
         }
-        let Some(worker) = self.live.get(&generation).map(|live| live.worker.clone()) else { return false };
-        let path = &*worker.child.path;
 
-        // A restored engine asks again, with the time that is left of the postponed timeout.
-        let ending = match (ending, worker.child.shutdown) {
-            (Ending::Stop(Some(within)), Some(own)) => Ending::Stop(Some(within.min(own))),
-            _ => ending,
-        };
-        let earlier = self.busy.held.remove(&generation).map(|held| HeldSignal { ending, ..held });
-        let Some(held) = earlier.or_else(|| self.new_hold(generation, path, ending)) else { return false };
-
+        let worker = self.live.get(&generation)?.worker.clone();
+        let held =
+            self.busy.held.remove(&generation).or_else(|| self.new_hold(generation, &worker.child.path))?;
         let now = clock::now();
-        self.restart_stop_timer(generation, ending, held.until.since(now) + MARGIN);
-        self.step_engine(EngineInput::RenewStopDeadlines { generation, from: held.until.max(now) + MARGIN });
+        let until = held.until.max(now) + MARGIN;
+
         self.busy.held.insert(generation, held);
-        self.busy.has_new_holds = true;
         self.busy.wake_at(now);
-        true
+        Some(until)
     }
 
     /// Reports busy work that is cut because a provider has ended without an operation that this host has
@@ -115,7 +94,7 @@ impl Dispatcher {
             || self.is_stopped_as_hung(generation)
     }
 
-    fn new_hold(&mut self, generation: Gen, path: &str, ending: Ending) -> Option<HeldSignal> {
+    fn new_hold(&mut self, generation: Gen, path: &str) -> Option<HeldSignal> {
         let engine = &self.engine;
         let at = self.busy.operations.iter().position(|planned| planned.is_stopping(path))?;
         let planned = &mut self.busy.operations[at];
@@ -158,7 +137,6 @@ impl Dispatcher {
 
         self.is_at_work(generation).then(|| HeldSignal {
             operation: (planned.id.clone(), planned.interruption.path.clone()),
-            ending,
             guards,
             dependencies: needed.filter(|it| self.is_at_work(*it)).collect(),
             wait: planned.wait.narrowed_to(&services),
@@ -176,15 +154,14 @@ impl Dispatcher {
             return;
         }
         let mut operations = std::mem::take(&mut self.busy.operations);
-        let mut has_moved_deadlines = std::mem::take(&mut self.busy.has_new_holds);
+        let mut idle = Vec::new();
 
         for (generation, mut held) in std::mem::take(&mut self.busy.held) {
             if self.keeps_waiting(generation, &mut held, &mut operations, now) {
                 self.busy.wake_at(held.until);
                 self.busy.held.insert(generation, held);
             } else {
-                self.send_held_signal(generation, held.ending, now);
-                has_moved_deadlines = true;
+                idle.push(generation);
             }
         }
 
@@ -195,14 +172,8 @@ impl Dispatcher {
         }
         self.busy.operations = operations;
 
-        // The services that still wait may share a supervisor with one whose wait is over or shorter.
-        if let Some(last) =
-            self.busy.held.values().map(|held| held.until).max().filter(|_| has_moved_deadlines)
-        {
-            for generation in self.busy.held.keys().copied().collect::<Vec<_>>() {
-                self.step_engine(EngineInput::RenewStopDeadlines { generation, from: last + MARGIN });
-            }
-        }
+        idle.into_iter().for_each(|generation| self.open_gate(Gate::Busy, generation));
+        self.align_supervisor_deadlines();
         self.collect_effects();
     }
 
@@ -231,15 +202,5 @@ impl Dispatcher {
         let step = held.wait.step(now, &services);
         self.report_step(planned, &services, &step, now);
         !step.awaited.is_empty() && now < held.until
-    }
-
-    fn send_held_signal(&mut self, generation: Gen, ending: Ending, now: Time) {
-        self.restart_stop_timer(generation, ending, Duration::ZERO);
-        self.step_engine(EngineInput::RenewStopDeadlines { generation, from: now });
-
-        match ending {
-            Ending::Stop(_) => self.ask_to_stop(generation, now),
-            Ending::Kill => self.kill_generation(generation),
-        }
     }
 }
