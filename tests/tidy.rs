@@ -172,6 +172,24 @@ fn the_engine_has_no_clock_and_no_unsafe() {
 }
 
 #[test]
+fn only_child_path_splits_the_path_of_a_child() {
+    check(|s| {
+        // The other crates cannot use the type.
+        if matches!(s.module(), Some("engine" | "keeper")) || s.path.ends_with("plan/child_path.rs") {
+            return Vec::new();
+        }
+        let splits = [
+            "path.split('/').next()",
+            "path.split('#')",
+            "successors(parent(",
+            "successors(Some(path), |path| parent",
+        ];
+        let wrong = s.code().filter(|(_, line)| splits.iter().any(|split| line.contains(split)));
+        wrong.map(|(n, _)| (n, "use ChildPath".into())).collect()
+    });
+}
+
+#[test]
 fn the_keeper_depends_only_on_libc() {
     assert_eq!(dependencies(&manifest("src/keeper/Cargo.toml")), ["libc"]);
 }

@@ -9,6 +9,7 @@ use woodward_engine::cluster::Name;
 use super::runner::RunnerContext;
 use crate::os::net::Presence;
 use crate::os::{ExitStatus, TreeGroup, clock};
+use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
 use crate::runtime::command;
 use crate::runtime::groups::pending_hooks::PendingHooks;
@@ -22,8 +23,8 @@ pub(super) async fn run(means: &RunnerContext, group: &Name) {
 
     let Some(plan) = means.dispatcher.plan_of(group) else { return };
     let position = |hooks: &PendingHooks| {
-        let planned = hooks.path.split('#').next();
-        plan.workers.iter().position(|worker| Some(worker.path.as_str()) == planned)
+        let planned = ChildPath::new(&hooks.path).planned();
+        plan.workers.iter().position(|worker| worker.path == planned)
     };
     pending.sort_by_cached_key(position);
 

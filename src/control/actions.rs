@@ -3,7 +3,6 @@
 //! The web console and `top` offer what this module returns, and have no rules of their own.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::iter::successors;
 
 use axum::extract;
 use axum::http::StatusCode;
@@ -14,6 +13,7 @@ use super::api::DaemonApi;
 use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one_or_all};
+use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent};
 use crate::record::state::{ChildState, Wanted};
 use crate::runtime::view::{Kind, State};
@@ -76,10 +76,6 @@ pub(crate) async fn fetch(socket: &std::path::Path, top: &str) -> Result<Vec<Off
     }
 }
 
-fn ancestors(path: &str) -> impl Iterator<Item = &str> + Clone {
-    successors(parent(path), |path| parent(path))
-}
-
 fn is_running(row: &ChildState) -> bool {
     matches!(row.state, State::Up | State::Starting)
 }
@@ -89,7 +85,7 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
     let by_path: HashMap<&str, &ChildState> = rows.iter().map(|row| (row.path.as_str(), *row)).collect();
     let plan_of = |row: &ChildState| {
         // An instance has the plan of its template.
-        let known = row.path.split('#').next().and_then(|path| planned.get(path));
+        let known = planned.get(ChildPath::new(&row.path).planned());
         let assumed = Planned { can_reload: row.pid.is_some(), is_job: row.schedule().is_some() };
         known.copied().unwrap_or(assumed)
     };
@@ -113,7 +109,7 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
     let above = |is_wanted: &dyn Fn(&ChildState) -> bool| -> HashSet<String> {
         let wanted = rows.iter().filter(|row| is_wanted(row));
         wanted
-            .flat_map(|row| ancestors(&row.path))
+            .flat_map(|row| ChildPath::new(&row.path).ancestors())
             .collect::<HashSet<_>>()
             .into_iter()
             .map(str::to_owned)
@@ -130,7 +126,7 @@ fn offers(rows: &[&ChildState], planned: &HashMap<&str, Planned>, top: &str) -> 
         let path = &row.path;
         let is_job = plan_of(row).is_job;
         let is_supervisor = row.kind == Kind::Supervisor;
-        let mut supervisors = ancestors(path).filter_map(|path| by_path.get(path));
+        let mut supervisors = ChildPath::new(path).ancestors().filter_map(|path| by_path.get(path));
         let is_supervised = supervisors.clone().all(|above| is_running(above));
 
         // A held supervisor starts no children.

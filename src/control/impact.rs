@@ -13,6 +13,7 @@ use super::message::Problem;
 use super::params::Params;
 use super::server::{ServerState, json, resolve_one};
 use super::siblings;
+use crate::plan::ChildPath;
 use crate::record::format::parent;
 use crate::record::state::ChildState;
 use crate::runtime::view::{self, Kind};
@@ -84,8 +85,7 @@ pub(super) async fn impact<H: DaemonApi>(
 /// Returns the running services at or below any of `tops`.
 fn running_below<'a>(children: &[ChildState], tops: impl IntoIterator<Item = &'a String>) -> Vec<String> {
     let tops: HashSet<&str> = tops.into_iter().map(String::as_str).collect();
-    let is_below =
-        |path: &str| std::iter::successors(Some(path), |path| parent(path)).any(|path| tops.contains(path));
+    let is_below = |path: &str| ChildPath::new(path).with_ancestors().any(|path| tops.contains(path));
     let running = children.iter().filter(|row| {
         let is_idle_job = row.schedule().is_some() && row.pid.is_none();
         row.kind != Kind::Supervisor

@@ -10,6 +10,7 @@ use crate::control::client::Client;
 use crate::control::places::{Host, Kept};
 use crate::control::resolve;
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::condition::{self, Condition, Report};
 use crate::record::fact::FactLine;
 use crate::record::kinds::EventKind;
@@ -218,7 +219,7 @@ pub fn daemon_not_running() -> Failure {
 /// Returns the error for a path that is in a history but that no daemon has. Either its daemon is not
 /// running, or the path was removed from the running tree.
 pub fn path_not_running(client: &Client, path: &str) -> Failure {
-    let tree = path.split('/').next().unwrap_or(path);
+    let tree = ChildPath::new(path).tree();
     if path != tree && client.locate(tree).is_ok_and(|(_, found)| found == tree) {
         let message = format!("cannot find {path}: it is no longer part of the running tree");
         return Failure::new(Code::NoDaemon, message).hint("run `woodward status --all` to list all paths");
@@ -264,7 +265,7 @@ fn trees_of_last_run(facts: &[FactLine]) -> Vec<String> {
     // The flag is whether the tree has finished.
     let mut trees: Vec<(&str, bool)> = Vec::new();
     for fact in facts {
-        let root = fact.path.split('/').next().unwrap_or_default();
+        let root = ChildPath::new(&fact.path).tree();
         let starts = fact.path == root && fact.has_kind(EventKind::Starting);
         let boots = fact.begins_run();
         // All trees seen so far belong to an earlier run.

@@ -1,5 +1,7 @@
 //! Resolves a PATH argument. It is either a full path, or a unique suffix of one in whole components.
 
+use crate::plan::ChildPath;
+
 /// Returns all paths that `asked` matches. An exact match wins over paths that merely end with it.
 pub fn candidates<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
     let asked = asked.trim_matches('/');
@@ -34,8 +36,8 @@ pub fn listed<T: AsRef<str>>(paths: &[T]) -> String {
 /// Returns the path whose last component is most similar to that of `asked`, for a hint. Returns `None` if
 /// none is close.
 pub fn nearest<'a>(asked: &str, paths: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    let last = |path: &'a str| path.rsplit('/').next().unwrap_or(path);
-    let wanted = asked.rsplit('/').next().unwrap_or(asked);
+    let last = |path: &'a str| ChildPath::new(path).id();
+    let wanted = ChildPath::new(asked).id();
     let (distance, path) = paths
         .into_iter()
         .map(|path| (strsim::osa_distance(wanted, last(path)), path))

@@ -19,6 +19,7 @@ use super::follow;
 use super::message::{Problem, Step};
 use super::params::Params;
 use super::server::{ConnectInfo, Peer, Response, ServerState, State, json};
+use crate::plan::ChildPath;
 use crate::record::Line;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
@@ -213,7 +214,7 @@ impl<H: DaemonApi> Relay<H> {
                         self.one_shot = Some((event.path.clone(), event.generation));
                     }
                     if event.has_kind(EventKind::Deferred) {
-                        self.deferred = event.path.split('/').next().map(str::to_owned);
+                        self.deferred = Some(ChildPath::new(&event.path).tree().to_owned());
                     }
 
                     self.send(&Step::Fact(event)).await;
@@ -291,7 +292,7 @@ impl<H: DaemonApi> Relay<H> {
             .cloned()
             .unwrap_or_default();
         if let Some((path, generation)) = self.one_shot.take() {
-            path.split('/').next().unwrap_or_default().clone_into(&mut tree);
+            ChildPath::new(&path).tree().clone_into(&mut tree);
             self.output.insert(tree.clone(), self.daemon.last_lines(&path, generation, LAST_LINES).await);
         }
         Outcome { tree, revision: None, failure: Some(refusal.failure) }

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::offline::LastKnown;
 use super::places::Host;
+use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
 use crate::record::format::is_within;
 use crate::record::stores::{Store, StoredFile};
@@ -39,7 +40,7 @@ pub(crate) fn find(
     let selected = last_starts.values().filter(|fact| is_selected(&fact.path));
     let histories = host.kept(state);
     let stores = selected.map(|fact| {
-        let history = fact.path.split('/').next().and_then(|tree| histories.get(tree)?.history.as_ref());
+        let history = histories.get(ChildPath::new(&fact.path).tree()).and_then(|it| it.history.as_ref());
         // The file is from an earlier run if the last one was in the foreground.
         let is_current = |log: &PathBuf| {
             log.metadata().is_ok_and(|meta| meta.mtime().saturating_add(1).unsigned_abs() * 1000 >= fact.at)

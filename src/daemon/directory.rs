@@ -19,7 +19,7 @@ use crate::cluster::store::StoreError;
 use crate::cluster::store::etcd::Etcd;
 use crate::cluster::store::etcd::keys::{Expiry, KeyEvent, KeyWrite, ListedKey};
 use crate::cluster::{self, messages};
-use crate::plan::{Plan, external};
+use crate::plan::{ChildPath, Plan, external};
 use crate::runtime::Handle;
 use crate::runtime::directory::{Offer, Topic, Update, Wanted, claim_key, offer_key};
 use crate::settings::Settings;
@@ -291,7 +291,7 @@ impl Writer {
     /// Returns a clause that explains why the failover group of `path` was assigned to this node.
     fn assignment(&self, path: &str) -> Option<String> {
         let view = self.cluster.as_ref()?.view();
-        let (_, owner) = view.register.owner(&path.split('/').next()?.into())?;
+        let (_, owner) = view.register.owner(&ChildPath::new(path).tree().into())?;
         Some(match &owner.why {
             Why::First => return None,
             Why::Moved(order) => format!("by {}", messages::person(order)),

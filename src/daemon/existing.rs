@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use crate::os;
+use crate::plan::ChildPath;
 use crate::util::report::{Code, Failure, print_stderr};
 
 /// Fails if `state` is a copy of another woodward's run state, such as a restored backup. That woodward's
@@ -21,8 +22,8 @@ pub(crate) fn reject_copied_state(state: &Path, what: &str) -> Result<(), Failur
 /// run state.
 pub(crate) fn announce_other_trees(state: &Path, named: &[String]) {
     let running = woodward_keeper::noted(state);
-    let mut others: Vec<&str> = running.iter().filter_map(|process| process.name.split('/').next()).collect();
-    others.retain(|tree| !named.iter().any(|id| id.split('/').next() == Some(*tree)));
+    let mut others: Vec<&str> = running.iter().map(|process| ChildPath::new(&process.name).tree()).collect();
+    others.retain(|tree| !named.iter().any(|id| ChildPath::new(id).tree() == *tree));
     others.sort_unstable();
     others.dedup();
     if !others.is_empty() && woodward_keeper::served(state).is_none() {

@@ -5,7 +5,7 @@ use std::path::Path;
 use woodward_engine::spec::{self, Children};
 
 use super::BuildError;
-use crate::plan::{Plan, Probe, WorkerPlan};
+use crate::plan::{ChildPath, Plan, Probe, WorkerPlan};
 use crate::runtime::task::{Body, Tasks};
 use crate::tree::{self, Diagnostic, Options};
 
@@ -43,7 +43,7 @@ pub(super) fn read(file: &Path, variables: &[(&str, &str)]) -> Result<Plan, Read
 }
 
 fn is_named(path: &str, name: &str) -> bool {
-    path == name || path.rsplit('/').next() == Some(name)
+    path == name || ChildPath::new(path).id() == name
 }
 
 /// Makes the actors that have no readiness probe ready only when they have started, as they are in a tree

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use woodward_engine::{Exit, Reason};
 
 use super::{Control, Event};
+use crate::plan::ChildPath;
 use crate::record::Observer;
 use crate::record::kinds::EventKind;
 use crate::runtime::task::Tasks;
@@ -110,7 +111,7 @@ impl Ledger {
             EventKind::Blocked => self.add(event, StopFailure::Abandoned),
             EventKind::HookFailed => self.add(event, StopFailure::Hook(event.text.clone())),
             EventKind::Ended | EventKind::StartFailed => {
-                let root = event.path.split('/').next().unwrap_or_default();
+                let root = ChildPath::new(&event.path).tree();
                 let is_before_its_turn =
                     event.exit().is_none_or(|end| !end.asked) && self.stopping.contains(root);
                 if (self.stopping.remove(&event.path) || is_before_its_turn)

@@ -11,6 +11,7 @@ use woodward_engine::event::Key;
 use woodward_engine::spec::{self, AutoShutdown, Child, Children, Exhausted, Kind, Restart, Supervisor};
 
 use super::{Plan, WorkerPlan};
+use crate::plan::ChildPath;
 use crate::util::values::nearest;
 
 /// The error for a path that is not a subtree.
@@ -71,7 +72,7 @@ pub fn stand_in(plan: &Plan, stand_in: &mut dyn FnMut(&str) -> Option<(spec::Wor
 
 /// Returns whether `path` is `above` or one of its descendants.
 pub fn is_within(path: &str, above: &str) -> bool {
-    path.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    ChildPath::new(path).is_within(above)
 }
 
 /// Returns a supervisor that has only the child on the path to `below` and escalates every failure. Also

@@ -4,6 +4,7 @@
 pub mod accounts;
 pub mod background;
 mod busy;
+mod child_path;
 pub(crate) mod command_line;
 pub mod container;
 pub(crate) mod credentials;
@@ -33,6 +34,7 @@ use std::time::Duration;
 use woodward_engine::spec;
 
 pub use busy::Busy;
+pub(crate) use child_path::ChildPath;
 pub use failover::Failover;
 #[cfg(feature = "full")]
 pub(crate) use instance::argument_names;

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use woodward_engine::spec::{self, Children, Kind, Order};
 
 use super::{Plan, external};
+use crate::plan::ChildPath;
 use crate::util::values::nearest;
 
 /// Returns a message for each provider that does not exist and for each cycle. A hint may follow on a second
@@ -29,9 +30,9 @@ pub(crate) fn problems(plans: &[Plan], is_whole_site: bool) -> Vec<String> {
 
     let mut found = BTreeSet::new();
     for (step, (path, provider)) in &graph.externals {
-        let tree = provider.split('/').next().unwrap_or_default();
+        let tree = ChildPath::new(provider).tree();
         // A provider in a tree with the dependent's own ID is in another host's tree of that name.
-        let is_checked = graph.providers.contains_key(tree) && path.split('/').next() != Some(tree);
+        let is_checked = graph.providers.contains_key(tree) && ChildPath::new(path).tree() != tree;
         match graph.providers.get(provider) {
             Some(offered) => graph.needs[*step].push(*offered),
             None if is_whole_site || is_checked => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use woodward_engine::Exit;
 
+use crate::plan::ChildPath;
 use crate::util::terminal;
 pub use crate::util::values::durations::{about, span};
 use crate::util::values::timestamps;
@@ -82,22 +83,17 @@ pub fn printable(text: &str) -> Cow<'_, str> {
 
 /// Returns the last component of a path.
 pub fn leaf(path: &str) -> &str {
-    path.rsplit_once('/').map_or(path, |(_, leaf)| leaf)
+    ChildPath::new(path).id()
 }
 
 /// Returns the path of the supervisor, or `None` for a root.
 pub fn parent(path: &str) -> Option<&str> {
-    path.rsplit_once('/').map(|(parent, _)| parent)
-}
-
-/// Returns `path` and the paths of all supervisors above it.
-pub(crate) fn with_ancestors(path: &str) -> impl Iterator<Item = &str> {
-    std::iter::successors(Some(path), |path| parent(path))
+    ChildPath::new(path).parent()
 }
 
 /// Returns whether `path` equals `above` or is below it. Every path is below the empty path.
 pub fn is_within(path: &str, above: &str) -> bool {
-    above.is_empty() || path.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    above.is_empty() || ChildPath::new(path).is_within(above)
 }
 
 /// Returns a range of sorted keys that includes `path`, everything below it, and few others. Callers filter

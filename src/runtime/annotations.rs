@@ -2,7 +2,6 @@
 //! of the view are built from both ([`super::rows`]). The cause is also recorded in the events, from which
 //! the views without a daemon read it.
 
-use std::iter::successors;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use super::outage::Outage;
 use super::state_log::SavedAnnotation;
 use super::table::RestartBudget;
 use super::worker::StartError;
+use crate::plan::ChildPath;
 use crate::record::condition::PROBLEM_AFTER;
 use crate::record::format::parent;
 use crate::record::state::{Cause, older};
@@ -75,10 +75,6 @@ pub(super) struct Circumstances<'a> {
     pub(super) is_out_of_memory: bool,
     /// The user who made the request.
     pub(super) operator: Option<&'a Who>,
-}
-
-fn ancestors(path: &str) -> impl Iterator<Item = &str> {
-    successors(parent(path), |path| parent(path))
 }
 
 fn is_requested_restart(what: What) -> bool {
@@ -227,7 +223,8 @@ impl Annotations {
             }
             // A supervisor that gave up is retried together with its children.
             What::Starting => of(path).filter(|own| {
-                own.expects_start(now) || ancestors(path).filter_map(of).any(|above| above.expects_start(now))
+                own.expects_start(now)
+                    || ChildPath::new(path).ancestors().filter_map(of).any(|above| above.expects_start(now))
             }),
 
             // A child that was up when it was asked to stop is no longer failing.
@@ -278,7 +275,7 @@ impl Annotations {
         }
 
         let failure = Arc::new((fact.incident, cause));
-        for above in ancestors(path) {
+        for above in ChildPath::new(path).ancestors() {
             self.get_or_insert(above).failure_below = Some(failure.clone());
         }
     }
@@ -333,7 +330,7 @@ impl Annotations {
             return;
         }
 
-        let inherited = ancestors(path).find_map(|above| {
+        let inherited = ChildPath::new(path).ancestors().find_map(|above| {
             Some(match (in_incident(above)?, self.cause(above)) {
                 (Inheritance::Same, Some(cause)) if !cause.is_failure() => cause.clone(),
                 (Inheritance::Stopped, _) => Cause::StoppedWith { path: above.to_owned() },

@@ -14,7 +14,7 @@ use woodward_engine::{Key, Reason, share, spec, view};
 
 use super::branch::{exchange_entry, renumber_all};
 use super::running_plan::{RunningPlan, WorkerRef};
-use crate::plan::{KillMode, WorkerPlan, diff};
+use crate::plan::{ChildPath, KillMode, WorkerPlan, diff};
 use crate::util::hash::FastMap;
 
 /// All workers that can be started, by key, and all supervisors, by path.
@@ -215,7 +215,7 @@ impl WorkerTable {
 
     /// Takes all paths of a tree out of the current plans, and returns them.
     fn unplan(&mut self, tree: &str) -> Vec<Unplanned> {
-        let is_mine = |path: &str| path.split('/').next() == Some(tree);
+        let is_mine = |path: &str| ChildPath::new(path).tree() == tree;
         let mut before = Vec::new();
         for (path, _) in self.supervisors.extract_if(|path, _| is_mine(path)) {
             before.push(Unplanned { path: path.into(), is_supervisor: true, spares_processes: false });

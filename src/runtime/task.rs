@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::task::{JoinHandle, spawn};
 
+use crate::plan::ChildPath;
 use crate::util::sync::Locked;
 pub(crate) use blocking::block_on;
 use run::{Run, Runs};
@@ -123,7 +124,7 @@ impl Tasks {
 
     /// Returns the function of a task. An instance uses that of its template.
     pub(super) fn get(&self, path: &str) -> Option<Body> {
-        self.0.bodies.locked().get(template(path)).cloned()
+        self.0.bodies.locked().get(ChildPath::new(path).planned()).cloned()
     }
 
     fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
@@ -142,7 +143,7 @@ impl Tasks {
     /// Like [`Tasks::run_check`], with an outer error for a check that returned no result.
     pub(super) async fn try_check(&self, path: &str, name: &str) -> Result<Result<(), String>, String> {
         let checks = || self.0.checks.locked();
-        let own = checks().get(&*format!("{}{name}", template(path))).cloned();
+        let own = checks().get(&*format!("{}{name}", ChildPath::new(path).planned())).cloned();
         let Some(ask) = own.or_else(|| checks().get(name).cloned()) else {
             return Err(format!("this program has not registered a check named {name}"));
         };
@@ -165,10 +166,6 @@ impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
-}
-
-fn template(path: &str) -> &str {
-    path.split('#').next().unwrap_or(path)
 }
 
 impl Debug for Tasks {

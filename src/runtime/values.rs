@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::apply::{Forecast, PathForecast, What};
+use crate::plan::ChildPath;
 use crate::tree::{ChildKeys, TreeKeys, WrittenKey};
 use crate::util::secrets::{HIDDEN, hide_key};
 
@@ -31,7 +32,7 @@ pub(super) fn explain(forecast: &mut Forecast, old: &TreeKeys, new: &TreeKeys, h
     let new_children = new.by_path();
     let masks_alike = old.masks_like(new);
     for path in forecast.paths.iter_mut().filter(|path| !matches!(path.what, What::Start | What::Stop)) {
-        let planned = path.path.split('#').next().unwrap_or_default();
+        let planned = ChildPath::new(&path.path).planned();
         let (before, after) = (old_children.get(planned).copied(), new_children.get(planned).copied());
         let is_same = masks_alike && before.zip(after).is_some_and(|(old, new)| old.has_same_values(new));
         if is_same && path.changed.is_empty() {

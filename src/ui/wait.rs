@@ -15,6 +15,7 @@ use http::Method;
 use crate::control::client;
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::{is_in_transition, next_change};
+use crate::plan::ChildPath;
 use crate::record::condition::Report;
 use crate::record::condition::Roots;
 use crate::record::format::{is_within, parent, printable, span};
@@ -298,8 +299,9 @@ fn describe_cause(rows: &[ChildState], paths: &[String]) -> Awaited {
     let siblings = paths.iter().filter_map(|path| roots.active_child(parent(path)?));
     let cause = busy.chain(siblings).map(|row| roots.root_of(row)).find(|root| is_in_transition(root));
     let cause = cause.map(|root| Awaited::Other(next_change(root)));
-    let is_in_tree =
-        |row: &&ChildState| paths.iter().any(|path| path.split('/').next() == row.path.split('/').next());
+    let is_in_tree = |row: &&ChildState| {
+        paths.iter().any(|path| ChildPath::new(path).tree() == ChildPath::new(&row.path).tree())
+    };
     // Other services of the tree may be delaying other operations.
     let meant_first = rows.iter().filter(is_meant).chain(rows).filter(is_in_tree);
     cause.or_else(|| describe_delay(meant_first)).unwrap_or_else(|| match paths.first() {

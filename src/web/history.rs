@@ -12,6 +12,7 @@ use crate::control::offline::{self, LastKnown};
 use crate::control::places::Host;
 use crate::control::stored_output;
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::Line;
 use crate::record::availability::{self, Asked, timeline};
 use crate::record::fact::FactLine;
@@ -137,7 +138,7 @@ impl Stored {
     fn why(&self, last: &LastKnown, path: &str, zone: i32) -> Value {
         let known =
             Known { path, facts: last.last_run_events(), rows: &[], lines: &[], now: clock::wall(), zone };
-        let tree = path.split('/').next().unwrap_or(path);
+        let tree = ChildPath::new(path).tree();
         let mut why = json!(explain(&known));
         why["last_seen"] = json!(last.last_seen);
         why["start_command"] = json!(self.histories.start_command(tree));

@@ -39,6 +39,7 @@ use crate::control::message::{Dropped, Problem};
 use crate::control::places::Host;
 use crate::control::usage::ChildUsage;
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::condition::{Condition, Report, Status};
 use crate::record::problems::ProblemList;
 use crate::record::view::{Health, Row};
@@ -450,9 +451,10 @@ impl Live {
 
     async fn socket_of(&self, path: &str) -> Option<PathBuf> {
         let endpoints = self.endpoints().await.ok()?;
-        let root = path.split('/').next();
-        let has =
-            |endpoint: &&Endpoint| endpoint.daemon.trees.iter().any(|tree| tree.split('/').next() == root);
+        let root = ChildPath::new(path).tree();
+        let has = |endpoint: &&Endpoint| {
+            endpoint.daemon.trees.iter().any(|tree| ChildPath::new(tree).tree() == root)
+        };
         endpoints.iter().find(has).or(endpoints.first()).map(|endpoint| endpoint.socket.clone())
     }
 }

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use crate::control::usage::ChildUsage;
 use crate::os::usage::Waited;
+use crate::plan::ChildPath;
 use crate::util::sync::Locked;
 
 /// The interval between two samples.
@@ -46,10 +47,6 @@ impl Sample {
     }
 }
 
-fn tree_of(path: &str) -> &str {
-    path.split('/').next().unwrap_or(path)
-}
-
 /// The recent samples of each child, by path.
 #[derive(Debug, Default)]
 pub struct UsageHistory(Mutex<HashMap<String, VecDeque<Sample>>>);
@@ -58,12 +55,13 @@ impl UsageHistory {
     /// Adds a sample for each child, and forgets the children that were removed. A tree that reports nothing
     /// is kept, because its daemon is down and operators will want to see the hour before that.
     pub fn add(&self, children: &[ChildUsage], at: u64) {
-        let reported: HashSet<&str> = children.iter().map(|child| tree_of(&child.path)).collect();
+        let reported: HashSet<&str> =
+            children.iter().map(|child| ChildPath::new(&child.path).tree()).collect();
         let mut all = self.0.locked();
         let mut before = std::mem::take(&mut *all);
         let is_recent = |last: &Sample| at.saturating_sub(last.at) < MAX_AGE;
         let is_away = |path: &str, samples: &VecDeque<Sample>| {
-            !reported.contains(tree_of(path)) && samples.back().is_some_and(is_recent)
+            !reported.contains(ChildPath::new(path).tree()) && samples.back().is_some_and(is_recent)
         };
         all.extend(before.extract_if(|path, samples| is_away(path, samples)));
         for child in children {

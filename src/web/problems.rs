@@ -10,6 +10,7 @@ use super::is_unsupported;
 use crate::control::client::Endpoint;
 use crate::control::message::Problem;
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::condition::Report;
 use crate::record::problems::{OpenProblem, ProblemList, Silence};
 
@@ -53,8 +54,9 @@ impl AllProblems {
     }
 
     fn of_list(list: ProblemList, first_tree: &str) -> AllProblems {
-        let tree =
-            |path: &str| path.split('/').next().filter(|id| !id.is_empty()).unwrap_or(first_tree).to_owned();
+        let tree = |path: &str| {
+            Some(ChildPath::new(path).tree()).filter(|id| !id.is_empty()).unwrap_or(first_tree).to_owned()
+        };
         AllProblems {
             problems: list
                 .problems

@@ -7,9 +7,10 @@ use woodward_engine::{Exit, Reason};
 
 use super::finding::{Advice, Finding, Survey};
 use super::tracker::{FAILED_FOR, Tracker};
+use crate::plan::ChildPath;
 use crate::record::condition::{Condition, Fault, ProblemKind, tree_failure_cause};
 use crate::record::fact::FactLine;
-use crate::record::format::{is_within, range_within, with_ancestors};
+use crate::record::format::{is_within, range_within};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::Meaning;
 use crate::record::typed::{Event, External, RevisionCause, RevisionState};
@@ -268,7 +269,7 @@ impl EventReader {
     /// Names the deploy in a fault of a service that it has changed. Starting that service again would not
     /// help.
     fn with_deploy(&self, mut finding: Finding) -> Finding {
-        let paths = || with_ancestors(&finding.culprit);
+        let paths = || ChildPath::new(&finding.culprit).with_ancestors();
         let deploy = paths().last().and_then(|tree| self.deploys.get_key_value(tree));
         let Some((tree, number)) = deploy.filter(|_| paths().any(|path| self.deployed.contains(path))) else {
             return finding;

@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::plan::ChildPath;
 use crate::record::condition::Fault;
-use crate::record::format::{is_within, parent};
+use crate::record::format::is_within;
 use crate::record::problems::Silence;
 
 /// A silence ends as soon as either clock says so. Setting the wall clock back therefore cannot extend it.
@@ -57,8 +58,7 @@ impl Silences {
     /// Returns the longest silence that covers the path of a fault or its root cause.
     pub(super) fn covering(&self, fault: &Fault) -> Option<&Silence> {
         let starts = [fault.path.as_str(), fault.culprit.as_str(), ""];
-        let paths =
-            starts.into_iter().flat_map(|path| std::iter::successors(Some(path), |path| parent(path)));
+        let paths = starts.into_iter().flat_map(|path| ChildPath::new(path).with_ancestors());
 
         paths
             .filter_map(|path| self.0.get(path))

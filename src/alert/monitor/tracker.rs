@@ -4,13 +4,13 @@
 //! that comes back is flapping, and must then stay away much longer, unless an operator has repaired it.
 
 use std::collections::{BTreeMap, HashSet};
-use std::iter::successors;
 
 use serde::{Deserialize, Serialize};
 
 use super::finding::{Finding, Survey};
+use crate::plan::ChildPath;
 use crate::record::condition::{Condition, Fault, PROBLEM_AFTER, ProblemKind};
-use crate::record::format::{is_within, parent, range_within};
+use crate::record::format::{is_within, range_within};
 use crate::record::problems::{OpenProblem, Severity};
 
 /// How long a failure must last. Most incidents are over by then.
@@ -254,10 +254,6 @@ pub(super) struct Tracker {
     pub unconfirmed: Vec<Problem>,
 }
 
-fn ancestors(path: &str) -> impl Iterator<Item = &str> {
-    successors(parent(path), |path| parent(path))
-}
-
 impl Tracker {
     /// Returns whether the next survey needs the condition of `path`.
     pub(super) fn follows(&self, path: &str) -> bool {
@@ -347,7 +343,7 @@ impl Tracker {
         let is_rooted_here =
             |key: &&str| self.problems.get(*key).is_some_and(|it| is_within(&it.fault.culprit, path));
         let keys: Vec<String> =
-            below.chain(ancestors(path).filter(is_rooted_here)).map(str::to_owned).collect();
+            below.chain(ChildPath::new(path).ancestors().filter(is_rooted_here)).map(str::to_owned).collect();
 
         for key in keys {
             if let Some((problem, signs)) = self.problems.get_mut(&key).zip(self.signs.get_mut(&key)) {
@@ -392,13 +388,13 @@ impl Tracker {
         let is_reported = |path: &str| self.signs.get(path).is_some_and(|signs| signs.reported.is_some());
         let lasting = failing.filter(|fault| self.is_open(&fault.path) || is_reported(&fault.path));
 
-        lasting.flat_map(|fault| ancestors(&fault.path)).map(str::to_owned).collect()
+        lasting.flat_map(|fault| ChildPath::new(&fault.path).ancestors()).map(str::to_owned).collect()
     }
 
     /// Returns whether a fault is part of another problem: a supervisor's restarts that are `explained`, or
     /// the failures of a service during the retries of a supervisor that has failed.
     fn is_covered(&self, fault: &Fault, explained: &HashSet<String>) -> bool {
-        let above = ancestors(&fault.path).filter_map(|path| self.problems.get(path));
+        let above = ChildPath::new(&fault.path).ancestors().filter_map(|path| self.problems.get(path));
         let mut failed = above.filter(|problem| {
             problem.is_open()
                 && problem.label.severity == Severity::Critical

@@ -2,7 +2,6 @@
 //! outcome.
 
 use std::collections::{HashMap, HashSet};
-use std::iter::successors;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -16,7 +15,8 @@ use crate::control::message::{Problem, Shown, Step};
 use crate::control::target::Target;
 use crate::control::waiting::describe;
 use crate::os::clock;
-use crate::record::format::{is_within, parent};
+use crate::plan::ChildPath;
+use crate::record::format::is_within;
 use crate::runtime::apply::{Forecast, PathForecast, What};
 use crate::runtime::view::State;
 use crate::ui::own_wait;
@@ -118,7 +118,7 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
 
     let mut restarted: HashSet<String> = HashSet::new();
     for (endpoint, path) in locate_here(&client, request)? {
-        if successors(Some(path.as_str()), |path| parent(path)).any(|path| restarted.contains(path)) {
+        if ChildPath::new(&path).with_ancestors().any(|path| restarted.contains(path)) {
             continue;
         }
 
@@ -172,7 +172,7 @@ pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -
 
     for (endpoint, path) in locate_here(&client, request)? {
         // Skip a child that was already restarted together with an earlier path.
-        let mut above = successors(Some(path.as_str()), |path| parent(path));
+        let mut above = ChildPath::new(&path).with_ancestors();
         if request.command == "restart" && above.any(|path| restarted.contains(path)) {
             continue;
         }
@@ -266,7 +266,7 @@ fn preview_apply(client: &Client, endpoint: &Endpoint) -> Result<Vec<Forecast>, 
 /// Returns a hint if the tree file has changes for `path` that are not applied yet. A start or restart uses
 /// the applied configuration, not the file.
 fn unapplied_changes_hint(forecasts: &Result<Vec<Forecast>, Problem>, path: &str) -> Option<String> {
-    let tree = path.split('/').next().unwrap_or(path);
+    let tree = ChildPath::new(path).tree();
     let forecasts = match forecasts {
         Err(problem) if problem.code == Code::Config.number() => {
             return Some("the tree file now has errors; list them with woodward apply --dry-run".to_owned());

@@ -1,14 +1,13 @@
 //! Selects the children that a command acts on: by path, by pattern, or all of them.
 
 use std::collections::HashSet;
-use std::iter::successors;
 
 use glob::{MatchOptions, Pattern};
 
 use crate::cli::deploy::cluster::explain_not_found;
 use crate::control::client::{Client, Endpoint};
 use crate::control::target::warn_if_silent;
-use crate::record::format::parent;
+use crate::plan::ChildPath;
 use crate::runtime::view::Row;
 use crate::util::report::{Code, Failure};
 
@@ -106,7 +105,7 @@ impl Selection {
         let paths: HashSet<String> = found.iter().map(|(_, path)| path.clone()).collect();
         let mut seen = HashSet::new();
         found.retain(|(_, path)| {
-            let mut above = successors(parent(path), |path| parent(path));
+            let mut above = ChildPath::new(path).ancestors();
             !above.any(|above| paths.contains(above)) && seen.insert(path.clone())
         });
         Ok(found)

@@ -4,7 +4,6 @@
 mod units;
 
 use std::collections::HashSet;
-use std::iter::successors;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -15,8 +14,9 @@ use crate::control::client::{Client, Endpoint};
 use crate::control::offline::{self, LastKnown, MAX_TREE_AGE};
 use crate::control::target::{self, Target};
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::condition::{Condition, Report};
-use crate::record::format::{parent, printable};
+use crate::record::format::printable;
 use crate::record::problems::ProblemList;
 use crate::record::waits::OpenWait;
 use crate::ui::page::{Page, clause, columns, page};
@@ -135,8 +135,7 @@ fn show_selection(args: &Args, arguments: &[String]) -> Result<StatusOutput, Fai
     }
 
     let text = if args.json {
-        let is_top =
-            |path: &str| !successors(parent(path), |path| parent(path)).any(|above| seen.contains(above));
+        let is_top = |path: &str| !ChildPath::new(path).ancestors().any(|above| seen.contains(above));
         json(&merged(parts.into_iter().filter(|(path, ..)| is_top(path)).map(|(_, report, _)| report)))?
     } else {
         parts.into_iter().map(|(.., text)| text).collect::<Vec<_>>().join("\n")

@@ -9,6 +9,7 @@ use super::control::selection::{is_pattern, matching};
 use crate::control::client::{Client, Endpoint};
 use crate::control::target::{self, Target};
 use crate::control::{offline, resolve};
+use crate::plan::ChildPath;
 use crate::record::format::is_within;
 use crate::tools::systemd::installed::Installed;
 use crate::units::Scope;
@@ -37,7 +38,7 @@ impl Selected {
 
     /// Returns whether the tree was stopped or never started, as opposed to running or having failed.
     pub(super) fn is_stopped(&self) -> bool {
-        let roots = self.tops.iter().filter_map(|top| self.units.unit_of(root_of(top)));
+        let roots = self.tops.iter().filter_map(|top| self.units.unit_of(ChildPath::new(top).tree()));
         let states = self.units.manager().properties("ActiveState,Job", roots);
         states
             .is_ok_and(|all| all.iter().all(|unit| unit.get("ActiveState") == "inactive" && !unit.has_job()))
@@ -64,7 +65,7 @@ impl Selected {
 
     /// Returns the command line that starts the whole tree.
     pub(super) fn start_command(&self) -> String {
-        self.systemctl("start", self.tops.iter().map(|top| root_of(top)))
+        self.systemctl("start", self.tops.iter().map(|top| ChildPath::new(top).tree()))
     }
 }
 
@@ -208,10 +209,6 @@ impl Division {
 
 fn all_trees() -> Vec<Installed> {
     [Scope::User, Scope::System].into_iter().flat_map(Installed::all).collect()
-}
-
-fn root_of(path: &str) -> &str {
-    path.split('/').next().unwrap_or(path)
 }
 
 fn quoted(word: &str) -> String {

@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use clap::ArgMatches;
 
-use super::{Division, Selected, all_trees, quoted, root_of};
+use super::{Division, Selected, all_trees, quoted};
 use crate::control::target::Target;
 use crate::daemon::trees::literal_tree_id;
+use crate::plan::ChildPath;
 use crate::tools::systemd::installed::Installed;
 use crate::units::Scope;
 use crate::util::report::{Code, Failure, print_stderr};
@@ -135,7 +136,7 @@ pub(in crate::cli) fn refuse_second_copy(paths: &[String], is_deliberate: bool) 
         |unit: &str| cgroups.split(['/', '\n']).any(|name| name == unit || name == format!("_{unit}"));
 
     let mut copies = all_trees();
-    copies.retain(|units| paths.iter().any(|path| root_of(path) == units.tree));
+    copies.retain(|units| paths.iter().any(|path| ChildPath::new(path).tree() == units.tree));
     // This is the command of a supervised unit.
     if copies.iter().flat_map(|units| &units.nodes).any(|node| is_own(&node.unit)) {
         return Ok(());

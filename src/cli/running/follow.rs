@@ -8,6 +8,7 @@ use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::{Problem, Step};
 use crate::control::waiting::describe;
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::plan::diff::Effect;
 use crate::record::format::printable;
 use crate::record::typed::{Marks, Notice};
@@ -109,7 +110,7 @@ impl<'a> Follower<'a> {
         if let Step::Fact(fact) = &step
             && let Marks { followed: true, revision: Some(number), .. } = fact.marks()
         {
-            self.revisions.insert(fact.path.split('/').next().unwrap_or_default().to_owned(), number);
+            self.revisions.insert(ChildPath::new(&fact.path).tree().to_owned(), number);
         }
         match step {
             Step::Forecast(forecast) => self.forecast(forecast),

@@ -4,8 +4,9 @@ use woodward_engine::effect::ErrorKind;
 
 use crate::control::message::Problem;
 use crate::control::waiting::describe;
+use crate::plan::ChildPath;
 use crate::record::condition::Roots;
-use crate::record::format::{is_within, parent, with_ancestors};
+use crate::record::format::{is_within, parent};
 use crate::record::state::{Cause, ChildState};
 use crate::runtime::view::{Row, State};
 use crate::util::report::Code;
@@ -91,7 +92,7 @@ fn find<'a>(rows: &'a [ChildState], path: &str) -> Option<&'a ChildState> {
 }
 
 fn nearest_held<'a>(rows: &'a [ChildState], path: &str) -> Option<&'a ChildState> {
-    with_ancestors(path).filter_map(|path| find(rows, path)).find(|row| row.held.is_some())
+    ChildPath::new(path).with_ancestors().filter_map(|path| find(rows, path)).find(|row| row.held.is_some())
 }
 
 /// Returns a direct or indirect dependency of `row` that will not come up without an operator.
@@ -113,7 +114,7 @@ fn hint(kind: ErrorKind, path: &str, rows: &[ChildState]) -> Option<String> {
             let is_down = |path: &&str| {
                 find(rows, path).is_some_and(|row| !matches!(row.state, State::Up | State::Starting))
             };
-            let down = std::iter::successors(parent(path), |path| parent(path)).take_while(is_down);
+            let down = ChildPath::new(path).ancestors().take_while(is_down);
             let above = down.last().or(parent(path))?;
             Some(format!(
                 "run woodward start {above}, or find out why that supervisor is down with woodward why {above}"

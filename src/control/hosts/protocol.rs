@@ -14,6 +14,7 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWr
 
 use super::bundle::Bundle;
 use crate::control::message::Problem;
+use crate::plan::ChildPath;
 use crate::record::condition::Verdict;
 use crate::record::problems::ProblemList;
 use crate::record::waits::OpenWait;
@@ -235,7 +236,7 @@ impl Survey {
 
 /// Returns the name of the tree that contains `path`.
 pub(crate) fn tree_of(path: &str) -> &str {
-    path.trim_start_matches('/').split('/').next().unwrap_or(path)
+    ChildPath::new(path.trim_start_matches('/')).tree()
 }
 
 pub(crate) async fn write(

@@ -37,7 +37,7 @@ use crate::os::keeper::socket::Descriptor;
 use crate::os::process::process_tree::{self, MARK};
 use crate::os::process::{prepare, program};
 use crate::os::{Os, Program, SpawnError};
-use crate::plan::{Address, Identity, Listen};
+use crate::plan::{Address, ChildPath, Identity, Listen};
 use crate::safe_path;
 use crate::util::input::hang;
 use crate::util::sync::Locked;
@@ -226,14 +226,14 @@ impl Client {
 
     /// Returns the spared processes of this service and of the other instances of its template.
     fn spared_processes(&self, path: &str) -> Vec<i32> {
-        let template = path.split('#').next().unwrap_or(path);
+        let template = ChildPath::new(path).planned();
         let Some(cgroups) = &self.cgroups else {
             return woodward_keeper::process_tree(&[], &[format!("{MARK}={template}#").into_bytes()]);
         };
         let is_its = |group: &&Group| {
             let place = cgroups.relative_path(group.directory()).unwrap_or_default();
             let service = place.rsplit_once('/').map_or("", |(service, _)| service);
-            service.split('#').next() == Some(template)
+            ChildPath::new(service).planned() == template
         };
         // Ignore the lease here. It is checked when the service starts.
         let alone = cgroup::spared_groups(&cgroups.all(), |_| true);

@@ -4,13 +4,13 @@
 //! of other children.
 
 use std::collections::{BTreeMap, HashSet};
-use std::iter::successors;
 
 use super::fact::FactLine;
 use super::kinds::EventKind;
 use super::packed::{PackedEvent, PackedEvents};
 use super::steady::steady;
-use crate::record::format::{is_within, parent, range_within};
+use crate::plan::ChildPath;
+use crate::record::format::{is_within, range_within};
 use crate::settings::Settings;
 
 /// The events of each path, oldest first.
@@ -144,8 +144,7 @@ impl EventStore {
     /// Like [`EventStore::in_incidents`], but leaves out the unrelated children that have only ever started.
     /// They explain nothing about `path`, and the start of a large tree has thousands of them.
     pub(in crate::record) fn in_incidents_around(&self, path: &str, incidents: &[u64]) -> Vec<FactLine> {
-        let others =
-            successors(parent(path), |path| parent(path)).chain(self.notable.iter().map(|path| &**path));
+        let others = ChildPath::new(path).ancestors().chain(self.notable.iter().map(|path| &**path));
         let others = others.filter_map(|path| self.paths.get_key_value(path));
         self.select(self.entries(path).chain(others.flat_map(|(key, facts)| facts.iter(key))), incidents)
     }

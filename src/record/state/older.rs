@@ -2,6 +2,7 @@
 //! the text of a row. The wording here is that of those releases, and never changes.
 
 use super::{Cause, ChildState, Delayed, JobState, LastRun, Wanted};
+use crate::plan::ChildPath;
 use crate::record::Who;
 use crate::record::format::{is_within, leaf, parent};
 use crate::record::view::{Kind, Row, State};
@@ -158,7 +159,7 @@ fn operator(text: &str) -> Option<Who> {
 fn consequence(path: &str, text: &str) -> Option<Cause> {
     let other = |before: &str, after: &str| {
         let id = text.strip_prefix(before)?.strip_suffix(after)?;
-        let above = std::iter::successors(parent(path), |path| parent(path)).find(|above| leaf(above) == id);
+        let above = ChildPath::new(path).ancestors().find(|above| leaf(above) == id);
         Some(above.map_or_else(|| format!("{}/{id}", parent(path).unwrap_or(path)), str::to_owned))
     };
 

@@ -9,6 +9,7 @@ use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::{Forecast, Refused, Reload, What};
+use crate::plan::ChildPath;
 use crate::plan::Plan;
 use crate::runtime::applied::Source;
 
@@ -27,7 +28,7 @@ pub(in crate::runtime) fn of_tree(
     let mut touched = HashSet::new();
     for path in forecast.paths.iter().filter(|path| path.what != What::Stay || !path.changed.is_empty()) {
         format!("{:?}", (&path.path, path.what, &path.with, &path.changed, path.in_turn)).hash(&mut hasher);
-        touched.extend(path.path.split('#').next());
+        touched.insert(ChildPath::new(&path.path).planned());
     }
     // The version covers only the tree files. Environment files are resolved in the plan.
     let workers = new.iter().flat_map(|(plan, _)| &plan.workers);

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::Refused;
-use crate::plan::{Plan, diff, sockets};
+use crate::plan::{ChildPath, Plan, diff, sockets};
 use crate::runtime::applied::{Applied, Source};
 use crate::runtime::boot;
 use crate::runtime::changes::Refusal;
@@ -143,7 +143,7 @@ pub(super) fn rebind(
 
 /// Returns the source of the tree that contains `path`.
 pub(super) fn source_of<'a>(applied: &'a Applied, path: &str) -> Option<&'a Source> {
-    let root = path.split('/').next()?;
+    let root = ChildPath::new(path).tree();
     applied.sources().iter().find(|source| source.id == root)
 }
 

@@ -21,6 +21,7 @@ use super::super::running_plan::{RunningPlan, WorkerRef};
 use super::super::table::KeyedPlan;
 use super::{Dispatcher, ReplyChannel, ShutdownState};
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::plan::diff::{self, Change, Effect};
 use crate::plan::{Plan, WorkerPlan};
 use crate::record::fact::FactLine;
@@ -343,7 +344,7 @@ impl Dispatcher {
 
         let paths = prospects.into_iter().map(|prospect| {
             let path = prospect.path;
-            let planned = path.split('#').next().unwrap_or(&path);
+            let planned = ChildPath::new(&path).planned();
 
             let mut changes = Vec::new();
             if let Some(entry) = prospect.key.and_then(|key| self.table.worker(key))

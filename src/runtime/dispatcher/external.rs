@@ -19,12 +19,12 @@ use woodward_engine::{Fact, Gen, Incident, Time, Verb};
 use super::Dispatcher;
 use super::providing::Providing;
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::external::{self, Change, Link, STATE_UNKNOWN};
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent, span};
 use crate::record::typed;
 use crate::runtime::directory::{Claim, Offer, OfferState, Topic, Update, Wanted};
-use crate::runtime::groups::root;
 use crate::runtime::running_plan::RunningPlan;
 use crate::runtime::state_log::ProviderLife;
 use crate::runtime::stop_order::Dependent;
@@ -294,7 +294,7 @@ impl Dispatcher {
             let follower = Follower {
                 provider,
                 lost_timeout: external.lost_timeout,
-                has_busy_services: with_busy.contains(&root(&worker.path)),
+                has_busy_services: with_busy.contains(&ChildPath::new(&worker.path).tree()),
                 ..known.unwrap_or_default()
             };
             directory.followers.insert(worker.path.clone(), follower);
@@ -310,7 +310,7 @@ impl Dispatcher {
     fn protect_dependents(&mut self, path: &str, follower: &mut Follower) {
         let claim = &mut follower.claim;
         claim.can_be_busy = follower.has_busy_services
-            || self.directory.providing.protected_trees().any(|tree| tree == root(path));
+            || self.directory.providing.protected_trees().any(|tree| tree == ChildPath::new(path).tree());
 
         match self.directory.providers.get(&follower.provider) {
             Some(Offers::Known(offers)) => {
@@ -609,7 +609,11 @@ impl Dispatcher {
     pub(super) fn adopt_external(&mut self, saved: &SavedPath) -> Option<Found> {
         let SavedState::Up { ready } = saved.child.as_ref()?.state else { return None };
         let key = self.table.find(&saved.path)?;
-        self.table.worker(key)?.plan.external().filter(|_| !self.is_inactive_group(root(&saved.path)))?;
+        self.table
+            .worker(key)?
+            .plan
+            .external()
+            .filter(|_| !self.is_inactive_group(ChildPath::new(&saved.path).tree()))?;
         let child = self.make_child(&saved.path, key)?;
         let worker = WorkerState::adopted_external(self.context.clone(), child, saved.generation, ready);
         self.register_worker(worker, key, Incident::default());

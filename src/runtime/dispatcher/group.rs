@@ -8,9 +8,10 @@ use woodward_engine::effect::{ErrorKind, TreeEnd};
 use woodward_engine::view::State;
 use woodward_engine::{Fact, Gen, PathId, Reply, Verb, What};
 
-use super::super::groups::{Happening, root};
+use super::super::groups::Happening;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
 use crate::record::format::leaf;
 use crate::runtime::Who;
@@ -74,7 +75,7 @@ impl Dispatcher {
     pub(super) fn stop_means_kill(&self, generation: Gen) -> bool {
         let of_group = || {
             let live = self.live.get(&generation)?;
-            self.active.0.get(root(&live.worker.child.path))
+            self.active.0.get(ChildPath::new(&live.worker.child.path).tree())
         };
         self.trees.shutdown == ShutdownState::Killing || of_group().is_some_and(|group_run| group_run.killing)
     }
@@ -82,7 +83,11 @@ impl Dispatcher {
     /// Returns a failure if `line` is the end of a job's run that was stopped because its group is leaving
     /// this node. No other node repeats that run.
     pub(super) fn report_run_cut_short(&self, what: What, line: &FactLine) -> Option<FactLine> {
-        let is_leaving = self.active.0.get(root(&line.path)).is_some_and(|group_run| group_run.is_leaving);
+        let is_leaving = self
+            .active
+            .0
+            .get(ChildPath::new(&line.path).tree())
+            .is_some_and(|group_run| group_run.is_leaving);
         (is_leaving && matches!(what, What::Ended { asked: true, .. }) && self.jobs.contains(&line.path))
             .then(|| {
                 let text =
@@ -124,7 +129,8 @@ impl Dispatcher {
         group_run.killing |= kill;
         group_run.is_leaving = true;
         if kill {
-            let of_group = |live: &&super::LiveGeneration| root(&live.worker.child.path) == group;
+            let of_group =
+                |live: &&super::LiveGeneration| ChildPath::new(&live.worker.child.path).tree() == group;
             self.live.values().filter(of_group).for_each(|live| live.worker.kill());
         }
         self.request(group, Verb::StopTree);
@@ -175,15 +181,19 @@ impl Dispatcher {
 
     /// Reports a fact to the cluster task if it concerns an active group.
     pub(super) fn report_group_fact(&mut self, fact: &Fact, path: &str) {
-        let Some(group_run) = self.active.0.get_mut(root(path)) else { return };
+        let Some(group_run) = self.active.0.get_mut(ChildPath::new(path).tree()) else { return };
         match fact.what {
-            What::Ready if root(path) == path => self.groups.report(path, group_run.epoch, Happening::Ready),
-            What::Restart { .. } => {
-                self.groups.report(root(path), group_run.epoch, Happening::Restarted);
+            What::Ready if ChildPath::new(path).tree() == path => {
+                self.groups.report(path, group_run.epoch, Happening::Ready)
             }
-            What::Stuck => self.groups.report(root(path), group_run.epoch, Happening::Stuck),
+            What::Restart { .. } => {
+                self.groups.report(ChildPath::new(path).tree(), group_run.epoch, Happening::Restarted);
+            }
+            What::Stuck => self.groups.report(ChildPath::new(path).tree(), group_run.epoch, Happening::Stuck),
             What::LimitExceeded { .. } | What::StartFailed { .. } | What::Ended { asked: false, .. } => {
-                if let Some(reason) = self.annotations.cause(path).filter(|_| root(path) != path) {
+                if let Some(reason) =
+                    self.annotations.cause(path).filter(|_| ChildPath::new(path).tree() != path)
+                {
                     group_run.last_failure = format!("{}: {reason}", leaf(path));
                 }
             }

@@ -14,12 +14,12 @@ use super::Dispatcher;
 use super::external::printable;
 use super::gates::{Ending, Gate};
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
-use crate::record::format::{is_within, parent, span};
+use crate::record::format::{is_within, span};
 use crate::record::state::Cause;
 use crate::record::typed;
 use crate::runtime::directory::{Claim, Offer, OfferState, split_claim_key};
-use crate::runtime::groups::root;
 use crate::runtime::stop_order::{Outcome, Provider};
 
 /// The step by which the provider's own stop timeout is postponed while it waits.
@@ -57,7 +57,7 @@ pub(super) struct Provided {
 
 impl Providing {
     pub(super) fn replace_claims(&mut self, tree: &str, entries: Vec<(String, Vec<u8>)>) {
-        let known = self.paths.keys().filter(|path| root(path) == tree);
+        let known = self.paths.keys().filter(|path| ChildPath::new(path).tree() == tree);
         let mut claims: BTreeMap<_, _> = known.map(|path| (path.clone(), BTreeMap::new())).collect();
         for (key, value) in entries {
             if let Some((path, dependent)) = split_claim_key(tree, &key) {
@@ -80,7 +80,7 @@ impl Providing {
 
     pub(super) fn lose_claims(&mut self, tree: String) {
         self.unread.remove(&tree);
-        for (_, provided) in self.paths.iter_mut().filter(|(path, _)| root(path) == tree) {
+        for (_, provided) in self.paths.iter_mut().filter(|(path, _)| ChildPath::new(path).tree() == tree) {
             provided.order.lose_claims();
         }
     }
@@ -88,7 +88,7 @@ impl Providing {
     /// Returns the trees that may have busy dependents on other hosts. A tree can appear several times.
     pub(super) fn protected_trees(&self) -> impl Iterator<Item = &str> {
         let protected = self.paths.iter().filter(|(_, provided)| provided.order.can_be_delayed());
-        protected.map(|(path, _)| root(path)).chain(self.unread.iter().map(String::as_str))
+        protected.map(|(path, _)| ChildPath::new(path).tree()).chain(self.unread.iter().map(String::as_str))
     }
 
     /// Returns whether `path` is a failover group that waits for its dependents to stop.
@@ -176,7 +176,7 @@ impl Dispatcher {
                 }
             }
             // A failover group that is down here may be about to start on another node.
-            _ if self.is_inactive_group(root(path)) => down,
+            _ if self.is_inactive_group(ChildPath::new(path).tree()) => down,
             _ => Offer { stays_down: self.engine.is_down_for_good(row.path), ..down },
         });
     }
@@ -184,11 +184,11 @@ impl Dispatcher {
     /// Returns whether an operator has stopped `path`, a supervisor above it, its failover group or woodward.
     fn is_stop_planned(&self, path: &str) -> bool {
         let providing = &self.directory.providing;
-        if providing.is_shutdown_requested || providing.stopped_groups.contains(root(path)) {
+        if providing.is_shutdown_requested || providing.stopped_groups.contains(ChildPath::new(path).tree()) {
             return true;
         }
 
-        let is_stopped = std::iter::successors(Some(path), |path| parent(path)).any(|path| {
+        let is_stopped = ChildPath::new(path).with_ancestors().any(|path| {
             let Some(row) = self.engine.find(path).and_then(|id| self.engine.row(id)) else { return false };
             let is_down = matches!(row.state, State::Stopping | State::Stopped | State::Parked);
 
@@ -200,15 +200,18 @@ impl Dispatcher {
             is_down && row.stopped_by_hand && (!row.manual || is_requested())
         });
 
-        is_stopped && !self.is_inactive_group(root(path))
+        is_stopped && !self.is_inactive_group(ChildPath::new(path).tree())
     }
 
     /// Returns `false` if `path` is in a failover group whose virtual IP addresses are still missing. They
     /// are added when the whole group is ready, and dependents could not connect before that.
     fn has_its_addresses(&self, path: &str) -> bool {
         let plans = self.configuration.plans.load();
-        let group = plans.iter().find(|plan| plan.id() == root(path)).and_then(|plan| plan.failover());
-        let top = || self.engine.row(self.engine.find(root(path))?);
+        let group = plans
+            .iter()
+            .find(|plan| plan.id() == ChildPath::new(path).tree())
+            .and_then(|plan| plan.failover());
+        let top = || self.engine.row(self.engine.find(ChildPath::new(path).tree())?);
         group.is_none_or(|group| group.addresses.is_empty())
             || top().is_some_and(|top| top.state == State::Up)
     }
@@ -216,7 +219,7 @@ impl Dispatcher {
     fn begin_wait(&mut self, path: &str, provided: &mut Provided, incident: u64) {
         // A supervisor's deadline cannot be postponed, so half of it is left for the provider itself.
         let now = clock::now();
-        let above = std::iter::successors(Some(path), |path| parent(path));
+        let above = ChildPath::new(path).with_ancestors();
         let rows = above.filter_map(|path| self.engine.row(self.engine.find(path)?));
         let deadlines =
             rows.filter(|row| row.key.is_none() && row.state == State::Stopping).filter_map(|row| row.next);

@@ -23,9 +23,9 @@ use woodward_engine::{Engine, Gen, Incident, Key, Time, Verb, spec};
 
 use super::Dispatcher;
 use crate::os::{self, Hook, ProcessEvent, Role, Scope, clock};
+use crate::plan::ChildPath;
 use crate::plan::KillMode;
 use crate::record::fact::FactLine;
-use crate::runtime::groups::root;
 use crate::runtime::health::HealthMonitor;
 use crate::runtime::inbox::Input;
 use crate::runtime::state_log::{RestoredState, StopSent};
@@ -130,7 +130,7 @@ impl Dispatcher {
             if self.is_inactive_group(&tree.id) {
                 continue;
             }
-            let (of_it, rest) = found.into_iter().partition(|f| f.path.split('/').next() == Some(&*tree.id));
+            let (of_it, rest) = found.into_iter().partition(|f| ChildPath::new(&f.path).tree() == &*tree.id);
             found = rest;
             self.add_or_adopt_tree(tree, saved, of_it);
         }
@@ -213,7 +213,7 @@ impl Dispatcher {
                 .get(path)
                 .copied()
                 .filter(is_due)
-                .filter(|_| needs_no_main && !self.is_inactive_group(root(path)))
+                .filter(|_| needs_no_main && !self.is_inactive_group(ChildPath::new(path).tree()))
             {
                 Some(saved) => mains.push(self.adopt_generation(hook, Some(hook), Some(saved), stops)),
                 None => os.discard_hook(path),
@@ -358,7 +358,7 @@ impl Dispatcher {
         os.adopt(&path, generation, KillMode::Mixed, Box::new(sink));
         os.signal(&path, generation, Role::Main, libc::SIGTERM, Scope::All);
 
-        let text = if self.is_inactive_group(root(&path)) {
+        let text = if self.is_inactive_group(ChildPath::new(&path).tree()) {
             "stopped: the lease of this node has expired".to_owned()
         } else {
             "stopped: it is no longer in any tree".to_owned()

@@ -11,6 +11,7 @@ use woodward_engine::{Event, Exit, FailedStart, Gen, Incident, Key, PathId, Time
 use super::gates::Gate;
 use super::{Dispatcher, ShutdownState};
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
 use crate::runtime::Who;
 use crate::runtime::health::memory::MemoryWatch;
@@ -172,7 +173,7 @@ impl Dispatcher {
                 self.persistence.passed_steps.push((generation, Some(StopSent::Input)))
             }
             WorkerEvent::Failed(error) => {
-                let tree = crate::runtime::groups::root(&live.worker.child.path).to_owned();
+                let tree = ChildPath::new(&live.worker.child.path).tree().to_owned();
                 self.trees.failed_start_status.insert(tree, error.status.unwrap_or(1));
                 live.details_mut().error = Some(error);
                 let path = live.worker.child.path.clone();

@@ -27,6 +27,7 @@ use woodward_engine::effect::TreeEnd;
 use super::inbox::Input;
 use super::jobs::claims::Claims;
 use super::{Handle, Who};
+use crate::plan::ChildPath;
 use crate::util::sync::Locked;
 
 /// The fencing token that is passed to the services of a group.
@@ -139,12 +140,12 @@ impl Groups {
 
     /// Returns where a service records its pending hooks; `None` if it does not depend on a lease.
     pub(super) fn hooks_directory(&self, path: &str) -> Option<&PathBuf> {
-        self.0.run.get().filter(|_| self.lock().contains_key(root(path)))
+        self.0.run.get().filter(|_| self.lock().contains_key(ChildPath::new(path).tree()))
     }
 
     /// Returns whether the lease of this service's group has expired.
     pub(super) fn is_expired(&self, path: &str) -> bool {
-        self.expired().contains(root(path))
+        self.expired().contains(ChildPath::new(path).tree())
     }
 
     fn expired(&self) -> MutexGuard<'_, HashSet<Arc<str>>> {
@@ -162,7 +163,7 @@ impl Groups {
 
     /// Returns the latest fencing token of the tree that contains `path`, or 0 if it has none.
     pub(super) fn epoch(&self, path: &str) -> u64 {
-        self.lock().get(root(path)).map_or(0, |token| token.epoch)
+        self.lock().get(ChildPath::new(path).tree()).map_or(0, |token| token.epoch)
     }
 
     /// Sends a report to the cluster task, if there is one.
@@ -176,7 +177,7 @@ impl Groups {
     /// Returns the environment variables for the processes of a group. It is empty if `path` is not in a
     /// group.
     pub(super) fn variables(&self, path: &str) -> Vec<(&'static str, String)> {
-        let group = root(path);
+        let group = ChildPath::new(path).tree();
         let Some(token) = self.lock().get(group).cloned() else { return Vec::new() };
         vec![
             ("FENCING_TOKEN", token.epoch.to_string()),
@@ -195,11 +196,6 @@ impl fmt::Debug for Groups {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Groups").field("node", &self.0.node).finish_non_exhaustive()
     }
-}
-
-/// Returns the first part of a path, which is the ID of its tree.
-pub(super) fn root(path: &str) -> &str {
-    path.split('/').next().unwrap_or(path)
 }
 
 impl Handle {

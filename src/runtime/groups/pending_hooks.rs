@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::plan::ChildPath;
 use crate::util::atomic_file;
 use crate::util::values::fnv1a;
 
@@ -108,5 +109,5 @@ fn directory(run: &Path, group: &str) -> PathBuf {
 /// The name is an FNV-1a hash, because a service's path can be longer than a file name and the next release
 /// must find the file.
 fn file(run: &Path, path: &str) -> PathBuf {
-    directory(run, super::root(path)).join(format!("{:016x}", fnv1a(path.bytes())))
+    directory(run, ChildPath::new(path).tree()).join(format!("{:016x}", fnv1a(path.bytes())))
 }

@@ -20,10 +20,11 @@ use woodward_engine::{Engine, PathId, Reason, What};
 
 use super::compact_view::CompactRow;
 use super::durable::Durable;
-use super::groups::{Groups, root};
+use super::groups::Groups;
 use super::inbox::Inbox;
 use super::running_plan::RunningPlan;
 use super::view::State;
+use crate::plan::ChildPath;
 use crate::plan::schedule::Schedule;
 use crate::plan::schedule::ledger::{Availability, Decision, Ledger};
 use crate::record::Record;
@@ -407,7 +408,7 @@ impl Job {
         }
 
         if let Some(shared) = &mut self.shared {
-            if !(context.is_active)(root(path)) {
+            if !(context.is_active)(ChildPath::new(path).tree()) {
                 *shared = SharedProgress::default();
                 self.absence = GROUP_WAS_DOWN;
                 return Vec::new();

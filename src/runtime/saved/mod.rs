@@ -25,11 +25,11 @@ use woodward_engine::{Reply, Verb};
 use super::applied::Source;
 use super::compact_view::CompactRow;
 use super::durable::Data;
-use super::groups::root;
 use super::inbox::Input;
 use super::view::State;
 use super::{Closed, Handle, Who};
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
 use crate::record::format::rfc3339;
 use crate::record::state::{self, Cause};
@@ -137,7 +137,7 @@ impl Known {
 
     fn stop(&self, path: &str) -> Option<&Decision> {
         let find = |(key, _): &(&String, &Decision)| key.strip_prefix("stop/") == Some(path);
-        self.of(root(path)).find(find).map(|(_, decision)| decision)
+        self.of(ChildPath::new(path).tree()).find(find).map(|(_, decision)| decision)
     }
 }
 
@@ -328,7 +328,7 @@ impl Handle {
         };
         let turn = self.saved.turn.lock().await;
         self.check_stop(path).map_err(cannot)?;
-        let tree = root(path);
+        let tree = ChildPath::new(path).tree();
         let epoch = self.groups.epoch(path);
         let stop = vec![(format!("stop/{path}"), Some(Decision::new(None, &who)))];
         self.store_decisions(tree, stop).await.map_err(cannot)?;
@@ -354,7 +354,8 @@ impl Handle {
     /// Removes the saved stop of a path, and then starts it.
     pub(crate) async fn start_and_unsave(&self, path: &str, who: Who) -> Result<Reply, Failure> {
         let turn = self.saved.turn.lock().await;
-        let removed = self.store_decisions(root(path), vec![(format!("stop/{path}"), None)]).await;
+        let removed =
+            self.store_decisions(ChildPath::new(path).tree(), vec![(format!("stop/{path}"), None)]).await;
         removed.map_err(|failure| Failure {
             message: format!(
                 "cannot start {path}: the stop saved with --save cannot be removed: {}",
@@ -396,8 +397,8 @@ impl Handle {
                 .hint("put the job under a supervisor of its own, and stop that supervisor with --save"));
         }
 
-        if let Storage::Cluster(_) = self.storage(root(path))? {
-            if root(path) == path {
+        if let Storage::Cluster(_) = self.storage(ChildPath::new(path).tree())? {
+            if ChildPath::new(path).tree() == path {
                 let failure =
                     Failure::usage("it is a whole failover group, which must be stopped through the cluster");
                 return Err(failure.hint(format!("woodward cluster stop {path}")));

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Saved, files, overlay};
+use crate::plan::ChildPath;
 use crate::record::format::from_rfc3339;
 use crate::record::history_tail;
 use crate::record::kinds::EventKind;
-use crate::runtime::groups::root;
 use crate::runtime::{Handle, Who};
 use crate::tree::{self, Options};
 #[cfg(feature = "full")]
@@ -96,7 +96,10 @@ impl Saved {
         self.ended = started.map(|fact| fact.path).collect();
         for path in &self.ended {
             self.update(|known| {
-                let of_tree = [known.local.get_mut(root(path)), known.shared.get_mut(root(path))];
+                let of_tree = [
+                    known.local.get_mut(ChildPath::new(path).tree()),
+                    known.shared.get_mut(ChildPath::new(path).tree()),
+                ];
                 of_tree.into_iter().flatten().for_each(|all| drop(all.remove(&format!("stop/{path}"))));
             });
         }
@@ -123,7 +126,7 @@ impl Handle {
                     // The stop has been saved again.
                     break;
                 } else {
-                    self.store_decisions(root(path), vec![(subject.clone(), None)]).await
+                    self.store_decisions(ChildPath::new(path).tree(), vec![(subject.clone(), None)]).await
                 };
                 let Err(failure) = removed else {
                     let who = Who { by: "woodward".to_owned(), text: None };

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use woodward_engine::Time;
 
+use crate::plan::ChildPath;
 use crate::record::waits::{AwaitedService, WaitReason};
 use crate::runtime::directory::{Claim, Intent, Phase};
-use crate::runtime::groups::root;
 
 /// A host that has not confirmed an intent or a stop within this time is silent, and is not waited for.
 pub(in crate::runtime) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -199,7 +199,7 @@ impl Provider {
         for (dependent, claimant) in self.claimants.iter_mut().filter(|(_, it)| it.is_asked(&self.life)) {
             if claimant.silent_at(&self.intents, self.is_lost).is_some_and(|at| at <= now) {
                 claimant.is_silent = true;
-                hosts.insert(root(dependent).to_owned());
+                hosts.insert(ChildPath::new(dependent).tree().to_owned());
             }
         }
         hosts
@@ -270,6 +270,6 @@ impl Provider {
     /// Returns the hosts that run dependents of the latest life, and whose claim `matches`.
     fn hosts(&self, matches: impl Fn(&Claim) -> bool) -> BTreeSet<String> {
         let found = self.claimants.iter().filter(|(_, it)| it.uses(&self.life) && matches(&it.claim));
-        found.map(|(dependent, _)| root(dependent).to_owned()).collect()
+        found.map(|(dependent, _)| ChildPath::new(dependent).tree().to_owned()).collect()
     }
 }

@@ -21,6 +21,7 @@ use woodward_engine::{Fact, FailedStart, What};
 
 use super::running_plan::RunningPlan;
 use crate::os::{Os, clock};
+use crate::plan::ChildPath;
 use crate::plan::supervisord::{Level, Program};
 use crate::record::fact::Extras;
 use crate::record::{ProgramOutput, Record};
@@ -97,12 +98,8 @@ impl Listener {
     }
 }
 
-fn tree_of(path: &str) -> &str {
-    path.split('/').next().unwrap_or(path)
-}
-
 fn group_id(path: &str, program: &Program) -> GroupId {
-    (tree_of(path).to_owned(), program.group.clone())
+    (ChildPath::new(path).tree().to_owned(), program.group.clone())
 }
 
 impl Supervisord {
@@ -283,7 +280,9 @@ impl Supervisord {
         for report in reports {
             match report {
                 Report::Log(level, line) => self.record.log_activity(level, &line),
-                Report::Event { name, payload } => self.emit(state, tree_of(path), &name, payload.as_bytes()),
+                Report::Event { name, payload } => {
+                    self.emit(state, ChildPath::new(path).tree(), &name, payload.as_bytes())
+                }
             }
         }
         self.remove_if_gone(state, path);
@@ -300,7 +299,7 @@ impl Supervisord {
             let name = format!("PROCESS_LOG_{}", output.channel.to_uppercase());
             let payload =
                 [format!("{tokens} channel:{}\n", output.channel).as_bytes(), &output.bytes].concat();
-            self.emit(state, tree_of(&output.path), &name, &payload);
+            self.emit(state, ChildPath::new(&output.path).tree(), &name, &payload);
         }
     }
 

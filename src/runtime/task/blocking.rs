@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use super::Context;
 use super::run::RunState;
 use crate::os::clock;
+use crate::plan::ChildPath;
 
 fn must_stop(state: &RunState) -> bool {
     state.stop || state.abort
@@ -95,7 +96,7 @@ impl Context {
 
         let thread_guard = self.run.on_drop(|state| state.threads -= 1);
         let (sender, result) = oneshot::channel();
-        let name = self.path().rsplit('/').next().unwrap_or_default();
+        let name = ChildPath::new(self.path()).id();
         thread::Builder::new().name(name.to_owned()).spawn(move || {
             // A result that is no longer awaited may be an open device, so it is dropped before the guard.
             drop(sender.send(catch_unwind(AssertUnwindSafe(call))));

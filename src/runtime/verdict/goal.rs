@@ -1,13 +1,13 @@
 //! What a request has to achieve. Every intended difference between the commands is a field of [`Goal`].
 
 use std::collections::{HashMap, HashSet};
-use std::iter::successors;
 use std::time::Duration;
 
 use woodward_engine::Time;
 use woodward_engine::spec::{Children, Kind, Supervisor, Tree};
 use woodward_engine::trial::MIN_UPTIME;
 
+use crate::plan::ChildPath;
 use crate::record::format::parent;
 use crate::record::state::ChildState;
 use crate::runtime::Impact;
@@ -117,7 +117,7 @@ impl Affected {
 
 /// Returns whether `path` is one of `roots` or is below one of them.
 pub(crate) fn is_below_any(path: &str, roots: &HashSet<String>) -> bool {
-    successors(Some(path), |path| parent(path)).any(|path| roots.contains(path))
+    ChildPath::new(path).with_ancestors().any(|path| roots.contains(path))
 }
 
 /// What shows that a service has started.
@@ -177,7 +177,7 @@ impl Uptimes {
     }
 
     pub(super) fn required_at(&self, path: &str, has_failed: bool) -> Duration {
-        let template = path.split('#').next().unwrap_or_default();
+        let template = ChildPath::new(path).planned();
         let declared = self.declared.get(template).copied();
         let is_otp = || parent(path).is_some_and(|above| self.otp_supervisors.contains(above));
 

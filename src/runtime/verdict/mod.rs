@@ -19,8 +19,9 @@ use std::time::Duration;
 use woodward_engine::Time;
 
 use super::view::{Kind, State};
+use crate::plan::ChildPath;
 use crate::record::condition::Roots;
-use crate::record::format::{from_rfc3339, with_ancestors};
+use crate::record::format::from_rfc3339;
 use crate::record::state::{ChildState, Moment, Wanted};
 pub(crate) use ended::EndedEarly;
 pub(crate) use goal::{GRACE, GRACE_BEFORE_REPLY, Goal, Proof, Retries, Target, Uptimes, is_below_any};
@@ -345,7 +346,10 @@ impl Judge {
 
 /// Returns whether `child`, or a supervisor above it, is meant to be down.
 fn is_wanted_down(child: &ChildState, roots: &Roots<'_>) -> bool {
-    with_ancestors(&child.path).filter_map(|path| roots.get(path)).any(|row| row.wanted == Wanted::Down)
+    ChildPath::new(&child.path)
+        .with_ancestors()
+        .filter_map(|path| roots.get(path))
+        .any(|row| row.wanted == Wanted::Down)
 }
 
 /// Returns whether a child is up at this moment, without regard to earlier runs or to what will become of it.

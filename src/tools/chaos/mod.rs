@@ -19,6 +19,7 @@ use std::time::Duration;
 use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Problem;
 use crate::os::{Members, clock};
+use crate::plan::ChildPath;
 use crate::record::availability::Availability;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, parent};
@@ -252,7 +253,7 @@ impl ChaosRun<'_> {
     /// Returns the subtree that a crash of `path` may restart. Under a `one_for_one` root, this is the root's
     /// child that contains `path`. Otherwise it is the whole tree.
     fn branch(&self, path: &str) -> String {
-        let root = path.split('/').next().unwrap_or(path);
+        let root = ChildPath::new(path).tree();
         let alone = self
             .row(root)
             .is_none_or(|row| row.strategy.as_deref().is_none_or(|strategy| strategy == "one_for_one"));

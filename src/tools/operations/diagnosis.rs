@@ -16,6 +16,7 @@ use crate::control::places::Places;
 use crate::control::target::Target;
 use crate::os::clock;
 use crate::os::listeners::Listeners;
+use crate::plan::ChildPath;
 use crate::plan::external::External;
 use crate::plan::{Address, Plan, Probe, WorkerPlan};
 use crate::record::fact::FactLine;
@@ -181,7 +182,7 @@ impl Diagnosis {
         self.explain_failures();
         let events = self.events();
         let path = &failures(&events).first()?.path;
-        let tree = path.split('/').next().unwrap_or(path);
+        let tree = ChildPath::new(path).tree();
         let end = events.iter().rfind(|fact| fact.has_kind(EventKind::TreeEnded) && fact.path == tree)?;
         // With `--state DIR`, the history is in DIR/ID/history and the run state in DIR/ID/run.
         let own = self
@@ -286,7 +287,7 @@ impl Diagnosis {
     }
 
     fn worker(&self, path: &str) -> Option<&WorkerPlan> {
-        let template = path.split('#').next()?;
+        let template = ChildPath::new(path).planned();
         self.plans.iter().flat_map(|plan| &plan.workers).find(|worker| worker.path == template)
     }
 

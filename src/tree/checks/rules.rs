@@ -1,5 +1,6 @@
 //! Checks the rules that relate several keys of a child, or several siblings.
 
+use crate::plan::ChildPath;
 use crate::util::values::nearest;
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashMap};
@@ -385,7 +386,7 @@ pub fn report_unknown_siblings(reader: &mut Reader) {
         return;
     }
 
-    let leaf = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
+    let leaf = |path: &str| ChildPath::new(path).id().to_owned();
     let mut paths: HashMap<String, Vec<String>> = HashMap::new();
     let workers = reader.workers.iter().map(|worker| &worker.path);
     for path in workers.chain(reader.supervisors.iter().map(|supervisor| &supervisor.path)) {

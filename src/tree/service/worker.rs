@@ -18,8 +18,8 @@ use super::schedule;
 use super::scheduling;
 use super::sockets;
 use crate::plan::{
-    Bound, ErrorOutput, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit, Resource, Stamp,
-    Stdin, Stop, WorkerPlan,
+    Bound, ChildPath, ErrorOutput, Identity, KillMode, LogFile, Output, Passes, Probe, RateLimit, Resource,
+    Stamp, Stdin, Stop, WorkerPlan,
 };
 use crate::tree::checks::advice;
 use crate::tree::checks::paths;
@@ -276,7 +276,7 @@ fn build_plan(
 ) -> WorkerPlan {
     let working_directory = settings.text("working_directory").map(|dir| encoding::to_path(&dir));
     let lazy = sockets::is_lazy(settings);
-    let id = path.rsplit('/').next().unwrap_or_default().to_owned();
+    let id = ChildPath::new(&path).id().to_owned();
 
     // A container's working directory is inside it, but the service's own files are on the host.
     let base = working_directory.as_ref().filter(|_| settings.table("container").is_none());

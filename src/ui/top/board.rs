@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
+use crate::plan::ChildPath;
 use crate::record::Line;
 use crate::record::condition::{Condition, Status, Verdict};
 use crate::record::format::{is_within, leaf, parent};
@@ -150,7 +151,7 @@ impl Board {
     /// respond, the missing trees are kept with an unknown condition.
     pub fn update(&mut self, mut found: Vec<ChildRow>, away: Option<String>) {
         if away.is_some() {
-            let tree = |child: &ChildRow| child.row.path.split('/').next().map(str::to_owned);
+            let tree = |child: &ChildRow| ChildPath::new(&child.row.path).tree().to_owned();
             let answered: BTreeSet<_> = found.iter().map(tree).collect();
             found.extend(
                 self.children
@@ -199,9 +200,7 @@ impl Board {
                 )
         };
         let mut problems: Vec<&ChildRow> = self.children.iter().filter(is_problem).collect();
-        let ancestors = problems
-            .iter()
-            .flat_map(|&child| std::iter::successors(parent(&child.row.path), |path| parent(path)));
+        let ancestors = problems.iter().flat_map(|&child| ChildPath::new(&child.row.path).ancestors());
         let explained: HashSet<&str> = ancestors.collect();
         problems.retain(|child| {
             child.verdict.condition == Condition::Failed || !explained.contains(&*child.row.path)

@@ -23,6 +23,7 @@ use super::Writer;
 use super::environment::variables_needing_env;
 use super::streams::redirection;
 use super::without_pipe;
+use crate::plan::ChildPath;
 use crate::plan::container::TIDYING;
 use crate::plan::{KillMode, Probe, Reload, Stdin, WorkerPlan, background};
 use crate::units::{Deviation, Scope, escape, names, readiness};
@@ -376,7 +377,7 @@ impl Writer<'_> {
 
     /// Returns the path of that file below the runtime directory.
     fn started_marker_name(&self) -> String {
-        let tree = self.plan.path.split('/').next().unwrap_or_default();
+        let tree = ChildPath::new(&self.plan.path).tree();
         let root = names::stem(&self.options.prefix, tree).replace('\\', "+");
         format!("/woodward-units/{root}/started-{}", self.stem())
     }

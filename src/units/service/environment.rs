@@ -11,7 +11,7 @@ use std::borrow::Cow;
 
 use super::Writer;
 use super::command::{SHELL, exec_statement};
-use crate::plan::{Check, Passes, Probe, WorkerPlan};
+use crate::plan::{Check, ChildPath, Passes, Probe, WorkerPlan};
 use crate::units::{Deviation, Scope, Section, Unit, escape, names};
 
 /// The directory of a tree's copies is named like the state directory of its root, with this prefix.
@@ -152,7 +152,7 @@ impl Writer<'_> {
 
     /// Returns the path of the private copy, with specifiers.
     fn environment_copy(&self) -> String {
-        let tree = self.plan.path.split('/').next().unwrap_or_default();
+        let tree = ChildPath::new(&self.plan.path).tree();
         let root = names::stem(&self.options.prefix, tree).replace('\\', "+");
 
         format!("%t/woodward-units/{COPIES_PREFIX}{root}/%n")

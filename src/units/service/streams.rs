@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::Writer;
 use super::command::SCRIPT_PATH;
-use crate::plan::{LogFile, Output, Stdin, WorkerPlan};
+use crate::plan::{ChildPath, LogFile, Output, Stdin, WorkerPlan};
 use crate::units::{Deviation, escape};
 
 /// An interval too short to hold more than one line, which disables rate limiting. A value of 0 would select
@@ -207,7 +207,7 @@ impl Writer<'_> {
             "",
             "Makes journalctl -t PATH work as it does under woodward.",
         );
-        let leaf = plan.path.rsplit('/').next().unwrap_or_default();
+        let leaf = ChildPath::new(&plan.path).id();
         let fields = [format!("WOODWARD_PATH={}", plan.path), format!("WOODWARD_CHILD={leaf}")];
         let fields = escape::words(fields.iter().map(String::as_str));
         self.set(

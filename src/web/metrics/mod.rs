@@ -25,6 +25,7 @@ use crate::control::cluster::condition::ClusterReport;
 use crate::control::cluster::sheet::{Part, Seen};
 use crate::control::message::{Daemon, Problem};
 use crate::control::usage::ChildUsage;
+use crate::plan::ChildPath;
 use crate::record::condition::{Report, Status};
 use crate::record::format::from_rfc3339;
 use crate::record::problems::OpenProblem;
@@ -175,7 +176,7 @@ pub(crate) fn text_with_absent(Told { all, silent }: &Told, absent: &Report, for
 
 /// Returns the `tree` and `path` labels, followed by `more`.
 fn labels<'a>(path: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
-    let tree = path.split('/').next().unwrap_or(path);
+    let tree = ChildPath::new(path).tree();
     [("tree", tree), ("path", path)].into_iter().chain(more.iter().copied()).collect()
 }
 

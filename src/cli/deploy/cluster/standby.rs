@@ -6,6 +6,7 @@ use crate::control::client::{Client, Endpoint};
 use crate::control::cluster::condition::{ClusterReport, is_retained, is_retired};
 use crate::control::cluster::sheet::{Away, Part, Sheet};
 use crate::control::message::Problem;
+use crate::plan::ChildPath;
 use crate::util::report::{Code, Failure};
 use crate::util::values::durations::compact;
 
@@ -30,7 +31,7 @@ fn remote_groups(sheet: &Sheet) -> impl Iterator<Item = &Part> {
 }
 
 fn remote_group_of<'s>(sheet: &'s Sheet, path: &str) -> Option<&'s Part> {
-    let group = path.trim_matches('/').split('/').next()?;
+    let group = ChildPath::new(path.trim_matches('/')).tree();
     remote_groups(sheet).find(|part| part.group == group)
 }
 

@@ -20,6 +20,7 @@ use crate::os::cgroups::cgroup::Cgroups;
 use crate::os::cgroups::tree_group::TreeGroup;
 use crate::os::keeper::client::Client;
 use crate::os::process::process_tree;
+use crate::plan::ChildPath;
 use crate::util::sync::Locked;
 
 /// If a timer fires this much too late, this process was stalled. It then waits once more before it blames
@@ -143,7 +144,7 @@ impl LeaseTracker {
     /// Returns whether the tree of this path is bound to the lease. If it is, the keeper may use its
     /// `cgroup.kill` at any time.
     pub fn is_bound(&self, path: &str) -> bool {
-        self.lock().groups.contains_key(path.split('/').next().unwrap_or(path))
+        self.lock().groups.contains_key(ChildPath::new(path).tree())
     }
 
     /// Kills all bound groups without the keeper. `leaders` are the known main processes.
@@ -217,7 +218,7 @@ pub(super) struct SessionLeaders(Vec<(Arc<str>, i32)>);
 impl SessionLeaders {
     /// Returns the session leaders of one tree.
     pub(super) fn in_tree(&self, tree: &str) -> Vec<i32> {
-        let in_tree = self.0.iter().filter(|(path, _)| path.split('/').next() == Some(tree));
+        let in_tree = self.0.iter().filter(|(path, _)| ChildPath::new(path).tree() == tree);
         in_tree.map(|(_, pid)| *pid).collect()
     }
 }

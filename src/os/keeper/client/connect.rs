@@ -20,6 +20,7 @@ use crate::os::held_sockets::HeldSockets;
 use crate::os::keeper::slots::{Slot, SlotState, Table};
 use crate::os::keeper::socket::{Descriptor, malformed, receive, set_nonblocking};
 use crate::os::{Found, Role, hosted, lease};
+use crate::plan::ChildPath;
 
 impl Client {
     /// Reads the snapshot, kills processes that the keeper does not know, and starts the reader task.
@@ -158,9 +159,7 @@ async fn remove_stale_cgroups(
 
     let all = cgroups.all();
     let mut alone = cgroup::spared_groups(&all, |group| {
-        cgroups
-            .relative_path(group.directory())
-            .is_some_and(|place| place.split('/').next().is_some_and(&has_lease))
+        cgroups.relative_path(group.directory()).is_some_and(|place| has_lease(ChildPath::new(&place).tree()))
     });
     alone.retain(|group| !kept.contains(group));
 

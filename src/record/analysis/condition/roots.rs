@@ -5,8 +5,8 @@ use std::borrow::Cow;
 
 use super::Condition;
 use super::rules::{Forest, failing_checks};
+use crate::plan::ChildPath;
 use crate::record::Who;
-use crate::record::format::with_ancestors;
 use crate::record::state::{Cause, ChildState, Moment, RootCause};
 use crate::record::view::{Kind, State};
 
@@ -44,7 +44,7 @@ impl<'a> Roots<'a> {
 
     /// Returns `child` or the nearest supervisor above it, if that is held.
     pub(crate) fn nearest_held<'s>(&'s self, child: &'s ChildState) -> Option<&'s ChildState> {
-        let above = with_ancestors(&child.path).skip(1).filter_map(|path| self.get(path));
+        let above = ChildPath::new(&child.path).with_ancestors().skip(1).filter_map(|path| self.get(path));
         std::iter::once(child).chain(above).find(|row| row.held.is_some())
     }
 }

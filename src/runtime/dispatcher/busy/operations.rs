@@ -11,7 +11,8 @@ use woodward_engine::{Event, Gen, Time, Verb};
 
 use super::{Owner, Planned};
 use crate::os::clock;
-use crate::record::format::{self, about, from_rfc3339, rfc3339, span, with_ancestors};
+use crate::plan::ChildPath;
+use crate::record::format::{self, about, from_rfc3339, rfc3339, span};
 use crate::record::kinds::EventKind;
 use crate::record::state::Delayed;
 use crate::record::typed;
@@ -20,7 +21,6 @@ use crate::runtime::Impact;
 use crate::runtime::busy::wait::{Service, Step};
 use crate::runtime::busy::{Cancellation, Interruption, Operation, Proceeding, Update, cancelled};
 use crate::runtime::dispatcher::{Dispatcher, ReplyChannel, ShutdownState};
-use crate::runtime::groups::root;
 
 /// How often a restart that waits for its pool is examined. No event marks the end of a minimum uptime.
 const POOL_RECHECK: Duration = Duration::from_secs(1);
@@ -127,7 +127,9 @@ impl Dispatcher {
             Operation::Roll(generation) => {
                 planned.is_hurried |= match self.busy.services.get(&Gen(generation)) {
                     Some(watched) => watched.rolls_now,
-                    None => self.busy.hurried_trees.contains(root(&planned.interruption.path)),
+                    None => {
+                        self.busy.hurried_trees.contains(ChildPath::new(&planned.interruption.path).tree())
+                    }
                 };
             }
             _ => {}
@@ -193,9 +195,11 @@ impl Dispatcher {
 
         let engine = &self.engine;
         let stops: HashSet<&str> = planned.stops.iter().map(String::as_str).collect();
-        let impaired: HashSet<&str> = planned.stops.iter().flat_map(|path| with_ancestors(path)).collect();
-        let is_hit =
-            |path: String| impaired.contains(&*path) || with_ancestors(&path).any(|it| stops.contains(it));
+        let impaired: HashSet<&str> =
+            planned.stops.iter().flat_map(|path| ChildPath::new(path).with_ancestors()).collect();
+        let is_hit = |path: String| {
+            impaired.contains(&*path) || ChildPath::new(&path).with_ancestors().any(|it| stops.contains(it))
+        };
 
         let is_interrupted = |generation: &Gen| {
             let Some(id) = engine.path_of(*generation).filter(|_| !stops.is_empty()) else { return false };
@@ -208,7 +212,8 @@ impl Dispatcher {
         let stops: HashSet<&str> = planned.stops.iter().map(String::as_str).collect();
         let describe = |generation: &Gen| {
             let service = self.busy_service(*generation)?;
-            let can_take_turns = with_ancestors(&service.path).any(|path| stops.contains(path));
+            let can_take_turns =
+                ChildPath::new(&service.path).with_ancestors().any(|path| stops.contains(path));
             Some(Service { can_take_turns, ..service })
         };
 

@@ -8,6 +8,7 @@ use woodward_engine::{Gen, Time};
 
 use super::{Owner, Planned};
 use crate::os::clock;
+use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, rfc3339};
 use crate::record::state::Moment;
@@ -19,7 +20,6 @@ use crate::runtime::busy::{Interruption, Operation, Update};
 use crate::runtime::directory::{Claim, Intent, Offer, Phase};
 use crate::runtime::dispatcher::Dispatcher;
 use crate::runtime::dispatcher::external::printable;
-use crate::runtime::groups::root;
 use crate::runtime::stop_order::{CONFIRM_TIMEOUT, Dependent, SILENCE_TIMEOUT};
 
 /// The most services that a claim names for one operation, which bounds the size of its key in etcd.
@@ -81,7 +81,9 @@ impl Dispatcher {
         // An operation of the previous daemon is known to have had a reason to wait.
         let unread_until =
             providing.joined_at + if planned.was_delayed { SILENCE_TIMEOUT } else { CONFIRM_TIMEOUT };
-        if now < unread_until && planned.stops.iter().any(|path| providing.unread.contains(root(path))) {
+        if now < unread_until
+            && planned.stops.iter().any(|path| providing.unread.contains(ChildPath::new(path).tree()))
+        {
             planned.remote.push(unanswered(
                 "any service",
                 "another host",

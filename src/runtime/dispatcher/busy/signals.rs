@@ -10,7 +10,8 @@ use woodward_engine::{Gen, Time};
 
 use super::Planned;
 use crate::os::clock;
-use crate::record::format::{is_within, with_ancestors};
+use crate::plan::ChildPath;
+use crate::record::format::is_within;
 use crate::record::kinds::EventKind;
 use crate::runtime::busy::wait::{Service, Wait};
 use crate::runtime::dispatcher::gates::Gate;
@@ -38,7 +39,7 @@ impl Planned {
             None => self.proceeds_elsewhere() && self.stops.iter().any(|stop| stop == path),
         };
 
-        !self.signalled.contains(path) && with_ancestors(path).any(is_stopped)
+        !self.signalled.contains(path) && ChildPath::new(path).with_ancestors().any(is_stopped)
     }
 }
 
@@ -112,7 +113,8 @@ impl Dispatcher {
             }
             dependents
         });
-        let guards: Vec<Gen> = with_ancestors(path)
+        let guards: Vec<Gen> = ChildPath::new(path)
+            .with_ancestors()
             .filter_map(|it| dependents.get(it))
             .flatten()
             .copied()

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use woodward_engine::Time;
 
 use super::{Installed, Node, Role, daemon_of, runtime_directory};
+use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent, rfc3339};
 use crate::record::state::{Cause, ChildState, JobState, LastRun, Moment, Wanted};
 use crate::record::view::{Kind, State, blank};
@@ -101,7 +102,7 @@ impl Installed {
         let mut rows = client.status(&endpoint, "")?.rows;
 
         // The daemon does not know that its tree is an instance of a template.
-        let root = node.path.split('/').next().unwrap_or_default();
+        let root = ChildPath::new(&node.path).tree();
         for child in &mut rows {
             let row = &mut child.row;
             let awaited = row.waits_for.as_mut().filter(|_| row.state == State::Waiting);

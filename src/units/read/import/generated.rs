@@ -13,6 +13,7 @@ use super::super::graph::UnitGraph;
 use super::group;
 use super::worker::ServiceImporter;
 use super::{Found, Imported};
+use crate::plan::ChildPath;
 use crate::tree::write::{Node, string, table};
 use crate::units::native::UP;
 use crate::units::native::followers::RESTART_WITH;
@@ -62,7 +63,7 @@ impl Tree<'_> {
     fn node(&self, path: &str, imported: &mut Imported) -> Node {
         let graph = self.graph;
         let at = self.anchors[path];
-        let id = path.rsplit('/').next().unwrap_or(path);
+        let id = ChildPath::new(path).id();
         let mut node = Node { id: id.to_owned(), ..Node::default() };
 
         let parent = |child: &str| child.rsplit_once('/').map(|(parent, _)| parent.to_owned());
@@ -120,15 +121,13 @@ impl Tree<'_> {
             };
             if !listed {
                 let before = children.iter().filter(|(_, other)| after[child_at].contains(other));
-                below.after =
-                    before.map(|(path, _)| path.rsplit('/').next().unwrap_or(path).to_owned()).collect();
+                below.after = before.map(|(path, _)| ChildPath::new(path).id().to_owned()).collect();
             }
 
             let followed = graph.units[*child_at].loaded.units(RESTART_WITH);
             let is_followed = |at: usize| followed.iter().any(|(name, ..)| name == graph.name(at));
             let followed = children.iter().filter(|(_, other)| is_followed(*other));
-            let ids: Vec<String> =
-                followed.map(|(path, _)| string(path.rsplit('/').next().unwrap_or(path))).collect();
+            let ids: Vec<String> = followed.map(|(path, _)| string(ChildPath::new(path).id())).collect();
             if !ids.is_empty() {
                 below.set("restart_with", format!("[{}]", ids.join(", ")));
             }
@@ -174,7 +173,7 @@ impl Tree<'_> {
 
     fn worker(&self, path: &str, at: usize, imported: &mut Imported) -> Node {
         let reader = ServiceImporter::new(self.graph, at, self.members, true, false);
-        let mut node = Node { id: path.rsplit('/').next().unwrap_or(path).to_owned(), ..Node::default() };
+        let mut node = Node { id: ChildPath::new(path).id().to_owned(), ..Node::default() };
         node.comments = reader.ledger.left.iter().map(super::Left::comment).collect();
         node.lines = reader.lines;
         node.set("backoff", self.backoff(at).unwrap_or_else(|| "false".to_owned()));

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::iter::successors;
 
 use super::{Change, Extent, Names};
+use crate::plan::ChildPath;
 use crate::record::format::{is_within, parent};
 use crate::record::state::{Cause, ChildState};
 use crate::record::view::State;
@@ -118,7 +119,7 @@ impl Change<'_> {
     fn concerned_paths(&self, matches: impl Fn(&Node) -> bool) -> Names {
         let matching = self.new.nodes.iter().filter(|node| matches(node));
         let needed = matching.flat_map(|node| self.chain_of_waits(&node.path));
-        needed.flat_map(|path| successors(Some(path), |path| parent(path))).map(str::to_owned).collect()
+        needed.flat_map(|path| ChildPath::new(path).with_ancestors()).map(str::to_owned).collect()
     }
 
     /// Returns `path`, the sibling that it waits for, and so on.

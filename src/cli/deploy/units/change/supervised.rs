@@ -10,6 +10,7 @@ use crate::control::client::{Client, Endpoint, encode};
 use crate::control::message::Step;
 use crate::control::target::invalid_response;
 use crate::daemon::trees::{absolute, through_links};
+use crate::plan::ChildPath;
 use crate::record::format::printable;
 use crate::runtime::apply::{Forecast, What};
 use crate::tools::systemd::installed::daemon_of;
@@ -87,7 +88,7 @@ impl Supervised {
     pub(super) fn start(&self, path: &str) {
         // The daemon's name for the tree lacks the instance of a template.
         let tree =
-            self.endpoint.daemon.trees.first().and_then(|tree| tree.split('/').next()).unwrap_or_default();
+            self.endpoint.daemon.trees.first().map(|tree| ChildPath::new(tree).tree()).unwrap_or_default();
         let below = path.split_once('/').map_or("", |(_, below)| below);
 
         let uri = format!("/v1/start?path={}", encode(&format!("{tree}/{below}")));

@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use woodward_engine::ByApply;
 
+use crate::plan::ChildPath;
 use crate::record::fact::FactLine;
 use crate::record::format::{is_within, leaf};
 use crate::record::kinds::EventKind;
@@ -546,7 +547,7 @@ impl TimelineBuilder {
                 continue;
             }
             track.resolve_normal_exit();
-            let root = path.split('/').next().unwrap_or_default();
+            let root = ChildPath::new(&path).tree();
             let seen = live || self.ended_trees.contains(root);
             if !seen && matches!(track.condition, Condition::Up | Condition::Down) {
                 track.set(self.at, Condition::Unknown, unseen.clone());

@@ -15,9 +15,10 @@ use std::ops::Bound;
 use woodward_engine::ByApply;
 
 use super::{Action, Escalation, Incident, Kind, Outcome, Query, has_failed};
+use crate::plan::ChildPath;
 use crate::record::Who;
 use crate::record::fact::FactLine;
-use crate::record::format::{from_rfc3339, is_within, parent, with_ancestors};
+use crate::record::format::{from_rfc3339, is_within, parent};
 use crate::record::kinds::EventKind;
 use crate::record::meaning::{BLAME_DELAY, Command, Failure, Meaning};
 use crate::record::state::ChildState;
@@ -97,10 +98,6 @@ pub(super) struct Builder {
     removed: HashSet<String>,
     /// Whether the last event of the engine left a tree running.
     is_running: bool,
-}
-
-fn tree_of(path: &str) -> &str {
-    path.split('/').next().unwrap_or(path)
 }
 
 /// Appends to a list of limited length. A full list loses its middle, because its beginning and end explain
@@ -304,7 +301,7 @@ impl Builder {
         }
 
         if !is_counted {
-            let is_held = with_ancestors(&fact.path).any(|path| self.held.contains(path));
+            let is_held = ChildPath::new(&fact.path).with_ancestors().any(|path| self.held.contains(path));
             let is_planned = is_held || fact.is_planned_exit();
             incident.planned = is_planned && (incident.planned || incident.failures == 1);
 
@@ -322,7 +319,9 @@ impl Builder {
             }
         }
 
-        for action in with_ancestors(&fact.path).filter_map(|path| self.last_action.get(path)) {
+        for action in
+            ChildPath::new(&fact.path).with_ancestors().filter_map(|path| self.last_action.get(path))
+        {
             if fact.at.saturating_sub(action.at) <= QUIET_TIME {
                 add_action(incident, action);
             }
@@ -373,7 +372,7 @@ impl Builder {
     fn interrupted(&mut self, fact: &FactLine) {
         let Some(&number) = self.by_number.get(&fact.incident) else { return };
         self.affect(number, &fact.path);
-        let is_removed = with_ancestors(&fact.path).any(|path| self.removed.contains(path));
+        let is_removed = ChildPath::new(&fact.path).with_ancestors().any(|path| self.removed.contains(path));
         let is_given_up = self.last_failure.get(&fact.path).is_some_and(|last| last.0 == fact.generation);
         if !is_removed && !is_given_up && !self.down.contains_key(&fact.path) {
             self.take_down(&fact.path, fact.at, number);
@@ -451,7 +450,9 @@ impl Builder {
 
     fn changed_by_apply(&mut self, fact: &FactLine, change: ByApply) {
         // A one-shot with `apply_first` runs before its apply is recorded, and has no incident number.
-        let Some(&number) = self.last_apply.get(tree_of(&fact.path)).filter(|_| fact.incident != 0) else {
+        let Some(&number) =
+            self.last_apply.get(ChildPath::new(&fact.path).tree()).filter(|_| fact.incident != 0)
+        else {
             return;
         };
         self.by_number.insert(fact.incident, number);
@@ -526,7 +527,8 @@ impl Builder {
         }
 
         let tops: HashSet<&str> = query.paths.iter().map(String::as_str).collect();
-        let is_selected = |path: &String| with_ancestors(path).any(|path| tops.contains(path));
+        let is_selected =
+            |path: &String| ChildPath::new(path).with_ancestors().any(|path| tops.contains(path));
 
         // A command that only led to a failure, such as a signal, is listed with that failure instead of on
         // its own.
