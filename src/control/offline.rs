@@ -416,18 +416,21 @@ impl LastKnown {
             noted.iter().rev().map(|noted| (noted.name.as_str(), noted.pid)).collect();
         for row in self.rows.iter_mut().filter(|row| row.kind != Kind::Supervisor) {
             let known = noted.get(row.path.as_str()).copied();
+            // External children and supervisors without children never have a process.
+            let had_process = row.pid.is_some();
+
             row.pid = known.or_else(|| row.pid.filter(|pid| belongs_to_service(*pid, &row.path)));
             row.next = None;
             match (row.pid, row.state) {
                 (Some(_), _) => row.state = State::Up,
-                (None, State::Up | State::Stopping | State::Starting) => {
+                (None, State::Up | State::Stopping | State::Starting) if had_process => {
                     row.state = State::Stopped;
                     row.set_cause(Some(Cause::Ended {
                         detail: "exited while no daemon was running".to_owned(),
                     }));
                 }
-                (None, State::Backoff | State::Waiting) => row.state = State::Stopped,
                 (None, State::Stopped | State::Done | State::Parked) => {}
+                (None, _) => row.state = State::Stopped,
             }
         }
 
@@ -574,6 +577,7 @@ mod tests {
             fact("t", 3, "starting", ""),
             fact("t/a", 4, "starting", ""),
             fact("t/g", 5, "starting", ""),
+            fact("t/a", 4, "started", "").with("pid", i32::MAX),
             fact("t/a", 4, "ready", "ready"),
             fact("t/g/b", 6, "starting", ""),
             fact("t/g/b", 6, "ended", "ended: exit 1"),
@@ -594,7 +598,7 @@ mod tests {
         let reasons: Vec<_> = last.rows.iter().map(|row| row.reason.as_deref()).collect();
         assert_eq!(reasons, [None, Some("exited while no daemon was running"), None, Some("exit 1")]);
         assert_eq!(last.rows[3].restarts, 1);
-        assert_eq!(last.last_seen, 9000);
+        assert_eq!(last.last_seen, 10_000);
     }
 
     #[test]

@@ -204,3 +204,19 @@ fn status_gives_the_same_causes_once_woodward_is_dead() {
     let rows: Vec<Value> = serde_json::from_slice(&output.stdout).expect("it is JSON");
     assert_eq!(standings(&rows), live);
 }
+
+#[test]
+fn without_a_daemon_a_restarted_tree_keeps_its_causes_and_nothing_exits_that_never_had_a_process() {
+    let mut bed = Bed::up(&format!("{TREE}[[child]]\nid = 'far'\nkind = 'external'\nready.exec = 'true'\n"));
+    bed.client_ok(&["restart", "t"]);
+    let paths = ["t", "t/far"];
+    let expected = paths.map(|path| bed.row(path)["cause"].clone());
+    assert_eq!(expected[0]["kind"], "restarted");
+
+    bed.kill_keeper();
+    let state = bed.path().join("state").display().to_string();
+    let offline = bed.client(&["status", "--json", "--state", &state, "--socket", "none"]);
+    let rows: Vec<Value> = serde_json::from_slice(&offline.stdout).expect("status --json is an array");
+    let cause = |path: &str| rows.iter().find(|row| row["path"] == path).expect("a row")["cause"].clone();
+    assert_eq!(paths.map(cause), expected);
+}

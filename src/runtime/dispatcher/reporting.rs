@@ -249,8 +249,11 @@ impl Dispatcher {
         if is_end_of_run && let Some(standing) = self.jobs.standing(path) {
             return Some(standing);
         }
+        // Readers without a daemon begin at the last start of the root, after the events that asked for it.
+        let is_planned_start =
+            what == What::Starting && self.annotations.cause(path).is_some_and(|cause| !cause.is_failure());
         // Being parked changes the cause of a temporary service.
-        if !has_new_cause && !matches!(what, What::Parked { .. }) {
+        if !has_new_cause && !is_planned_start && !matches!(what, What::Parked { .. }) {
             return None;
         }
 
