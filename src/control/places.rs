@@ -34,6 +34,7 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{AccessFlags, access, geteuid};
 
 use super::container;
+use crate::safe_path;
 use crate::settings::{self, Settings};
 
 /// Separates a tree's ID from the number that distinguishes it from the same ID in another container. It
@@ -144,6 +145,13 @@ impl Host {
         socket: Option<&Path>,
         state: Option<&Path>,
     ) -> Result<Places, PlacesError> {
+        if let Some(tree) = state.map(|dir| dir.join(id)) {
+            for directory in [tree.clone(), tree.join("run"), tree.join("history")] {
+                safe_path::check_own_directory(&directory)
+                    .map_err(|source| PlacesError { directory, source })?;
+            }
+        }
+
         let (run, history) = match state {
             Some(dir) => (self.create_private_dir(&dir.join(id).join("run"))?, dir.join(id).join("history")),
             None => (self.run_state(id)?, self.state.clone().unwrap_or_default().join(id)),

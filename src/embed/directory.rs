@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::RunOptions;
 use crate::os::{self, clock, last_stop};
+use crate::safe_path;
 use crate::util::atomic_file;
 
 const TEMPORARY_PREFIX: &str = "woodward-";
@@ -91,6 +92,7 @@ impl Directory {
 
         if let Some(path) = wanted {
             create_private_directory(path, true)?;
+            safe_path::check_own_directory(path)?;
             // The path must be absolute, because the keeper may have a different working directory.
             return Ok(Directory { path: fs::canonicalize(path)?, is_temporary: false, owner_lock: None });
         }

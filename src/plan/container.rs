@@ -122,6 +122,10 @@ pub struct Container {
 /// container through the runtime's environment.
 pub fn is_engines(name: &str) -> bool {
     const NAMES: &[&str] = &[
+        "BASH_ENV",
+        "CONTAINER_CONNECTION",
+        "CONTAINER_SSHKEY",
+        "GCONV_PATH",
         "GODEBUG",
         "GOGC",
         "GOMAXPROCS",
@@ -139,17 +143,24 @@ pub fn is_engines(name: &str) -> bool {
         "USER",
     ];
     const PREFIXES: &[&str] = &[
+        "BASH_FUNC_",
         "CONTAINERS_",
         "CONTAINER_HOST",
         "DBUS_",
         "DOCKER_",
         "LD_",
         "LISTEN_",
+        "NETAVARK_",
+        "OCICRYPT_",
         "PODMAN_",
         "WATCHDOG_",
         "WOODWARD_",
         "XDG_",
+        "XTABLES_",
         "_CONTAINERS_",
+        "_LIBCONTAINER_",
+        "_OCI_",
+        "_PODMAN_",
     ];
 
     NAMES.contains(&name) || PREFIXES.iter().any(|beginning| name.starts_with(beginning))

@@ -91,6 +91,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
         sandbox,
         secret_names: _,
         environment_files: _,
+        environment_refusal,
         passes: _,
         failsafe: _,
         bound,
@@ -107,6 +108,7 @@ pub fn worker(old: &WorkerPlan, new: &WorkerPlan) -> Vec<Change> {
     for name in differing_names(old, new) {
         keys.push(true, &format!("environment.{name}"), effect_of("environment"));
     }
+    keys.service(*environment_refusal != new.environment_refusal, "environment_file");
 
     keys.service(*before_start != new.before_start, "before_start");
     keys.service(*after_ready != new.after_ready, "after_ready");

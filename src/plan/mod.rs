@@ -220,6 +220,8 @@ pub struct WorkerPlan {
     pub secret_names: Vec<String>,
     /// The environment files in the order in which they are read, including optional ones that do not exist.
     pub environment_files: Vec<EnvironmentFile>,
+    /// Why an environment file was refused, such as for another account's link. Every start then fails.
+    pub environment_refusal: Option<String>,
     /// Which of woodward's own variables are passed on. They are already included in `environment`.
     pub passes: Passes,
     /// Whether the service's failover group has `failsafe`, so that it can keep running without etcd.

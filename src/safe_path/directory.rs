@@ -12,7 +12,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, OFlag, openat, readlinkat, renameat};
 use nix::sys::stat::{Mode, mkdirat};
-use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
+use nix::sys::statfs::{PROC_SUPER_MAGIC, SYSFS_MAGIC, fstatfs};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::account::{self, Account};
@@ -180,6 +180,13 @@ impl Directory {
     fn enter(&mut self, name: &OsStr, found: Handle, components_left: usize) -> io::Result<()> {
         if !found.metadata.is_dir() {
             return Err(Errno::ENOTDIR.into());
+        }
+
+        // The modes in these file systems mislead: Linux shows root more of a file such as `/proc/1/maps`.
+        if !self.links.are_harmless()
+            && [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&fstatfs(&found.file)?.filesystem_type())
+        {
+            self.links.jump();
         }
 
         let is_child = Path::new(name).file_name().is_some();

@@ -138,7 +138,11 @@ impl Entry {
         if right == Right::Write && accept == Accept::Streams && is_own_output(file) {
             return Ok(());
         }
+        self.check_right(file, right)?;
+        self.check_type(file, accept)
+    }
 
+    pub(super) fn check_right(&self, file: &Metadata, right: Right) -> io::Result<()> {
         let directory = self.directory.metadata();
         let verb = if right == Right::Read { "read" } else { "write to" };
         self.directory
@@ -157,7 +161,7 @@ impl Entry {
                 account::user_name(file.uid()),
             )));
         }
-        self.check_type(file, accept)
+        Ok(())
     }
 
     fn check_type(&self, file: &Metadata, accept: Accept) -> io::Result<()> {

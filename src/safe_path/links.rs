@@ -72,7 +72,8 @@ impl ForeignLinks {
         self.change(State::Undecided, State::Forbidden, |link| !link.account.may(Right::Search, directory));
     }
 
-    /// Notes that the walk follows a link of `/proc`, which skips the directories above its target.
+    /// Notes that the walk reaches a place where modes do not tell what an account may do, such as the target
+    /// of a link in `/proc`.
     pub fn jump(&mut self) {
         self.change(State::Undecided, State::Forbidden, |_| true);
     }

@@ -27,6 +27,7 @@ pub(crate) use directory::{Directory, NewDirectories};
 pub(crate) use entry::{Accept, Entry};
 
 use crate::util::input::{self, Silence, limits};
+use account::Account;
 use directory::Last;
 
 /// The reason why a path is not used.
@@ -86,6 +87,47 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// Fails if [`read`] would refuse the path. The file is not opened, and need not exist.
 pub(crate) fn check_input(path: &Path) -> io::Result<()> {
     let check = |path: &Path| resolve(path)?.check_readable(Accept::Streams);
-    input::hang::within(path, input::READ_TIMEOUT, check)
-        .or_else(|error| if is_refusal(&error) { Err(error) } else { Ok(()) })
+    input::hang::within(path, input::READ_TIMEOUT, check).or_else(only_refusal)
+}
+
+/// Fails if a path must not be given to a program that follows all links as root, such as a container runtime.
+/// That program may use everything below a directory, and may create a missing path. Errors other than a
+/// refusal are left for it to report.
+#[cfg(feature = "full")]
+pub(crate) fn check_for_other_program(path: &Path, is_read_only: bool) -> io::Result<()> {
+    let check = |path: &Path| {
+        let entry = resolve(path)?;
+        match entry.metadata() {
+            Ok(file) if file.is_dir() => directory(path, None)?.require_changeable(),
+            // A read-only mount does not restrict a socket or a device.
+            Ok(file) if is_read_only && file.is_file() => entry.check_right(file, account::Right::Read),
+            Ok(file) => entry.check_right(file, account::Right::Write),
+            Err(error) if is_refusal(&error) => Err(error),
+            Err(_) => entry.directory().require_changeable(),
+        }
+    };
+
+    let is_missing = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+    let nearest = path.ancestors().map(check).find(|result| !result.as_ref().is_err_and(is_missing));
+    nearest.unwrap_or(Ok(())).or_else(only_refusal)
+}
+
+/// Fails if woodward runs as root and another account has chosen a directory for the run state, whose files
+/// name commands to run and processes to kill. The directory need not exist.
+pub(crate) fn check_own_directory(path: &Path) -> io::Result<()> {
+    if !nix::unistd::geteuid().is_root() {
+        return Ok(());
+    }
+
+    let check = |found: Directory| match Account::owning(found.metadata()) {
+        Some(owner) => {
+            Err(refusal(format!("{} belongs to {owner}, and not to root", found.path().display())))
+        }
+        None => found.require_changeable(),
+    };
+    directory(path, None).and_then(check).or_else(only_refusal)
+}
+
+fn only_refusal(error: io::Error) -> io::Result<()> {
+    if is_refusal(&error) { Err(error) } else { Ok(()) }
 }

@@ -239,12 +239,6 @@ fn no_key_leads_through_a_link_or_fifo_of_another_account() {
             }
 
             match (name.as_str(), trick) {
-                // These files are read together with the tree.
-                ("environment_file", _) => {
-                    bed.write("env.toml", &format!("id = 't'\n{child}"));
-                    trap.assert_refused_by(&bed, &["check", "env.toml"]);
-                    continue;
-                }
                 // These probes only look at the attributes, which the account can see itself.
                 ("health.file" | "busy.file", Trick::HardLink | Trick::Fifo) => {}
                 // A link is never followed as the last component of a listening socket.
@@ -277,10 +271,163 @@ fn the_helpers_of_generated_units_refuse_links_and_fifos_of_another_account() {
         let made = Trap::new(&bed, "directory", trick, Target::NewDirectory);
         made.assert_refused_by(&bed, &["units", "directories", "--user=nobody", "--", &made.path]);
 
+        // systemd blocks on a FIFO only in the service's own process.
+        if trick != Trick::Fifo {
+            let credential = Trap::new(&bed, "credential", trick, Target::File);
+            credential.assert_refused_by(&bed, &["units", "credentials", "--", &credential.path]);
+        }
+
         let variables = Trap::new(&bed, "environment", trick, Target::File);
         variables.assert_refused_by(&bed, &["units", "environment", "./copy", "--file", &variables.path]);
         assert_eq!(bed.read("copy"), "");
     }
+}
+
+#[test]
+fn a_native_unit_has_its_credentials_checked_before_each_start() {
+    let bed = public_bed();
+    let child = "id = 'a'\ncommand = '/bin/sleep 1000'\ncredentials.key = '/srv/app/key'\n";
+    bed.write("tree.toml", &format!("id = 't'\n[[child]]\n{child}"));
+    bed.client_ok(&["units", "generate", "tree.toml", "--mode", "native", "-o", "units"]);
+    assert!(bed.read("units/t-a.service").contains("t-a.log.service"));
+    assert!(bed.read("units/t-a.log.service").contains("units credentials -- /srv/app/key"));
+
+    // systemd loads every file of a directory, and root sees more in /proc than the modes say.
+    let own = directory(bed.path().join("own"), NOBODY, 0o755);
+    let readable = directory(bed.path().join("readable"), 0, 0o755);
+    link(&readable, &own.join("directory"), NOBODY);
+    link(format!("/proc/{}/maps", std::process::id()), &own.join("maps"), NOBODY);
+    for path in ["own/directory", "own/maps"] {
+        let text = printed(&bed, &["units", "credentials", "--", path]);
+        assert!(text.contains(&format!("{path} belongs to nobody")), "{text}");
+    }
+    private_file(&readable.join("key"));
+    link(directory(own.join("release"), 0, 0o755), &own.join("current"), NOBODY);
+    bed.client_ok(&["units", "credentials", "--", "readable/key", "own/current", "own/current/missing"]);
+}
+
+#[test]
+fn a_refused_environment_file_fails_only_its_service_also_in_a_rollback() {
+    let mut bed = public_bed();
+    let own = directory(bed.path().join("own"), NOBODY, 0o755);
+    let marker = bed.path().join("marker");
+    private_file(&marker);
+    link(&marker, &own.join("refused"), NOBODY);
+    fs::write(own.join("env"), "MARKER=public-text\n").expect("a file can be written");
+
+    let service = |id: &str, file: &str| {
+        format!(
+            "[[child]]\nid = '{id}'\nrestart = 'temporary'\nenvironment_file = '${{dir}}/own/{file}'\n\
+             command = ['sh', '-c', 'echo $MARKER >> ${{dir}}/{id}; exec sleep 1000']\n"
+        )
+    };
+    let cleanup = "after_stop = [['touch', '${dir}/cleaned']]\n";
+    run(&mut bed, &format!("{}{cleanup}{}", service("a", "refused"), service("b", "env")));
+    wait_for_reports(&bed, &["environment_file: cannot read".into()]);
+    bed.wait("the other service", |bed| bed.read("b") == "public-text\n");
+
+    // A rollback can read the environment files again.
+    bed.write("own/env", "MARKER=second-text\n");
+    bed.client(&["apply"]);
+    fs::remove_file(own.join("env")).expect("it is there");
+    link(&marker, &own.join("env"), NOBODY);
+    bed.client(&["rollback", "--to", "1", "--environment", "current"]);
+    bed.client(&["restart", "t/b"]);
+    wait_for_reports(&bed, &["own/env belongs to nobody".into()]);
+
+    shut_down(&mut bed);
+    assert!(!bed.read("b").contains("private-text"));
+    assert!(!bed.path().join("a").exists() && !bed.path().join("cleaned").exists());
+}
+
+#[test]
+fn a_container_gets_no_path_through_a_link_of_another_account() {
+    let bed = public_bed();
+    let own = directory(bed.path().join("own"), NOBODY, 0o755);
+    link(directory(bed.path().join("readable"), 0, 0o755), &own.join("link"), NOBODY);
+
+    // No runtime is in this `PATH`, because the refusal must come before it is called.
+    let start = |words: &[&str]| {
+        let mut command = bed.command();
+        command.env("PATH", bed.path()).args(["contain", "--name=a", "podman", "--"]).args(words);
+        String::from_utf8_lossy(&command.output().expect("it starts").stderr).into_owned()
+    };
+    for name in ["link", "link/missing/below"] {
+        let path = own.join(name).display().to_string();
+        let texts = [
+            start(&[&format!("--volume={path}:/data:ro"), "image"]),
+            start(&[&format!("--mount=type=bind,src={path},dst=/data"), "image"]),
+            start(&["--rootfs", &path, "true"]),
+        ];
+        for text in texts {
+            assert!(text.contains("own/link belongs to nobody"), "{name}: {text}");
+        }
+    }
+}
+
+#[test]
+fn root_refuses_a_run_state_of_another_account() {
+    let bed = public_bed();
+    bed.write("tree.toml", "id = 't'\n[[child]]\nid = 'a'\ncommand = 'true'\n");
+    directory(bed.path().join("theirs/t"), NOBODY, 0o755);
+    let text = printed(&bed, &["sweep", "tree.toml", "--state", "theirs"]);
+    assert!(text.contains("theirs/t belongs to nobody"), "{text}");
+    assert!(!bed.path().join("theirs/t/run").exists());
+}
+
+#[test]
+fn a_package_gets_no_file_through_a_link_of_another_account() {
+    let bed = public_bed();
+    bed.write("tree.toml", "id = 't'\n[[child]]\nid = 'a'\ncommand = '/bin/sleep 1000'\n");
+    let trap = Trap::new(&bed, "files", Trick::LastLink, Target::File);
+    let package = "units package --deb -o out --include files-LastLink/own tree.toml";
+    let text = printed(&bed, &package.split(' ').collect::<Vec<_>>());
+    assert!(text.contains("own/x belongs to nobody"), "{text}");
+    trap.assert_untouched();
+}
+
+#[test]
+fn the_loader_variables_of_a_service_have_no_effect_before_it_has_its_user() {
+    let mut bed = public_bed();
+    let traces = directory(bed.path().join("traces"), NOBODY, 0o755);
+    // The dynamic loader creates a file in `traces` for each process that has these variables.
+    let child = r#"
+        [[child]]
+        id = "a"
+        user = "nobody"
+        no_new_privileges = true
+        environment = { LD_DEBUG = "files", LD_DEBUG_OUTPUT = "${dir}/traces/trace", LD_LIBRARY_PATH = "/absent" }
+        command = ["sh", "-c", "env > ${dir}/traces/new; mv ${dir}/traces/new ${dir}/traces/env; exec sleep 1000"]
+    "#;
+    run(&mut bed, child);
+    bed.wait("the environment", |_| traces.join("env").exists());
+
+    let variables = bed.read("traces/env");
+    for expected in ["LD_DEBUG=files", "LD_LIBRARY_PATH=/absent", "USER=nobody", "WOODWARD_PATH=t/a"] {
+        assert!(variables.lines().any(|line| line == expected), "{expected} is not in {variables}");
+    }
+    assert!(!variables.contains("WOODWARD_STAGED_"), "{variables}");
+    let files = fs::read_dir(&traces).expect("it is there").flatten();
+    assert!(files.filter_map(|file| file.metadata().ok()).all(|file| file.uid() == NOBODY));
+    bed.stop();
+}
+
+#[test]
+fn the_activity_log_of_supervisord_has_no_control_sequences() {
+    let mut bed = public_bed();
+    let at = bed.path().display().to_string();
+    bed.write("text", "before\x1b]0;title\x07after\n");
+    let own = format!("[supervisord]\nlogfile={at}/activity\npidfile={at}/pid\nloglevel=debug\n");
+    bed.write("supervisord.conf", &format!("{own}[program:a]\ncommand=sh -c 'cat text; exec sleep 1000'\n"));
+    bed.settings(&format!("runtime_directory = '{at}/run'\nstate_directory = '{at}/state'\n"));
+
+    let mut command = bed.command();
+    command.arg0("supervisord").args(["-n", "-c", "supervisord.conf"]).env("TMPDIR", bed.path());
+    let mut process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it starts");
+    bed.wait("the output", |bed| bed.read("activity").contains("after"));
+    kill(process.id().cast_signed(), libc::SIGTERM);
+    process.wait().expect("it exits");
+    assert!(bed.read("activity").contains("before?]0;title?after"), "{}", bed.read("activity"));
 }
 
 #[test]

@@ -182,8 +182,8 @@ impl Client {
 
         let home = self.cgroups.as_ref().zip(group.as_ref().map(Group::limits_dir));
         let groups_of_v1 = self.limits.set(home, &program.path, &program.resources)?;
-        let (mut image, variables) = program::image(program, &file)?;
-        let watch = self.add_stage(program, &mut image, descriptors, groups_of_v1)?;
+        let (mut image, mut variables) = program::image(program, &file)?;
+        let watch = self.add_stage(program, &mut image, &mut variables, descriptors, groups_of_v1)?;
         let targets: Vec<u32> = descriptors.iter().map(|&(number, _)| number as u32).collect();
         let targets = Targets::new(&targets).ok_or_else(|| {
             step_failed(
@@ -264,6 +264,7 @@ impl Client {
         &self,
         program: &Program,
         image: &mut Image,
+        variables: &mut program::Variables<'_>,
         descriptors: &mut Vec<(RawFd, Arc<OwnedFd>)>,
         groups_of_v1: Vec<PathBuf>,
     ) -> Result<Option<stage::OutcomeReader>, SpawnError> {
@@ -285,7 +286,7 @@ impl Client {
         let prepared = stage::prepare(image, program, groups_of_v1, input_at, errors_at);
         let (ours, theirs) = prepared.map_err(|e| step_failed("stage", e))?;
 
-        stage::wrap(image, free, free + 1);
+        stage::wrap(image, variables, program, free, free + 1);
         descriptors.extend([(free, exe), (free + 1, Arc::new(theirs))]);
         descriptors.extend(errors.map(|errors| (free + 2, errors)));
         descriptors.extend(input.map(|input| (free + 3, input)));

@@ -14,7 +14,9 @@ use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 use woodward_keeper::image::Step;
 
-use super::{Settings, StageError, Verdict, check, isolate, mounts, read_only, rights, scheduling, seccomp};
+use super::{
+    Settings, StageError, Verdict, check, isolate, mounts, read_only, rights, scheduling, seccomp, variables,
+};
 use crate::util::values::quantities::show_cpus;
 
 /// The exit code after a failure. Only an operator who runs the stage manually sees it.
@@ -164,8 +166,9 @@ fn set_up_and_exec(
     let mut args = args.map(OsString::into_vec).map(CString::new);
     let file = args.next().transpose().ok().flatten().unwrap_or_default();
     let arguments: Vec<CString> = args.filter_map(Result::ok).collect();
-    let mut pointers: Vec<*const libc::c_char> = arguments.iter().map(|arg| arg.as_ptr()).collect();
-    pointers.push(std::ptr::null());
+    let pointers = to_pointers(&arguments);
+    let restored = settings.has_hidden_variables.then(variables::restored);
+    let environment = restored.as_deref().map(to_pointers);
 
     send_verdict(daemon, &Verdict::Leaving);
     // Install the filter last, because it blocks calls that earlier steps need.
@@ -178,10 +181,15 @@ fn set_up_and_exec(
         // Rust ignores SIGPIPE. Restore the default that every other service gets.
         libc::signal(libc::SIGPIPE, libc::SIG_DFL);
         woodward_keeper::first::unblock();
-        libc::execve(file.as_ptr(), pointers.as_ptr(), environ);
+        libc::execve(file.as_ptr(), pointers.as_ptr(), environment.as_ref().map_or(environ, Vec::as_ptr));
         io::Error::last_os_error()
     };
     Err(StageError::at_step(Step::Execute)(error))
+}
+
+/// Returns the null-terminated array that `execve` takes.
+fn to_pointers(strings: &[CString]) -> Vec<*const libc::c_char> {
+    strings.iter().map(|string| string.as_ptr()).chain([std::ptr::null()]).collect()
 }
 
 /// Makes standard input the controlling terminal of the session that the keeper has created.

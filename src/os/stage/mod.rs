@@ -22,6 +22,7 @@ mod read_only;
 mod rights;
 mod scheduling;
 mod seccomp;
+mod variables;
 
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
@@ -33,7 +34,7 @@ use tokio::io::AsyncReadExt;
 use woodward_keeper::image::{Image, Step};
 use woodward_keeper::rights::{Mounting, capable, mounting};
 
-use super::process::program::{self, StartDetails};
+use super::process::program::{self, StartDetails, Variables};
 use super::{Program, SpawnError};
 use crate::plan::Bound;
 use crate::plan::scheduling::Scheduling;
@@ -83,6 +84,9 @@ struct Settings {
     /// The value for an isolated service. The keeper sets it only for its own child, which is then a
     /// different process.
     oom_score_adjust: Option<i32>,
+    /// Whether the service's variables have other names until its exec.
+    #[serde(default)]
+    has_hidden_variables: bool,
 }
 
 /// The setup of the service's mount namespace.
@@ -160,8 +164,13 @@ pub(super) fn is_needed(program: &Program, groups_of_v1: &[PathBuf]) -> bool {
 }
 
 /// Changes a service's image so that it runs the stage first. `exe` and `socket` are the descriptor numbers
-/// that woodward's binary and the stage's socket will have in the child.
-pub(super) fn wrap(image: &mut Image, exe: i32, socket: i32) {
+/// that woodward's binary and the stage's socket will have in the child. `plain` has the variables that are not
+/// in the image.
+pub(super) fn wrap(image: &mut Image, plain: &mut Variables<'_>, program: &Program, exe: i32, socket: i32) {
+    if variables::must_be_hidden(image, program) {
+        variables::hide(image, plain);
+    }
+
     let arguments = std::mem::take(&mut image.arguments);
     let file = std::mem::replace(&mut image.program, format!("/proc/self/fd/{exe}").into_bytes());
     let own = [NAME.to_owned(), VERB.to_owned(), exe.to_string(), socket.to_string()];
@@ -212,6 +221,7 @@ pub(super) fn prepare(
         bound: program.bound != Bound::No,
         isolate: program.bound == Bound::Namespace,
         oom_score_adjust: image.oom_score_adjust.filter(|_| program.bound == Bound::Namespace),
+        has_hidden_variables: variables::must_be_hidden(image, program),
     };
 
     let (ours, theirs) = UnixStream::pair()?;

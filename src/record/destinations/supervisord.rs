@@ -14,6 +14,7 @@ use crate::record::files::rotate::RotatingFile;
 use crate::record::output::stream::{Batch, StreamName};
 use crate::record::{Record, format};
 use crate::util::report::print_stderr;
+use crate::util::terminal;
 
 /// The kinds of events whose place on the console the activity log takes.
 const REPLACED_KINDS: &str = "applied asked backoff daemon_started done ended killed limit_exceeded parked ready \
@@ -159,7 +160,9 @@ impl Sinks {
             at % 1000
         );
         let output = repeats.map_or(&[][..], |batch| &batch.bytes);
-        let entry = Entry { text: [head.as_bytes(), output, b"\n"].concat(), repeats: repeats.cloned() };
+        let text = format!("{head}{}\n", String::from_utf8_lossy(output));
+        let entry =
+            Entry { text: terminal::inert(&text).into_owned().into_bytes(), repeats: repeats.cloned() };
 
         if let Some(file) = file {
             entry.clone().send(file, |entry| entry);

@@ -23,6 +23,7 @@
 mod bundle;
 mod cleanup;
 mod command;
+mod host_paths;
 mod images;
 mod keep;
 mod memory;

@@ -11,7 +11,7 @@ use nix::unistd::Pid;
 use super::command::{notifies_readiness, with_sockets};
 use super::signals::{next_signal, receive_signals};
 use super::volumes::RunArguments;
-use super::{Container, RUNTIME_TIMEOUT, decode_exit_code, memory, terminal};
+use super::{Container, RUNTIME_TIMEOUT, decode_exit_code, host_paths, memory, terminal};
 use crate::os::container::{announce, name_wrapper};
 use crate::os::sidecar::{self, Manager, Process};
 use crate::plan::container::{Engine, own_words};
@@ -52,6 +52,9 @@ impl Container {
         let mut signals = receive_signals(deadline).map_err(|e| failed("wait for signals", e.into()))?;
         nix::sys::prctl::set_child_subreaper(true)
             .map_err(|e| failed("wait for the container runtime's processes", e.into()))?;
+
+        let given = RunArguments::parse(&words[own_words(words)..]);
+        host_paths::check(&given).map_err(|why| self.failure("start", &why))?;
 
         let group = sidecar::lend();
         let mut early = VecDeque::new();

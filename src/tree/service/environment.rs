@@ -42,6 +42,8 @@ pub struct Environment {
     inherited: Rc<BTreeMap<String, String>>,
     /// The value and source of each variable that is set on top of the inherited ones.
     added: BTreeMap<String, (String, EnvSource)>,
+    /// Why one of the environment files was refused. The environment is then incomplete.
+    pub(super) refusal: Option<String>,
 }
 
 impl Environment {
@@ -146,6 +148,8 @@ struct Contents {
     pairs: Vec<(String, String)>,
     exists: bool,
     plain: bool,
+    /// Why the file was refused.
+    refusal: Option<String>,
 }
 
 /// Returns whether a variable applies only to the woodward process itself and must not be passed on. This
@@ -191,7 +195,7 @@ impl Environments {
         let (_, environment) = self.inherited.get_or_insert_with(|| {
             let selected = own.iter().filter(|(name, _)| selection.contains(name));
             let inherited = Rc::new(selected.map(|(name, value)| (name.clone(), value.clone())).collect());
-            (selection, Environment { inherited, added: BTreeMap::new() })
+            (selection, Environment { inherited, ..Environment::default() })
         });
         environment.clone()
     }
@@ -204,7 +208,13 @@ impl Environments {
         env_keys: &EnvironmentKeys,
         context: &Context<'_>,
     ) {
-        for (name, value, span) in self.variables_from_files(vars, env_keys, context) {
+        // Another account can cause a refusal, so it must not affect the services that do not use the file.
+        let on_refusal = |vars: &mut Variables, span: Span, why: &str| {
+            vars.report.warning(span, format!("{why}; the services that use this file will not start"));
+            to.refusal = Some(why.to_owned());
+        };
+        let variables = self.read_files(vars, env_keys, context, on_refusal);
+        for (name, value, span) in variables {
             to.set(name, value, EnvSource::File(span));
         }
         let Some(value) = &env_keys.table else { return };
@@ -229,12 +239,26 @@ impl Environments {
         secrets.map(|(_, value)| value.clone()).collect()
     }
 
-    /// Returns the variables from the files in `environment_file`, in order.
+    /// Returns the variables from the root's `environment_file`. The whole tree depends on them, so a refused
+    /// file is an error.
     pub fn variables_from_files(
         &mut self,
         vars: &mut Variables,
         env_keys: &EnvironmentKeys,
         context: &Context<'_>,
+    ) -> Vec<(String, String, Span)> {
+        self.read_files(vars, env_keys, context, |vars, span, why| {
+            vars.report.error(span, why.to_owned());
+        })
+    }
+
+    /// Returns the variables from the files in `environment_file`, in order.
+    fn read_files(
+        &mut self,
+        vars: &mut Variables,
+        env_keys: &EnvironmentKeys,
+        context: &Context<'_>,
+        mut on_refusal: impl FnMut(&mut Variables, Span, &str),
     ) -> Vec<(String, String, Span)> {
         let Some(value) = &env_keys.file else { return Vec::new() };
         let elements = value.list().unwrap_or(std::slice::from_ref(value));
@@ -242,6 +266,9 @@ impl Environments {
         for element in elements {
             for file in vars.expand_list(std::slice::from_ref(element), context).unwrap_or_default() {
                 let contents = self.load_file(vars, &file, element.span);
+                if let Some(why) = &contents.refusal {
+                    on_refusal(vars, element.span, why);
+                }
                 if !vars.count_expanded(element.span, size(&contents.pairs)) {
                     return all;
                 }
@@ -316,8 +343,11 @@ impl Environments {
         }
 
         let mut exists = true;
-        let bytes = match vars.read_untrusted(&path) {
+        let read = vars.read_untrusted(&path);
+        let refusal = vars.files.refusal(&path).map(|why| format!("cannot read {name}: {why}"));
+        let bytes = match read {
             Ok(bytes) => bytes,
+            Err(_) if refusal.is_some() => Rc::default(),
             Err(error) if may_miss && error.kind() == std::io::ErrorKind::NotFound => {
                 exists = false;
                 Rc::default()
@@ -334,7 +364,7 @@ impl Environments {
 
         let pairs = parse_file(vars, &bytes, name, span);
         warn_if_world_readable(vars, &path, name, &pairs, span);
-        let contents = Rc::new(Contents { pairs, exists, plain: is_plain(&bytes) });
+        let contents = Rc::new(Contents { pairs, exists, plain: is_plain(&bytes), refusal });
         self.files.insert(path, Rc::clone(&contents));
         contents
     }

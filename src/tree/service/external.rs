@@ -195,6 +195,7 @@ pub fn plan(whole: WorkerPlan, settings: &DecodedTable) -> WorkerPlan {
         working_directory: whole.working_directory,
         environment: whole.environment,
         environment_files: whole.environment_files,
+        environment_refusal: whole.environment_refusal,
         secret_names: whole.secret_names,
         passes: whole.passes,
         ..plan

@@ -120,6 +120,7 @@ pub fn worker(
     let says = level.environments.iter().chain([&own_says]);
     plan.environment_files =
         reader.environments.describe_files(&mut reader.vars, says, &context, &environment);
+    plan.environment_refusal = environment.refusal.clone().filter(|_| !task);
 
     if is_external {
         let is_hardened = plan.sandbox.strict.is_some();
@@ -357,6 +358,7 @@ fn build_plan(
         ready,
         secret_names: environment.added().filter_map(secret).collect(),
         environment_files: Vec::new(),
+        environment_refusal: None,
         failsafe: false,
         bound: Bound::No,
         passes: passes(settings),

@@ -47,6 +47,9 @@ pub struct Seen {
     files: BTreeMap<String, Content>,
     layers: BTreeMap<String, Vec<String>>,
     links: BTreeMap<String, String>,
+    /// The reason why `safe_path` has refused a file.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    refusals: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -112,10 +115,24 @@ impl Files {
 
     /// Like [`Files::read`], for a file that may be in a directory of a service.
     pub(crate) fn read_untrusted(&self, path: &Path) -> io::Result<Vec<u8>> {
-        if self.overlay.is_some() && !self.snapshot_only {
-            safe_path::check_input(path)?;
+        if self.snapshot_only {
+            return self.read(path).map_err(|error| self.refusal(path).map_or(error, io::Error::other));
         }
-        self.read_with(path, safe_path::read)
+
+        let checked = if self.overlay.is_some() { safe_path::check_input(path) } else { Ok(()) };
+        let result = checked.and_then(|()| self.read_with(path, safe_path::read));
+
+        let key = from_path(&self.key(path));
+        match &result {
+            Err(error) if safe_path::is_refusal(error) => self.lock().refusals.insert(key, error.to_string()),
+            _ => self.lock().refusals.remove(&key),
+        };
+        result
+    }
+
+    /// Returns why [`Files::read_untrusted`] has refused a path, if it has.
+    pub(crate) fn refusal(&self, path: &Path) -> Option<String> {
+        self.lock().refusals.get(&from_path(&absolute(path))).cloned()
     }
 
     fn read_with(&self, path: &Path, from_disk: fn(&Path) -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
@@ -217,6 +234,9 @@ impl Files {
 impl Seen {
     /// Merges a later snapshot into this one.
     pub fn go_on(&mut self, later: Seen) {
+        self.files.retain(|path, _| !later.refusals.contains_key(path));
+        self.refusals.retain(|path, _| !later.files.contains_key(path));
+        self.refusals.extend(later.refusals);
         self.files.extend(later.files);
         self.layers.extend(later.layers);
         self.links.extend(later.links);
@@ -224,7 +244,8 @@ impl Seen {
 
     /// Returns every path about which the snapshot has an entry.
     pub(crate) fn paths(&self) -> BTreeSet<String> {
-        self.files.keys().chain(self.layers.keys()).chain(self.links.keys()).cloned().collect()
+        let files = self.files.keys().chain(self.refusals.keys());
+        files.chain(self.layers.keys()).chain(self.links.keys()).cloned().collect()
     }
 
     /// Returns the path and contents of each file.
@@ -240,6 +261,7 @@ impl Seen {
         self.files.retain(|path, _| is_needed(path));
         self.layers.retain(|path, _| is_needed(path));
         self.links.retain(|path, _| is_needed(path));
+        self.refusals.retain(|path, _| is_needed(path));
     }
 }
 

@@ -13,7 +13,7 @@
 //! supervisor  the anchor         one run of a supervisor
 //! worker      Restart=           restart types and exit statuses
 //! external    ready --external   a child that runs elsewhere
-//! log_files   ….log.service      output.file
+//! log_files   ….log.service      output.file, credentials
 //! retry       ….retry@.service   failures before any command is executed
 //! timer       ….timer            schedule
 //! ```

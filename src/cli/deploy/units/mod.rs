@@ -30,7 +30,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 use crate::tools::systemd::{
-    admission, directories, environment, exec, log_file, pipe, root_environment, started,
+    admission, credentials, directories, environment, exec, log_file, pipe, root_environment, started,
 };
 use crate::util::report;
 
@@ -55,6 +55,8 @@ enum UnitsCommand {
     Directories(directories::Args),
     #[command(hide = true)]
     LogFile(log_file::Args),
+    #[command(hide = true)]
+    Credentials(credentials::Args),
     #[command(hide = true)]
     Environment(environment::Args),
     #[command(hide = true)]
@@ -143,6 +145,7 @@ pub fn run(args: Args) -> ExitCode {
         UnitsCommand::Import(args) => import::run(&args),
         UnitsCommand::Exec(args) => exec::run(&args),
         UnitsCommand::Directories(args) => directories::run(&args),
+        UnitsCommand::Credentials(args) => credentials::run(&args),
         UnitsCommand::LogFile(args) => log_file::run(args),
         UnitsCommand::Pipe(args) => pipe::run(&args),
         UnitsCommand::Started(args) => started::run(&args),

@@ -173,7 +173,7 @@ impl Snapshot {
         // contents.
         let disk = Files::default();
         for (path, _) in self.environment_files().chain(running.environment_files()) {
-            drop(disk.read(&to_path(path)));
+            drop(disk.read_untrusted(&to_path(path)));
         }
         copy.seen.go_on(disk.seen());
 
@@ -210,7 +210,7 @@ impl Snapshot {
     pub(in crate::runtime) fn restore_secrets(&mut self, running: &[(String, String)]) -> Vec<String> {
         let disk = Files::default();
         // Reading the tree reports a file that is missing and needed.
-        self.withheld_files.iter().for_each(|path| drop(disk.read(&to_path(path))));
+        self.withheld_files.iter().for_each(|path| drop(disk.read_untrusted(&to_path(path))));
         self.seen.go_on(disk.seen());
         self.source
             .vars

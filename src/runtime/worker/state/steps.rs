@@ -73,6 +73,11 @@ impl WorkerState {
             if let Err(error) = self.await_previous_run()? {
                 return Some(self.end_with(Outcome::Failed(Box::new(error))));
             }
+            if let Some(why) = &self.child.plan.environment_refusal {
+                let source = std::io::Error::other(why.clone());
+                let error = SpawnError::Step { step: "environment_file".to_owned(), source };
+                return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
+            }
             if let Err(error) = self.install_credentials()? {
                 return Some(self.end_with(Outcome::Failed(Box::new((&error).into()))));
             }
@@ -379,7 +384,8 @@ impl WorkerState {
 
     fn step_after_stop(self: &Arc<WorkerState>, n: usize) -> Option<Step> {
         let plan = self.plan();
-        let hook = plan.after_stop.get(n);
+        // A cleanup with missing variables could do damage.
+        let hook = plan.after_stop.get(n).filter(|_| self.child.plan.environment_refusal.is_none());
         let (aim, helper) = self.goal_and_helper();
         let is_late = aim == Goal::Kill || self.lock().hooks_timed_out;
 

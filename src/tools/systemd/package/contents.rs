@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::references::{References, collect_tree_files, normalize};
 use crate::plan::Plan;
+use crate::safe_path;
 use crate::tools::systemd::unit_dir::file_error;
 use crate::util::report::{Code, Failure};
 
@@ -126,6 +127,9 @@ impl Contents {
         let full = self.here.join(path);
         let cannot = |error| file_error("package", &full, &error);
         let real = full.canonicalize().map_err(cannot)?;
+        if real.is_file() {
+            safe_path::check_input(&full).map_err(cannot)?;
+        }
         if !real.is_dir() {
             self.files.extend(real.is_file().then(|| path.to_owned()));
             return Ok(());
