@@ -180,7 +180,7 @@ impl LogFile {
         let mut file = self.file.try_clone()?;
         file.seek(SeekFrom::Start(region.bytes.0))?;
         Ok(match self.decompressor {
-            Some(program) => Box::new(Program::start(program, &["-dc".to_owned()], file.into())?),
+            Some(program) => Box::new(Program::start_as_owner(program, &["-dc"], file)?),
             None => Box::new(file.take(region.bytes.1 - region.bytes.0)),
         })
     }
