@@ -116,6 +116,24 @@ fn a_service_that_was_stopped_or_had_exited_normally_stays_down() {
 }
 
 #[test]
+fn why_does_not_promise_that_a_child_survives_the_supervisor_that_it_restarts_with() {
+    let bed = Bed::up(
+        "id = 't'\norder = 'dependencies'\nchild = [
+           { id = 'logging', child = [{ id = 'channel', command = 'sleep 1000' }] },
+           { id = 'bystander', command = 'sleep 1000' },
+           { id = 'client', command = 'sleep 1000', after = ['logging'], restart_with = ['logging'] }]",
+    );
+    let old = bed.pid("t/logging/channel");
+    kill(old, libc::SIGKILL);
+    bed.wait("a new channel", |bed| {
+        bed.row("t/logging/channel")["pid"].as_i64().is_some_and(|pid| pid != i64::from(old))
+    });
+
+    let why = bed.client_ok(&["why", "channel", "--json"]);
+    assert!(why.contains("; bystander stays up"), "{why}");
+}
+
+#[test]
 fn a_restart_does_not_announce_a_parked_sibling() {
     let bed = Bed::up(
         &TREE

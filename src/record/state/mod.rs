@@ -57,6 +57,8 @@ pub(crate) struct ChildState {
     pub is_outdated: bool,
     /// Whether the service was parked while no apply had it on trial. Only its own daemon knows this.
     pub is_parked_without_trial: bool,
+    /// Whether it is a supervisor that a sibling names in `restart_with`. Only its own daemon knows this.
+    pub is_followed: bool,
 }
 
 /// What a child is supposed to do. A stop or a hold of a supervisor above it shows in its [`RootCause`].
@@ -159,6 +161,7 @@ impl ChildState {
             is_temporary: false,
             is_outdated: false,
             is_parked_without_trial: false,
+            is_followed: false,
         }
     }
 

@@ -193,7 +193,10 @@ fn describe_unaffected(known: &Present<'_>, above: &ChildState, row: &ChildState
             siblings.iter().map(|row| row.after.iter().filter_map(place).collect()).collect();
         let order = if above.order.is_some() { Order::Dependencies } else { Order::Listed };
         let strategy = above.strategy.as_deref().and_then(Strategy::named).unwrap_or(Strategy::OneForOne);
-        restart_group(strategy, order, at, &after)
+
+        // The rows do not say which of its dependents follow it, so none of them is promised to stay up.
+        let is_followed = row.is_followed && strategy == Strategy::OneForOne;
+        restart_group(if is_followed { Strategy::RestForOne } else { strategy }, order, at, &after)
     });
     let group = group.unwrap_or_default();
     let spared = siblings.iter().enumerate().filter(|(at, _)| !group.contains(at));
