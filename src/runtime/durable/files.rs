@@ -84,7 +84,8 @@ impl Files {
     pub(super) fn release(&mut self, data: &Data) {
         self.entries.retain(|_, entry| {
             entry.is_guarded &= entry.data != *data;
-            entry.is_guarded || entry.need.is_some()
+            // A mere doubt about a released file is no reason to write it.
+            entry.is_guarded || entry.untried_since.is_some() || entry.error.is_some()
         });
     }
 

@@ -86,11 +86,20 @@ async fn a_file_comes_back_after_it_was_deleted_moved_or_damaged() {
 #[tokio::test]
 async fn a_released_file_and_the_version_of_another_daemon_are_left_alone() {
     let bed = Fixture::new();
+    // A fork in another test can keep a written file open. Through a link, its late close is not seen as an edit.
+    let replace = |name: &str, json: &str| {
+        fs::write(bed.path(name), json).unwrap();
+        fs::hard_link(bed.path(name), bed.path("link")).unwrap();
+        fs::rename(bed.path("link"), bed.path("a.json")).unwrap();
+    };
+    replace("own", "{}");
     bed.store("a.json", "{}").await.unwrap();
-    crate::util::atomic_file::replace(&bed.path("a.json"), r#"{"other":1}"#, 0o600).unwrap();
+
+    replace("other", r#"{"other":1}"#);
     bed.durable.close().await;
     assert_eq!(bed.text("a.json"), r#"{"other":1}"#);
 
+    bed.durable.shared.files.locked().doubt(&bed.path("a.json"), Need::Contents);
     bed.durable.release(&Data::Alerts);
     fs::remove_file(bed.path("a.json")).unwrap();
     bed.durable.close().await;
