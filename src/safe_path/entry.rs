@@ -81,7 +81,6 @@ impl Entry {
         self.check(&self.handle()?.metadata, Right::Read, accept)
     }
 
-    #[cfg(feature = "full")]
     pub(crate) fn exists(&self) -> bool {
         self.found.is_some()
     }
@@ -111,7 +110,6 @@ impl Entry {
     }
 
     /// Opens the file for appending, and creates it if it is missing.
-    #[cfg(feature = "full")]
     pub(crate) fn open_or_create(&self, mode: u32) -> io::Result<File> {
         if self.exists() { self.open_to_append(Accept::Streams) } else { self.create(mode) }
     }

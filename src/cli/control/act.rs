@@ -10,7 +10,6 @@ use http::Method;
 use super::selection::Selection;
 use crate::cli::deploy::cluster::{check_group_stop, refuse_on_standby};
 use crate::control::client::{Client, Endpoint, encode};
-use crate::control::impact::Impact;
 use crate::control::message::{Problem, Shown, Step};
 use crate::control::target::Target;
 use crate::control::waiting::describe;
@@ -123,12 +122,10 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
         }
 
         let child: Shown = client.get(endpoint, &format!("/v1/show/{}", encode(&path)))?;
-        // Daemons that do not report the impact have no `restart_with` either.
-        let impact = || client.get::<Impact>(endpoint, &format!("/v1/impact?path={}", encode(&path))).ok();
         let goes_along = match request.command {
-            "restart" if is_only => impact().map(|it| it.restart.with_only).unwrap_or_default(),
+            "restart" if is_only => followers(&client, endpoint, &path, "/restart/with_only"),
             "restart" => child.goes_along,
-            "stop" => impact().map(|it| it.stop.siblings).unwrap_or_default(),
+            "stop" => followers(&client, endpoint, &path, "/stop/siblings"),
             _ => Vec::new(),
         };
         let stays_up = if request.command == "stop" { child.stays_up } else { Vec::new() };
@@ -154,6 +151,14 @@ fn preview_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, F
     }
 
     Ok(Code::Done)
+}
+
+/// Returns a list of siblings with `restart_with` from the impact of `path`. It is empty if the daemon does not
+/// report it.
+fn followers(client: &Client, endpoint: &Endpoint, path: &str, list: &str) -> Vec<String> {
+    let impact = client.get::<serde_json::Value>(endpoint, &format!("/v1/impact?path={}", encode(path))).ok();
+    let list = impact.and_then(|impact| serde_json::from_value(impact.pointer(list)?.clone()).ok());
+    list.unwrap_or_default()
 }
 
 pub(in crate::cli) fn send_all(args: &RequestArgs, request: &ChildRequest<'_>) -> Result<Code, Failure> {
