@@ -186,9 +186,12 @@ pub(crate) fn print_stderr(text: impl fmt::Display) {
 
 /// Like [`print_stderr`], but without the trailing newline.
 pub(crate) fn print_stderr_raw(text: impl fmt::Display) {
-    let text = text.to_string();
-    let text = without_controls(&text, &[]);
-    if !background::queue(&text) {
+    print_stderr_unfiltered(&without_controls(&text.to_string(), &[]));
+}
+
+/// Like [`print_stderr_raw`], but keeps control characters, such as the carriage return that a raw terminal needs.
+pub(crate) fn print_stderr_unfiltered(text: &str) {
+    if !background::queue(text) {
         let _ = std::io::stderr().write_all(text.as_bytes());
     }
 }

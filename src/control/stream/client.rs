@@ -22,7 +22,7 @@ use crate::control::message::Problem;
 use crate::os::clock;
 use crate::os::terminal::WindowSize;
 use crate::runtime::{AttachMode, ClientTerminal, ShownOutput};
-use crate::util::report::{Code, Failure, print_stderr, print_stderr_raw};
+use crate::util::report::{Code, Failure, print_stderr, print_stderr_unfiltered};
 
 /// The key that detaches, which is Ctrl-].
 const DETACH: u8 = 0x1d;
@@ -533,7 +533,7 @@ impl Client {
             Some(_) => {
                 let line = format!("{}{text}\r\n", if self.shown.is_at_line_start() { "" } else { "\r\n" });
                 self.shown.push(line.as_bytes());
-                print_stderr_raw(line);
+                print_stderr_unfiltered(&line);
             }
         }
     }
