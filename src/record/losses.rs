@@ -80,32 +80,32 @@ impl EventCallback {
 }
 
 /// Adds the damaged lines of a history to [`DAMAGED_LINES`]. Returns how many of them were new, and that file
-/// if it has them now. The history itself is not changed, because its readers skip such lines.
+/// if it has them now. The history itself is not changed, because its readers skip such lines. Only the
+/// newest file is read, which a crash or a full disk can have damaged, so that a long history slows no start.
 fn collect_damaged_lines(directory: &Path) -> io::Result<(usize, Option<PathBuf>)> {
     let aside = directory.join(DAMAGED_LINES);
     let earlier = fs::read(&aside).unwrap_or_default();
     let known: HashSet<&[u8]> = earlier.split(|byte| *byte == b'\n').collect();
 
+    // A device or a pipe in the history's place may never end.
+    let file = history::history_file(directory);
+    if !fs::metadata(&file)?.is_file() {
+        return Ok((0, None));
+    }
+
     let mut count = 0;
     let mut found = Vec::new();
     let mut line = Vec::new();
-    for file in history::open_all(&history::history_file(directory))? {
-        // A device or a pipe in the history's place may never end.
-        if !file.metadata()?.is_file() {
-            continue;
+    let mut reader = BufReader::new(fs::File::open(&file)?);
+    while reader.read_until(b'\n', &mut line)? > 0 {
+        // A line without an end is being written.
+        let is_new =
+            |text: &[u8]| !text.is_empty() && history::verified(text).is_none() && !known.contains(text);
+        if line.strip_suffix(b"\n").is_some_and(is_new) {
+            count += 1;
+            found.extend_from_slice(&line);
         }
-
-        let mut reader = BufReader::new(file);
-        while reader.read_until(b'\n', &mut line)? > 0 {
-            // A line without an end is being written.
-            let is_new =
-                |text: &[u8]| !text.is_empty() && history::verified(text).is_none() && !known.contains(text);
-            if line.strip_suffix(b"\n").is_some_and(is_new) {
-                count += 1;
-                found.extend_from_slice(&line);
-            }
-            line.clear();
-        }
+        line.clear();
     }
 
     let is_kept =
