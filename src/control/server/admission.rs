@@ -27,6 +27,8 @@ pub(in crate::control) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10)
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of connections beyond the limits that can wait for that reason. Others are closed at once.
 const MAX_REFUSALS: u64 = 8;
+/// The number of connections that root and the daemon's own user get when descriptors are scarce.
+const MAX_IN_RESERVE: u64 = 4;
 
 static CONNECTIONS: Quota<Holder> = Quota::new();
 
@@ -38,6 +40,8 @@ pub(in crate::control) enum Holder {
     User(Option<u32>),
     /// All users except root and the daemon's own.
     OtherUsers,
+    /// The connections that use the descriptors which are kept for supervision.
+    Reserve,
     Refusals,
 }
 
@@ -92,7 +96,7 @@ fn take_tickets(stream: &UnixStream) -> Option<Tickets> {
     let limit = descriptor_limit();
     let client = stream.peer_cred().ok();
     let uid = client.map(|client| client.uid());
-    let (reserve, shares) = match uid {
+    let (reserve, mut shares) = match uid {
         Some(0) => {
             let process = Holder::RootProcess(client.and_then(|client| client.pid()));
             ((limit / 8).min(128), vec![(process, limit / 2)])
@@ -110,7 +114,9 @@ fn take_tickets(stream: &UnixStream) -> Option<Tickets> {
     // Linux assigns the lowest free number, so this keeps the highest descriptors from clients, however many
     // the services use.
     if u64::from(stream.as_raw_fd().cast_unsigned()) >= limit - reserve {
-        return None;
+        // The administrator must still be able to find out what uses them, and to stop it.
+        uid.filter(|&uid| uid == 0 || uid == geteuid().as_raw())?;
+        shares.push((Holder::Reserve, MAX_IN_RESERVE));
     }
     shares.into_iter().map(|(holder, most)| CONNECTIONS.take(holder, most)).collect()
 }
