@@ -44,7 +44,6 @@ pub struct Key {
     /// How the path in the value is used. Every key with a path needs it, and `tests/privileged/links.rs` tries
     /// each guarded one.
     #[cfg(test)]
-    #[allow(dead_code, reason = "only the black-box tests read it, which include this module too")]
     pub path: Option<PathUse>,
 }
 

@@ -105,3 +105,11 @@ pub fn tree(lines: &str) -> String {
         service(lines)
     )
 }
+
+#[test]
+fn the_files_with_secrets_are_guarded_paths() {
+    for name in ["environment_file", "credentials"] {
+        let found = super::find_of_service(name).expect("it is a key");
+        assert_eq!(found.key.path, Some(PathUse::Guarded), "{name}");
+    }
+}
