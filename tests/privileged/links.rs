@@ -649,3 +649,22 @@ fn a_log_that_is_a_link_to_dev_stdout_works() {
     kill(process.id().cast_signed(), libc::SIGTERM);
     process.wait().and_then(|_| reader.wait()).expect("both exit");
 }
+
+#[test]
+fn a_link_in_place_of_a_directory_is_named_and_never_offered_to_chown() {
+    let mut bed = public_bed();
+    let own = directory(bed.path().join("own"), NOBODY, 0o755);
+    let data = own.join("data");
+    link(directory(bed.path().join("marker"), 0, 0o755), &data, NOBODY);
+    let child = format!(
+        "[[child]]\nid = 'a'\ncommand = 'sleep 1000'\nuser = 'nobody'\nharden = 'strict'\ndirectories = [{data:?}]\n"
+    );
+
+    let checked =
+        bed.command().arg("check").arg(bed.write("checked.toml", &format!("id = 't'\n{child}"))).output();
+    let warnings = String::from_utf8_lossy(&checked.expect("woodward runs").stderr).into_owned();
+    assert!(warnings.contains("remove the link") && !warnings.contains("chown"), "{warnings}");
+
+    run(&mut bed, &child);
+    bed.wait("the link to be named", |bed| bed.output().contains("a symbolic link of UID 65534"));
+}

@@ -6,6 +6,7 @@ use std::fs;
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
@@ -75,12 +76,22 @@ fn enter_user_namespace() -> io::Result<()> {
     fs::write("/proc/self/gid_map", format!("{gid} {gid} 1"))
 }
 
+/// Names a directory for an error. Nothing can be mounted on a link, and the error number does not show that.
+fn describe_directory(path: &Path) -> String {
+    match fs::symlink_metadata(path) {
+        Ok(link) if link.is_symlink() => {
+            format!("directory {}, which is a symbolic link of UID {}", path.display(), link.uid())
+        }
+        _ => format!("directory {}", path.display()),
+    }
+}
+
 /// Makes everything read-only except the service's own directories, `/proc` and a minimal `/dev`. The mounts
 /// to keep are cloned first and attached again afterwards.
 fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
     let mut kept = Vec::new();
     for path in writable.iter().map(PathBuf::as_path).chain([Path::new("/proc")]) {
-        let tree = open_tree(path).map_err(StageError::custom(format!("directory {}", path.display())))?;
+        let tree = open_tree(path).map_err(|error| StageError::custom(describe_directory(path))(error))?;
         kept.push((path, tree));
     }
 
@@ -98,7 +109,7 @@ fn apply_strict(writable: &[PathBuf]) -> Result<(), StageError> {
 
     set_read_only(Path::new("/")).map_err(StageError::custom("read-only system"))?;
     for (path, tree) in kept {
-        attach(&tree, path).map_err(StageError::custom(format!("directory {}", path.display())))?;
+        attach(&tree, path).map_err(|error| StageError::custom(describe_directory(path))(error))?;
     }
 
     let build_private_dev = || {

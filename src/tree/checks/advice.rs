@@ -14,6 +14,7 @@ use crate::plan::command_line;
 use crate::plan::patience;
 use crate::plan::programs::{self, DEFAULT_PATH, Executor};
 use crate::plan::{KillMode, WorkerPlan};
+use crate::safe_path;
 use crate::tree::expansion::expand::{Level, PlannedChild};
 use crate::tree::expansion::variables::Mode;
 use crate::tree::service::environment;
@@ -292,6 +293,15 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
         Err(error) if hang::is_unanswered(&error) => return report_unresponsive(report, span, directory),
         Err(_) => return,
     };
+    if let Err(refusal) = safe_path::directory(directory, None)
+        && safe_path::is_refusal(&refusal)
+    {
+        report
+            .host_problem(span, format!("cannot use the directory {}: {refusal}", directory.display()))
+            .hint("remove the link, or write its target in the tree file");
+        return;
+    }
+
     // Without `user`, the service runs as the daemon's user, who need not be the one who checks the file.
     let Some(name) = &plan.identity.user else { return };
     let numbered = || name.parse().ok().map(|uid| Executor { uid, groups: vec![uid] });
@@ -300,15 +310,29 @@ fn check_directory_owner(report: &mut Report, span: Span, plan: &WorkerPlan, dir
     user.groups.extend(named.filter_map(|name| name.parse().ok().or_else(|| accounts::group(name).ok()?)));
     if stat.st_uid != user.uid && !user.may_write(&stat) {
         let name = |uid: u32| accounts::user_numbered(uid).ok().flatten().map_or(uid.to_string(), |u| u.name);
-        let directory = directory.display();
         let owner = name(stat.st_uid);
         let user = name(user.uid);
+        // chown follows links, and the service may have made this one in order to get its target.
+        let hint = match std::fs::canonicalize(directory) {
+            Ok(target) if target != directory => {
+                format!(
+                    "the path leads through a link to {}; remove the link, or write that path in the tree file",
+                    target.display()
+                )
+            }
+            _ => format!(
+                "woodward does not change existing directories; run `chown {user} {}`",
+                directory.display()
+            ),
+        };
+
+        let directory = directory.display();
         report
             .host_problem(
                 span,
                 format!("directory {directory} belongs to {owner}, and user {user} cannot write to it"),
             )
-            .hint(format!("woodward does not change existing directories; run `chown {user} {directory}`"));
+            .hint(hint);
     }
 }
 
