@@ -461,6 +461,14 @@ pub fn replay_rows(facts: &[FactLine]) -> Vec<ChildState> {
     let mut order: Vec<&str> = Vec::new();
     let mut folded: HashMap<&str, RowBuilder> = HashMap::new();
     for fact in facts.iter().filter(|fact| !fact.path.is_empty()) {
+        // The history may have been rotated since the last events of the supervisors above.
+        for above in ChildPath::new(&fact.path).ancestors() {
+            folded.entry(above).or_insert_with(|| {
+                order.push(above);
+                RowBuilder::new(above)
+            });
+        }
+
         let row = folded.entry(&fact.path).or_insert_with(|| {
             order.push(&fact.path);
             RowBuilder::new(&fact.path)
@@ -599,6 +607,14 @@ mod tests {
         assert_eq!(reasons, [None, Some("exited while no daemon was running"), None, Some("exit 1")]);
         assert_eq!(last.rows[3].restarts, 1);
         assert_eq!(last.last_seen, 10_000);
+    }
+
+    #[test]
+    fn a_service_stays_in_its_tree_when_the_start_of_the_history_is_gone() {
+        let facts = vec![FactLine::note(1, 1, "t/g/c", 7, "ready", String::new())];
+        let last = LastKnown::from_events(facts, None).unwrap();
+
+        assert_eq!(last.rows.iter().map(|row| row.path.as_str()).collect::<Vec<_>>(), ["t", "t/g", "t/g/c"]);
     }
 
     #[test]
