@@ -43,6 +43,27 @@ pub(crate) struct RollingRestart {
     incident: Incident,
 }
 
+/// Returns the ids of the children in `plan` that follow one of `dependencies`, directly or indirectly.
+fn followers_in<'a>(
+    plan: &'a SupervisorSpec,
+    dependencies: impl Iterator<Item = &'a str>,
+) -> HashSet<&'a str> {
+    let mut direct: HashMap<&str, Vec<&str>> = HashMap::new();
+    for item in &plan.items {
+        for followed in item.restart_with() {
+            direct.entry(followed).or_default().push(&item.id);
+        }
+    }
+
+    let mut found = HashSet::new();
+    let mut open: Vec<&str> = dependencies.collect();
+    while let Some(dependency) = open.pop() {
+        let followers = direct.remove(dependency).unwrap_or_default();
+        open.extend(followers.into_iter().filter(|&follower| found.insert(follower)));
+    }
+    found
+}
+
 impl Engine {
     /// Sets whether a rolling restart needs a permission to stop this generation.
     pub(crate) fn set_roll_guard(&mut self, generation: Gen, is_guarded: bool) {
@@ -155,10 +176,17 @@ impl Engine {
         };
         let serves =
             |child_index: ChildIndex| self.child[child_index].state == ChildStatus::Up { ready: true };
+
+        // A follower cannot keep serving while its dependency restarts.
+        let stopped = followers_in(new, changed.iter().map(|&child_index| &*self.child[child_index].item.id));
+        let can_stay = |child_index: ChildIndex| !stopped.contains(&*self.child[child_index].item.id);
+
         changed
             .iter()
             .copied()
-            .filter(|&child_index| serves(child_index) && is_one_of_many(child_index))
+            .filter(|&child_index| {
+                serves(child_index) && is_one_of_many(child_index) && can_stay(child_index)
+            })
             .collect()
     }
 

@@ -241,6 +241,25 @@ fn an_apply_stops_the_followers_of_a_changed_child_first_and_its_preview_says_so
 }
 
 #[test]
+fn a_changed_pool_is_not_rolled_if_it_follows_a_changed_child() {
+    let site = |m: u32, pool: u32| {
+        format!(
+            "supervisor t order=dependencies
+             worker t/m key={m}
+             worker t/a pool=1 key={pool} after=m restart_with=m
+             worker t/b pool=1 key={pool} after=m restart_with=m"
+        )
+    };
+    let boot = "boot => open t, start m, start a, start b, ready t, reply ok";
+
+    let both = "apply of new => ask b 5000, ask a 5000
+         a exit 0 =>
+         b exit 0 => ask m 5000";
+    check_apply(&site(0, 0), &[("new", &site(1, 1))], &format!("{boot}\n{both}"));
+    check_apply(&site(0, 0), &[("new", &site(0, 1))], &format!("{boot}\napply of new => ask a 5000"));
+}
+
+#[test]
 fn gaining_restart_with_restarts_nothing_for_an_earlier_crash() {
     let script = "n signal 9 => restart n 1, start n
          apply of new => reply ok
