@@ -315,7 +315,7 @@ impl LastKnown {
             all_events.iter().rposition(|fact| root(fact) && fact.has_kind(EventKind::Starting)).unwrap_or(0);
         let last_seen = all_events.last()?.at;
         let mut last = LastKnown {
-            rows: replay_rows(&all_events[last_run_start..]),
+            rows: replay_last_run(&all_events, last_run_start),
             all_events,
             last_run_start,
             last_seen,
@@ -455,12 +455,32 @@ impl LastKnown {
     }
 }
 
+/// Replays the events from `start`, the last start of the root. A restart of the root leaves some children
+/// alone, such as parked services and jobs, so these keep the causes that they had before it.
+fn replay_last_run(facts: &[FactLine], start: usize) -> Vec<ChildState> {
+    let (before, last_run) = facts.split_at(start);
+    let is_fresh_start = |fact: &FactLine| fact.begins_run() || fact.has_kind(EventKind::TreeEnded);
+    let before = &before[before.iter().rposition(is_fresh_start).map_or(0, |at| at + 1)..];
+
+    let starts = last_run.iter().filter(|fact| fact.has_kind(EventKind::Starting));
+    let started: HashSet<&str> = starts.map(|fact| fact.path.as_str()).collect();
+    let earlier = replay(before.iter().filter(|fact| !started.contains(fact.path.as_str())));
+    let kept: HashSet<&str> =
+        earlier.iter().filter(|row| row.cause.is_some()).map(|row| row.path.as_str()).collect();
+
+    replay(before.iter().filter(|fact| kept.contains(fact.path.as_str())).chain(last_run))
+}
+
 /// Replays events into status rows. Each supervisor precedes its children, and siblings are in order of first
 /// appearance.
 pub fn replay_rows(facts: &[FactLine]) -> Vec<ChildState> {
+    replay(facts.iter())
+}
+
+fn replay<'a>(facts: impl Iterator<Item = &'a FactLine>) -> Vec<ChildState> {
     let mut order: Vec<&str> = Vec::new();
     let mut folded: HashMap<&str, RowBuilder> = HashMap::new();
-    for fact in facts.iter().filter(|fact| !fact.path.is_empty()) {
+    for fact in facts.filter(|fact| !fact.path.is_empty()) {
         // The history may have been rotated since the last events of the supervisors above.
         for above in ChildPath::new(&fact.path).ancestors() {
             folded.entry(above).or_insert_with(|| {
@@ -607,6 +627,24 @@ mod tests {
         assert_eq!(reasons, [None, Some("exited while no daemon was running"), None, Some("exit 1")]);
         assert_eq!(last.rows[3].restarts, 1);
         assert_eq!(last.last_seen, 10_000);
+    }
+
+    #[test]
+    fn a_child_keeps_its_cause_over_a_restart_of_the_root_but_not_over_a_new_run() {
+        let fact = |path: &str, kind: &str, text: &str| FactLine::note(1, 1, path, 1, kind, text.to_owned());
+        let crash = [
+            fact("t", "starting", ""),
+            fact("t/a", "starting", ""),
+            fact("t/a", "ended", "ended: exit 1"),
+            fact("t/a", "restart", "one_for_one: restart 1"),
+        ];
+        let reason_after = |later: &[FactLine]| {
+            let last = LastKnown::from_events([&crash, later].concat(), None).unwrap();
+            last.rows.iter().find(|row| row.path == "t/a").and_then(|row| row.reason.clone())
+        };
+
+        assert_eq!(reason_after(&[fact("t", "starting", "")]).as_deref(), Some("exit 1"));
+        assert_eq!(reason_after(&[fact("t", "tree_ended", ""), fact("t", "starting", "")]), None);
     }
 
     #[test]
