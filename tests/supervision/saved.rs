@@ -64,6 +64,18 @@ fn a_saved_stop_lasts_until_the_service_itself_is_started() {
 }
 
 #[test]
+fn the_stop_of_a_finished_one_shot_is_shown_as_saved() {
+    let mut bed =
+        Bed::up(&format!("{TREE}[[child]]\nid = \"setup\"\nkind = \"oneshot\"\ncommand = \"true\"\n"));
+    bed.wait("the one-shot", |bed| bed.state("t/setup") == "done");
+
+    bed.client_ok(&["stop", "--save", "t/setup"]);
+
+    bed.wait("the saved stop", |bed| bed.row("t/setup")["cause"]["saved"] == true);
+    bed.stop();
+}
+
+#[test]
 fn a_whole_tree_can_stay_stopped() {
     let mut bed = Bed::up(TREE);
     bed.client_ok(&["stop", "--save", "-m", "hands inside", "t"]);

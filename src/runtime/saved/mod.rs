@@ -249,7 +249,10 @@ impl Saved {
         let CompactRow::Full(full) = row else { return };
         let known = self.known.load();
 
-        if let Some(stop) = known.stop(&full.path).filter(|_| full.state == State::Stopped) {
+        // A one-shot that is stopped after its run stays done.
+        let is_stopped = full.state == State::Stopped
+            || full.state == State::Done && matches!(full.cause.as_deref(), Some(Cause::Stopped { .. }));
+        if let Some(stop) = known.stop(&full.path).filter(|_| is_stopped) {
             let child = Arc::make_mut(full);
             child.wanted = state::Wanted::Down;
             child.set_cause(Some(Cause::Stopped { operator: Some(stop.who.clone()), saved: true }));
