@@ -464,20 +464,16 @@ fn replay_last_run(facts: &[FactLine], start: usize) -> Vec<ChildState> {
 
     let starts = last_run.iter().filter(|fact| fact.has_kind(EventKind::Starting));
     let started: HashSet<&str> = starts.map(|fact| fact.path.as_str()).collect();
-    let earlier = replay(before.iter().filter(|fact| !started.contains(fact.path.as_str())));
+    let earlier = replay_rows(before.iter().filter(|fact| !started.contains(fact.path.as_str())));
     let kept: HashSet<&str> =
         earlier.iter().filter(|row| row.cause.is_some()).map(|row| row.path.as_str()).collect();
 
-    replay(before.iter().filter(|fact| kept.contains(fact.path.as_str())).chain(last_run))
+    replay_rows(before.iter().filter(|fact| kept.contains(fact.path.as_str())).chain(last_run))
 }
 
 /// Replays events into status rows. Each supervisor precedes its children, and siblings are in order of first
 /// appearance.
-pub fn replay_rows(facts: &[FactLine]) -> Vec<ChildState> {
-    replay(facts.iter())
-}
-
-fn replay<'a>(facts: impl Iterator<Item = &'a FactLine>) -> Vec<ChildState> {
+fn replay_rows<'a>(facts: impl Iterator<Item = &'a FactLine>) -> Vec<ChildState> {
     let mut order: Vec<&str> = Vec::new();
     let mut folded: HashMap<&str, RowBuilder> = HashMap::new();
     for fact in facts.filter(|fact| !fact.path.is_empty()) {
