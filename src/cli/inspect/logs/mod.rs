@@ -1,5 +1,7 @@
 //! `woodward logs`: prints the output of services.
 
+#[cfg(feature = "full")]
+mod growing_file;
 pub(in crate::cli) mod paths;
 pub(in crate::cli) mod printer;
 #[cfg(feature = "full")]

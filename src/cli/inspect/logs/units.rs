@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::sync::mpsc;
 
+use super::growing_file::GrowingFile;
 use super::paths::{ResolvedScope, Scope};
 use super::printer::Printer;
 use super::{Args, OtherSources, from_daemons, print};
@@ -15,7 +15,6 @@ use crate::os::clock;
 use crate::record::Line;
 use crate::record::log_search::filter::Filter;
 use crate::record::log_search::journal;
-use crate::record::log_search::program::Program;
 use crate::record::log_search::search::Search;
 use crate::record::log_search::unit_journal::UnitJournal;
 use crate::record::stores::{Store, StoredFile};
@@ -181,11 +180,9 @@ fn forward(
         .map(drop)
 }
 
-/// Returns the lines that are appended to a file from now on. `tail` follows it through rotations.
+/// Returns the lines that are appended to a file from now on.
 fn follow_file(file: &Path, label: String) -> io::Result<impl Iterator<Item = io::Result<Line>> + use<>> {
-    let size = file.metadata().map_or(0, |metadata| metadata.len());
-    let args = ["-F".to_owned(), "-c".to_owned(), format!("+{}", size + 1), file.display().to_string()];
-    let output = BufReader::new(Program::start("tail", &args, Stdio::null())?);
+    let output = BufReader::new(GrowingFile::from_end(file)?);
 
     Ok(output.split(b'\n').map(move |bytes| {
         let text = String::from_utf8_lossy(&bytes?).into_owned();
