@@ -660,9 +660,8 @@ fn a_link_in_place_of_a_directory_is_named_and_never_offered_to_chown() {
         "[[child]]\nid = 'a'\ncommand = 'sleep 1000'\nuser = 'nobody'\nharden = 'strict'\ndirectories = [{data:?}]\n"
     );
 
-    let checked =
-        bed.command().arg("check").arg(bed.write("checked.toml", &format!("id = 't'\n{child}"))).output();
-    let warnings = String::from_utf8_lossy(&checked.expect("woodward runs").stderr).into_owned();
+    bed.write("checked.toml", &format!("id = 't'\n{child}"));
+    let warnings = printed(&bed, &["check", "checked.toml"]);
     assert!(warnings.contains("remove the link") && !warnings.contains("chown"), "{warnings}");
 
     run(&mut bed, &child);

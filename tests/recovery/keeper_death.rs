@@ -177,7 +177,9 @@ fn descendants_started_without_cgroups_stop_with_the_adopted_service_as_root() {
     let before = bed.pid("t/a");
     kill_keeper(&mut bed, true);
     // Root does not trust a run state that another account can change.
-    std::os::unix::fs::chown(bed.path().join("state/t"), Some(0), Some(0)).expect("root runs this");
+    for directory in ["state/t", "state/t/run", "state/t/history"] {
+        std::os::unix::fs::chown(bed.path().join(directory), Some(0), Some(0)).expect("root runs this");
+    }
     run_again(&mut bed);
     assert_eq!(bed.pid("t/a"), before);
     bed.client_ok(&["stop", "t/a"]);
