@@ -65,8 +65,7 @@ fn a_saved_stop_lasts_until_the_service_itself_is_started() {
 
 #[test]
 fn the_stop_of_a_finished_one_shot_is_shown_as_saved() {
-    let mut bed =
-        Bed::up(&format!("{TREE}[[child]]\nid = \"setup\"\nkind = \"oneshot\"\ncommand = \"true\"\n"));
+    let bed = Bed::up(&format!("{TREE}[[child]]\nid = \"setup\"\nkind = \"oneshot\"\ncommand = \"true\"\n"));
     bed.wait("the one-shot", |bed| bed.state("t/setup") == "done");
 
     bed.client_ok(&["stop", "--save", "t/setup"]);
