@@ -11,8 +11,9 @@ help:
 	@echo "  make uninstall       remove them"
 	@echo "  make library         build libwoodward for C and C++; make install-library installs it"
 	@echo "  make portable        build a program that runs on glibc 2.28 (ARCH=aarch64 cross-compiles; needs micromamba)"
-	@echo "  make packages        package it and libwoodward in target/packages (FORMATS=\"tar deb rpm\", ARCH=), and make wheel"
+	@echo "  make packages        package it and libwoodward in target/packages (FORMATS=\"tar deb rpm\", ARCH=), and make wheel and image"
 	@echo "  make wheel           package it with the Python client, for pip (ARCH=)"
+	@echo "  make image           package the static init as a container image, for docker load and podman load (ARCH=)"
 	@echo "  make small           build the static init for containers, target/small/woodward (ARCH=aarch64: target/small/aarch64/woodward)"
 	@echo "  make static          build the whole program statically, target/static/woodward"
 	@echo "  make book            build the manual as a website with search, in target/book (needs mdbook)"
@@ -147,14 +148,22 @@ portable:
 
 PACKAGES = $(BUILT)/packages
 NOTICES = $(PACKAGES)/THIRD-PARTY-NOTICES
-wheel: portable
+.PHONY: notices image
+notices:
 	mkdir -p $(PACKAGES)
 	units/package/notices $(ARCH)-unknown-linux-gnu >$(NOTICES)
+
+image: small notices
+	NOTICES=$(NOTICES) units/package/image $(SMALL_DIRECTORY)/woodward $(PACKAGES)
+
+wheel: portable notices
 	WOODWARD_WHEEL_PROGRAM=$(PORTABLE)/woodward WOODWARD_WHEEL_NOTICES=$(NOTICES) \
 		python3 -m pip wheel --quiet --no-deps --wheel-dir $(PACKAGES) .
 
 FORMATS = tar deb rpm
-packages: wheel
+# With the same profile, the small build and the portable build write the same file, so they must not run in parallel.
+packages: image
+	$(MAKE) wheel
 	$(if $(filter rpm,$(FORMATS)),command -v rpmbuild >/dev/null || examples/packages rpm)
 	$(if $(CROSS),command -v qemu-$(ARCH) >/dev/null || examples/packages qemu-user)
 	units/package/portable $(ARCH) --profile $(PROFILE) --package woodward-c
@@ -172,10 +181,8 @@ pip-source-check:
 	tests/clients/install
 	WOODWARD_WHEEL_PROFILE=$(PROFILE) tests/install/pip --compile
 
-# With the same profile, both builds write the same file, so they must not run in parallel.
 aarch64-check:
 	$(MAKE) packages ARCH=aarch64
-	$(MAKE) small ARCH=aarch64
 	tests/install/aarch64 $(PACKAGES) $(BUILT)/small/aarch64/woodward
 
 # The small build is a static, position-independent init for containers; see src/cli/small.rs. The linker packs its relocations.

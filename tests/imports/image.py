@@ -1,7 +1,7 @@
 #!/usr/bin/python3 -B
 """Builds examples/supervisord with Debian's supervisor and with woodward, runs its scripts in both images, and prints figures.
 
-The images differ only in the stage that provides the two commands. The base is made from Debian packages. It needs root.
+The images differ only in the line that provides the two commands. The base is made from Debian packages. It needs root.
 """
 
 import argparse
@@ -12,7 +12,6 @@ import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -61,14 +60,12 @@ class Podman:
         subprocess.run(["umount", "-lq", self.directory / "images/overlay"], check=False)
 
 
-def build(podman: Podman, context: Path, name: str, provide: Callable[[Path], None]) -> None:
-    shutil.copytree(ROOT / "examples/supervisord", context / "examples/supervisord")
-    (context / "root").mkdir(parents=True)
-    provide(context / "root")
+def build(podman: Podman, context: Path, name: str) -> None:
+    shutil.copytree(ROOT / "examples/supervisord/app", context / "app")
     last_stage = (ROOT / "examples/supervisord/Containerfile").read_text().partition("FROM base\n")[2]
     if name != "woodward":
         last_stage = re.sub(r"(?m)^RUN --mount.*", "COPY root/ /", last_stage)
-    (context / "Containerfile").write_text("FROM scratch AS build\nCOPY root/ /\nFROM localhost/base\n" + last_stage)
+    (context / "Containerfile").write_text("FROM localhost/base\n" + last_stage)
     podman("build", "--quiet", "--pull=never", "--isolation=chroot", "--ulimit=nofile=1024:1024", "--ulimit=nproc=1024:1024",
            "--format=docker", f"--tag={name}", str(context))
 
@@ -101,21 +98,19 @@ def measure(podman: Podman, name: str) -> str:
     return f"{name}: first response after {statistics.median(starts):.0f} ms, {memory:.1f} MiB (PSS), status in {status:.1f} ms"
 
 
+def unpack_supervisor(root: Path) -> None:
+    root.mkdir(parents=True)
+    subprocess.run(["apt-get", "download", "-qq", "-o", "APT::Sandbox::User=root", "supervisor"], cwd=root.parent, check=True)
+    subprocess.run(["dpkg", "-x", next(root.parent.glob("*.deb")), root], check=True)
+    # In the base, /lib is a link, and the package has only a systemd unit there.
+    shutil.rmtree(root / "lib", ignore_errors=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("woodward", type=os.path.abspath)
     parser.add_argument("--timeout", type=float, default=60)
     arguments = parser.parse_args()
-
-    def woodward(root: Path) -> None:
-        shutil.copytree(ROOT / "examples/supervisord/package", root / "package")
-        shutil.copy(arguments.woodward, root / "package/woodward")
-
-    def supervisor(root: Path) -> None:
-        subprocess.run(["apt-get", "download", "-qq", "-o", "APT::Sandbox::User=root", "supervisor"], cwd=root.parent, check=True)
-        subprocess.run(["dpkg", "-x", next(root.parent.glob("*.deb")), root], check=True)
-        # In the base, /lib is a link, and the package has only a systemd unit there.
-        shutil.rmtree(root / "lib", ignore_errors=True)
 
     if not BASE.exists():
         partial = BASE.with_suffix(".new.tar")
@@ -126,8 +121,11 @@ def main() -> None:
         podman = Podman(directory, arguments.timeout)
         try:
             podman("import", "--quiet", "--change=ENV PATH=/usr/sbin:/usr/bin", str(BASE), "localhost/base")
-            build(podman, directory / "real", "supervisord", supervisor)
-            build(podman, directory / "ours", "woodward", woodward)
+            unpack_supervisor(directory / "real/root")
+            build(podman, directory / "real", "supervisord")
+            archive = subprocess.check_output([ROOT / "units/package/image", arguments.woodward, directory], text=True).strip()
+            podman("load", "--quiet", f"--input={archive}")
+            build(podman, directory / "ours", "woodward")
             theirs, ours = use(podman, "supervisord"), use(podman, "woodward")
             assert theirs == ours and "a broken release: 7" in ours, f"supervisord: {theirs}\nwoodward: {ours}"
             print(measure(podman, "supervisord"), measure(podman, "woodward"), sep="\n")

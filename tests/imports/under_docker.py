@@ -1,7 +1,7 @@
 #!/usr/bin/python3 -B
 """Builds an image with the one line of examples/supervisord, and runs it under Docker with the settings that Kubernetes uses.
 
-It needs root, and starts a Docker Engine of its own with tests/beds/docker/run.
+It needs root. It starts a Docker Engine of its own with tests/beds/docker/run, and loads the archive of `make image` into it.
 """
 
 import argparse
@@ -82,10 +82,11 @@ class Container:
 
 
 def build() -> None:
-    context = arguments.bed / "context"
-    shutil.copytree(ROOT / "examples/supervisord/package", context / "package")
-    subprocess.run(["strip", "-o", context / "package/woodward", arguments.woodward], check=True)
+    subprocess.run(["strip", "-o", arguments.bed / "woodward", arguments.woodward], check=True)
+    archive = subprocess.check_output([ROOT / "units/package/image", arguments.bed / "woodward", arguments.bed], text=True).strip()
+    (loaded,) = re.findall(r"Loaded image: (woodward:\S+)", docker("load", f"--input={archive}"))
 
+    context = arguments.bed / "context"
     libraries = subprocess.run(["ldd", arguments.woodward], capture_output=True, text=True, check=False).stdout
     for file in ["/bin/busybox", *re.findall(r"(/\S+) \(", libraries)]:
         (context / f"base{file}").parent.mkdir(parents=True, exist_ok=True)
@@ -102,8 +103,9 @@ def build() -> None:
     has_buildkit = docker("version", "--format={{.Client.Version}}") < "23" or attempt("buildx", "version").returncode == 0
     os.environ["DOCKER_BUILDKIT"] = str(int(has_buildkit))
     if not has_buildkit:
-        line = "COPY --from=build /package /mnt\nRUN /mnt/install"
-    (context / "Dockerfile").write_text(f"FROM scratch AS build\nCOPY package /package\nFROM scratch\nCOPY base /\n{line}\n")
+        line = f"COPY --from={loaded} / /mnt/\nRUN /mnt/supervisord/install"
+    # One check runs the installer again, from /opt.
+    (context / "Dockerfile").write_text(f"FROM scratch\nCOPY base /\n{line}\nCOPY --from={loaded} / /opt/\n")
     docker("build", "--network=none", "--tag=image", str(context))
 
 
@@ -119,12 +121,13 @@ def the_line_provides_the_package_and_keeps_a_configuration() -> None:
         /etc/init.d/supervisor stop
         grep finished /var/log/supervisor/app-stdout*
         echo_supervisord_conf >/etc/supervisor/supervisord.conf
-        /mnt/install
+        /opt/supervisord/install
         echo_supervisord_conf | cmp - /etc/supervisor/supervisord.conf
+        test -s /usr/share/doc/woodward/LICENSE-MIT
         echo passed
     """
     app = "[program:app]\ncommand=pidproxy /tmp/pid sh -c 'echo $$ >/tmp/pid; . /tmp/worker'\nstdout_syslog=true\nstopwaitsecs=600\n"
-    Container(app, [f"--volume={arguments.bed}/context/package:/mnt"], ["sh", "-ec", script]).expect("passed")
+    Container(app, [], ["sh", "-ec", script]).expect("passed")
 
 
 def a_restricted_pod_drains_after_its_pre_stop_hook() -> None:

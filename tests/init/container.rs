@@ -1,4 +1,4 @@
-//! Tests the image of `examples/container` without a container runtime.
+//! Tests the archive of `make image` and the image of `examples/container` without a container runtime.
 
 use super::*;
 
@@ -22,4 +22,48 @@ fn the_tree_of_the_image_has_no_errors() {
     let other = text.lines().filter(|line| line.contains(": warning:") && !line.contains("on this host"));
     assert_eq!(other.count(), 0, "{text}");
     assert!(out.status.success(), "{text}");
+}
+
+#[test]
+fn the_archive_is_reproducible_and_names_the_architecture_of_its_program() {
+    // Only the ELF header of the program is read, so a small one with another machine type stands in for it.
+    let script = r#"
+        cp /bin/true program
+        printf "$1\\000" | dd of=program bs=1 seek=18 conv=notrunc status=none
+        echo 'the notices of the crates' >notices
+        export NOTICES=notices
+        first=$("$0" program first)
+
+        touch -d 2001-01-01 program notices
+        chmod 700 program notices
+        mkdir -m 2700 scratch
+        cmp "$first" "$(umask 077; TMPDIR=$PWD/scratch TZ=Asia/Tokyo "$0" program second)"
+
+        tar -xf "$first"
+        for blob in blobs/sha256/*; do echo "${blob##*/}  $blob"; done | sha256sum --check --quiet
+        tar -xzf "$(sed 's/.*"Layers":."\([^"]*\)".*/\1/' manifest.json)"
+        cmp program supervisord/woodward
+        grep -q 'the notices of the crates' supervisord/licences/THIRD-PARTY-NOTICES
+        echo "${first##*/}"
+    "#;
+    let version = env!("CARGO_PKG_VERSION");
+
+    for (machine, arch, platform) in [(r"\076", "x86_64", "amd64"), (r"\267", "aarch64", "arm64")] {
+        let dir = directory();
+        let mut command = Command::new("sh");
+        command.args(["-ec", script]).arg(bed::repository("units/package/image")).arg(machine);
+        let out = command.current_dir(dir.path()).output().expect("the shell can be started");
+        assert!(out.status.success(), "{out:?}");
+        assert_eq!(String::from_utf8_lossy(&out.stdout), format!("woodward-{version}-{arch}.oci.tar\n"));
+
+        let read = |name: &str| -> serde_json::Value {
+            serde_json::from_slice(&fs::read(dir.path().join(name)).expect("a file")).expect("JSON")
+        };
+        let (index, classic) = (read("index.json"), read("manifest.json"));
+        let name = format!("woodward:{version}");
+        assert_eq!(index["manifests"][0]["annotations"]["org.opencontainers.image.ref.name"], name);
+        assert_eq!(classic[0]["RepoTags"][0], name);
+        assert_eq!(index["manifests"][0]["platform"]["architecture"], platform);
+        assert_eq!(read(classic[0]["Config"].as_str().expect("a path"))["architecture"], platform);
+    }
 }

@@ -3,39 +3,62 @@
 
 use super::*;
 
-/// A podman storage directory with one image, `web`. Dropping it removes all its containers.
+/// A podman storage directory with the image `web`. Dropping it removes all its containers.
 struct Podman {
     dir: tempfile::TempDir,
 }
 
 impl Podman {
-    /// Builds the last stage of the Containerfile on a minimal base image that has only a shell and `sleep`.
+    /// Loads the archive of `make image`, and builds the unchanged Containerfile. Its base image is replaced by one
+    /// that has only a shell and `sleep`.
     fn with_the_image() -> Podman {
         let engine = Podman { dir: directory() };
-        let context = engine.dir.path().join("context");
-        let base = context.join("base");
-        install_binary(&bed::program(), &context, "target/small/woodward");
+        let at = |name: &str| engine.dir.path().join(name);
+        let text = |path: &Path| path.to_str().expect("a path").to_owned();
+
+        install_binary(&bed::program(), &at("stripped"), "woodward");
+        let mut pack = Command::new(bed::repository("units/package/image"));
+        pack.arg(at("stripped/woodward")).arg(at("packages")).env("COMPRESS", "none");
+        let packed = pack.output().expect("the script can be started");
+        assert!(packed.status.success(), "{packed:?}");
+        engine.podman_ok(&["load", "--quiet", "--input", String::from_utf8_lossy(&packed.stdout).trim()]);
+
         for name in ["sh", "sleep"] {
-            install_binary(Path::new("/bin").join(name).as_path(), &base, &format!("bin/{name}"));
+            install_binary(Path::new("/bin").join(name).as_path(), &at("base"), &format!("bin/{name}"));
         }
         // A dynamically linked woodward also needs its libraries.
-        install_libraries(&bed::program(), &base);
+        install_libraries(&bed::program(), &at("base"));
+        let archived =
+            Command::new("tar").arg("-cf").arg(at("base.tar")).arg("-C").arg(at("base")).arg(".").status();
+        assert!(archived.is_ok_and(|status| status.success()));
+        let base = "docker.io/library/debian:bookworm-slim";
+        engine.podman_ok(&[
+            "import",
+            "--quiet",
+            "--change",
+            "ENV PATH=/usr/bin:/bin",
+            &text(&at("base.tar")),
+            base,
+        ]);
+
         let recipe = bed::repository("examples/container");
-        fs::create_dir(context.join("examples")).expect("a directory can be made");
-        let copied = Command::new("cp").arg("-r").arg(&recipe).arg(context.join("examples")).status();
+        let copied = Command::new("cp").arg("-r").arg(&recipe).arg(at("context")).status();
         assert!(copied.is_ok_and(|status| status.success()));
         // The timeouts are chosen for Docker's ten seconds, which may be too short on a busy machine.
         let tree = fs::read_to_string(recipe.join("tree.toml")).expect("the tree");
         let tree = tree.replace("\"8s\"", "\"50s\"").replace("\"3s\"", "\"25s\"");
-        fs::write(context.join("examples/container/tree.toml"), tree).expect("written");
-        let text = fs::read_to_string(recipe.join("Containerfile")).expect("the recipe");
-        let (_, last) = text.rsplit_once("\nFROM ").expect("its last stage");
-        let (_, last) = last.split_once('\n').expect("what is done there");
-        let last = last.replace("--from=build /src/", "");
-        fs::write(context.join("Containerfile"), format!("FROM scratch\nCOPY base /\n{last}"))
-            .expect("written");
-        let context = context.to_str().expect("a path").to_owned();
-        engine.podman_ok(&["build", "--quiet", "--format", "docker", "--tag", "web", &context]);
+        fs::write(at("context/tree.toml"), tree).expect("written");
+        let context = text(&at("context"));
+        engine.podman_ok(&[
+            "build",
+            "--quiet",
+            "--pull=never",
+            "--format",
+            "docker",
+            "--tag",
+            "web",
+            &context,
+        ]);
         engine
     }
 
@@ -142,10 +165,11 @@ fn under_podman_the_image_runs_stops_and_starts_again() {
     let said = engine.podman_ok(&["image", "inspect", "web", "--format", says]);
     assert_eq!(said.trim(), "65532:65532 SIGTERM [CMD /usr/bin/woodward is-up]");
 
-    // A command after the image's name replaces the tree.
+    // A command after the image's name replaces the tree. The licences came with the program.
     let limits = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024"];
     let options = ["run", "--rm", "--no-healthcheck", "--network", "none"];
-    let shell = [options.as_slice(), &limits, &["web", "sh", "-c", "echo shell $$"]].concat();
+    let script = "test -s /usr/share/doc/woodward/LICENSE-MIT && echo shell $$";
+    let shell = [options.as_slice(), &limits, &["web", "sh", "-c", script]].concat();
     assert_eq!(engine.podman_ok(&shell), "shell 1\n");
 
     // With a read-only root, as the Containerfile recommends, a graceful stop exits with the essential
