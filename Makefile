@@ -1,11 +1,11 @@
 # `make help` lists the targets. Those that need other software install it with apt; see examples/packages.
 
-.PHONY: help try quick-test build quick debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof deploy-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs release-check bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
+.PHONY: help try quick-test build dist debug install uninstall library install-library packages small small-check static demo failover-demo chaos failover-proof site-proof operator-proof deploy-proof import-proof engine-proof sites check test lint lint-rust lint-ractor embed-check needs release-check bench bench-parts soak units units-newer units-packages units-proof clean portable wheel pip-source-check aarch64-check packages-check
 
 help:
 	@echo "Build and install"
 	@echo "  make build           build target/release/woodward"
-	@echo "  make quick           build target/quick/woodward, which is optimized but compiles in half the time"
+	@echo "  make dist            build target/dist/woodward as the packages do: smaller and faster, but it takes longer"
 	@echo "  make debug           build target/debug/woodward, which compiles much faster"
 	@echo "  make install         install the program, units, manual pages and completions (PREFIX=/usr/local, DESTDIR=)"
 	@echo "  make uninstall       remove them"
@@ -61,18 +61,22 @@ build:
 book:
 	cd docs && mdbook build
 
-# Long runs and demos that need an optimized program use this build.
-QUICK = $(BUILT)/quick/woodward
-quick:
-	cargo build --profile quick
+# Long runs and demos use the release build, and measurements use the build that ships.
+RELEASE = $(BUILT)/release/woodward
+DIST = $(BUILT)/dist/woodward
+dist:
+	cargo build --profile dist
 
-# `make try`, `make demo`, `make quick-test` and `make check` share this build. With an example among the targets, Cargo gives the dependencies the same
-# features as in a test, so the tests do not compile the program again.
 debug:
-	cargo build --bin woodward --example embed
+	cargo build
+
+# A first look needs no TLS, mail, terminal UI or web console, and nothing that serves only tests or later edits.
+.PHONY: first-look
+first-look:
+	CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG_ASSERTIONS=false cargo build --no-default-features --features full
 DEBUG = WOODWARD=$(BUILT)/debug/woodward
 
-try: debug
+try: first-look
 	@examples/first-tree/run $(BUILT)/debug/woodward
 
 # `make build && sudo make install` compiles nothing as root. systemd reads units and catalogs below both /usr and /usr/local.
@@ -137,7 +141,7 @@ uninstall:
 		$(SHARE)/man/man5/woodward.toml.5 $(SHARE)/man/man5/woodward-tree.5
 
 # The program that is packaged and tested. It is linked dynamically, so that it finds users through NSS (LDAP, SSSD).
-PROFILE = release
+PROFILE = dist
 HOST_ARCH = $(firstword $(subst -, ,$(HOST)))
 ARCH = $(HOST_ARCH)
 CROSS = $(filter-out $(HOST_ARCH),$(ARCH))
@@ -179,7 +183,7 @@ packages-check: needs packages
 
 pip-source-check:
 	tests/clients/install
-	WOODWARD_WHEEL_PROFILE=$(PROFILE) tests/install/pip --compile
+	tests/install/pip --compile
 
 aarch64-check:
 	$(MAKE) packages ARCH=aarch64
@@ -192,18 +196,20 @@ comma := ,
 SMALL := -C target-feature=+crt-static -C link-arg=-Wl,-z,pack-relative-relocs \
 	$(if $(findstring x86_64,$(HOST)),-C link-arg=-Wl$(comma)--icf=all)
 
-SMALL_PROFILE = small
-SMALL_ARGUMENTS = --no-default-features --profile $(SMALL_PROFILE) --bin woodward
+# The init supervises few services, so size matters more than the speed of a restart.
+SMALL_PROFILE = dist
+SMALL_LEVEL = $(if $(filter dist,$(SMALL_PROFILE)),-C opt-level=z)
+SMALL_ARGUMENTS = --no-default-features --profile $(SMALL_PROFILE) --bin woodward --target-dir $(BUILT)/small/build
 SMALL_TARGET = $(if $(CROSS),$(ARCH)-unknown-linux-gnu,$(HOST))
 SMALL_DIRECTORY = $(BUILT)/small$(CROSS:%=/%)
 small:
 ifeq ($(CROSS),)
-	RUSTFLAGS="$(SMALL)" cargo build $(SMALL_ARGUMENTS) --target $(HOST)
+	RUSTFLAGS="$(SMALL) $(SMALL_LEVEL)" cargo build $(SMALL_ARGUMENTS) --target $(HOST)
 else
 # The cross toolchain has glibc 2.28, which cannot read packed relocations.
-	RUSTFLAGS="-C target-feature=+crt-static" units/package/portable $(ARCH) $(SMALL_ARGUMENTS)
+	RUSTFLAGS="-C target-feature=+crt-static $(SMALL_LEVEL)" units/package/portable $(ARCH) $(SMALL_ARGUMENTS)
 endif
-	mkdir -p $(SMALL_DIRECTORY) && cp $(BUILT)/$(SMALL_TARGET)/$(patsubst dev,debug,$(SMALL_PROFILE))/woodward $(SMALL_DIRECTORY)/woodward
+	mkdir -p $(SMALL_DIRECTORY) && cp $(BUILT)/small/build/$(SMALL_TARGET)/$(patsubst dev,debug,$(SMALL_PROFILE))/woodward $(SMALL_DIRECTORY)/woodward
 	ls -l $(SMALL_DIRECTORY)/woodward
 
 # The whole program, for hosts with a different or older C library. musl reads users and groups only from /etc/passwd and /etc/group.
@@ -211,8 +217,8 @@ MUSL = $(subst -gnu,-musl,$(HOST))
 static:
 	examples/packages musl-tools
 	rustup target add $(MUSL)
-	CC_$(subst -,_,$(MUSL))=musl-gcc cargo build --release --target $(MUSL)
-	mkdir -p target/static && cp target/$(MUSL)/release/woodward target/static/woodward
+	CC_$(subst -,_,$(MUSL))=musl-gcc cargo build --profile dist --target $(MUSL)
+	mkdir -p target/static && cp target/$(MUSL)/dist/woodward target/static/woodward
 
 # Runs the tests of the init, of consoles and of exec with the small build, and tests the image of examples/container.
 small-check: small
@@ -221,18 +227,18 @@ small-check: small
 
 demo:
 	examples/mini-acs/install
-	$(MAKE) debug
+	$(MAKE) first-look
 	$(DEBUG) examples/mini-acs/demo
 
-failover-demo: quick
+failover-demo: build
 	examples/site/install
-	WOODWARD=$(QUICK) examples/failover/demo
-	examples/site/run $(QUICK) --short
+	WOODWARD=$(RELEASE) examples/failover/demo
+	examples/site/run $(RELEASE) --short
 
 # All scenarios of examples/site. FROM names the program that the rolling upgrade starts with.
-site-proof: quick
+site-proof: build
 	examples/site/install
-	examples/site/run $(QUICK) --seed $(SEED) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(FROM),--from $(FROM))
+	examples/site/run $(RELEASE) --seed $(SEED) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(FROM),--from $(FROM))
 
 # Injects seeded random faults into three hosts, while an independent witness checks for split brain. ONLY selects faults from
 # tests/cluster/fault.rs. A second set of hosts runs in failsafe mode at the same time.
@@ -243,18 +249,18 @@ failover-proof:
 		cargo test --package woodward --test main -- cluster::proof::random cluster::failsafe::long::random --nocapture
 
 # The sites of docs/reference/example-sites.md at full size. The run prints the figures of that page.
-sites: build
+sites: dist
 	examples/integral/install
 	examples/grid/install
 	examples/mini-acs/install
 	examples/storage/install
 	tests/beds/cluster/install
-	SITES=1 PROGRAM_UNDER_TEST=$(CURDIR)/target/release/woodward cargo test --package woodward --test main -- \
+	SITES=1 PROGRAM_UNDER_TEST=$(DIST) cargo test --package woodward --test main -- \
 		sites::examples:: fails_over_when_it_dies cluster::alerts cluster::array cluster::storage --nocapture --test-threads=1
 
-chaos: quick
+chaos: build
 	examples/mini-acs/install
-	WOODWARD=$(QUICK) examples/mini-acs/chaos
+	WOODWARD=$(RELEASE) examples/mini-acs/chaos
 
 lint-rust:
 	cargo fmt --all --check
@@ -307,17 +313,17 @@ check: lint-rust
 	cargo test --quiet --test main -- --test-threads=8 $(QUICK_TESTS) $(SLOW_TESTS:%=--skip %)
 
 COUNT ?= 2000
-operator-proof: quick
-	tests/operator/run $(QUICK) --seed $(SEED) --count $(COUNT)
+operator-proof: build
+	tests/operator/run $(RELEASE) --seed $(SEED) --count $(COUNT)
 
 .PHONY: witness
 witness: COUNT = 300
-witness: quick
-	tests/operator/witness $(QUICK) --seed $(SEED) --count $(COUNT)
+witness: build
+	tests/operator/witness $(RELEASE) --seed $(SEED) --count $(COUNT)
 
 SEQUENCES ?= 500
-deploy-proof: quick
-	tests/operator/deploys $(QUICK) --seed $(SEED) --count $(SEQUENCES)
+deploy-proof: build
+	tests/operator/deploys $(RELEASE) --seed $(SEED) --count $(SEQUENCES)
 
 FILES ?= 100
 import-proof:
@@ -348,8 +354,8 @@ units-proof:
 	UNITS_SEED=$(SEED) UNITS_TREES=$(TREES) cargo test --package woodward --test main random_trees -- --nocapture
 
 # Compares the services of fifty Debian packages under systemd and as imported trees, and runs `units lint` on their units.
-units-packages: quick
-	tests/unit-packages/run $(QUICK)
+units-packages: build
+	tests/unit-packages/run $(RELEASE)
 
 # A newer systemd verifies and runs the units that are generated for release 252 and for its own release.
 units-newer:
@@ -359,16 +365,16 @@ units-newer:
 		cargo test --package woodward --test main -- units::random_trees units::the_example_trees
 
 soak: FOR ?= 1h
-soak: build
-	benches/soak target/release/woodward --for $(FOR) --seed $(SEED) --samples target/soak.csv
+soak: dist
+	benches/soak $(DIST) --for $(FOR) --seed $(SEED) --samples target/soak.csv
 
-bench: build small
+bench: dist small
 	benches/run
 
 # Each micro-benchmark is a separate program, and building it takes longer than running it.
 bench-parts:
-	cargo bench --package woodward-engine
-	ulimit -n 20000 && cargo bench --package woodward --bench spawn --bench log_capture --bench stage --bench render
+	cargo bench --profile dist --package woodward-engine
+	ulimit -n 20000 && cargo bench --profile dist --package woodward --bench spawn --bench log_capture --bench stage --bench render
 
 clean:
 	cargo clean

@@ -130,7 +130,7 @@ def lines(args):
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     here = os.path.dirname(os.path.abspath(__file__))
-    parser.add_argument("woodward", nargs="?", default=f"{here}/../../target/release/woodward")
+    parser.add_argument("woodward", nargs="?", default=f"{here}/../../target/dist/woodward")
     parser.add_argument("--services", type=int, default=1000)
     parser.add_argument("--kills", type=int, default=5)
     parser.add_argument("--tmp", default="/dev/shm")
